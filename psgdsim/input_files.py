@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import codecs
-import contextlib
 import os
 from pathlib import Path
 from typing import Final
@@ -39,13 +38,12 @@ def read_bounded(path: str | os.PathLike[str], limit: int) -> bytes:
     return data
 
 
-def read_text(path: str | os.PathLike[str], limit: int, *, or_windows: bool = False) -> str:
+def read_text(path: str | os.PathLike[str], limit: int) -> str:
     """Return the text in a file (see `decode`).
 
     Args:
         path: the file.
         limit: how large it may be [byte].
-        or_windows: whether any other text is taken for Windows-1252, in which Excel saves CSV files.
 
     Raises:
         ValueError: as in `read_bounded` and `decode`; the message begins with the path.
@@ -54,9 +52,6 @@ def read_text(path: str | os.PathLike[str], limit: int, *, or_windows: bool = Fa
     try:
         return decode(data)
     except ValueError as error:
-        if or_windows and b"\0" not in data and not data.startswith((*_PACKED, codecs.BOM_UTF8)):
-            with contextlib.suppress(UnicodeDecodeError):
-                return data.decode("cp1252")
         raise ValueError(f"{path}:{error}") from None
 
 
@@ -66,17 +61,29 @@ def decode(data: bytes) -> str:
     Raises:
         ValueError: it is neither; the message begins with line and column, `LINE:COLUMN: `.
     """
-    encoding = next((name for mark, name in _MARKS if data.startswith(mark)), None) or _unmarked(data)
+    encoding = encoding_of(data)
     try:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
         before = data[: error.start].decode(encoding, errors="replace")
         line, column = before.count("\n") + 1, len(before) - (before.rfind("\n") + 1) + 1
-        got = f"the byte 0x{data[error.start]:02x}"
-        advice = (
-            "it is compressed: unpack it, or save it as text" if data.startswith(_PACKED) else "save the file as UTF-8"
-        )
-        raise ValueError(f"{line}:{column}: expected text in UTF-8; got {got}: {advice}") from None
+        raise ValueError(f"{line}:{column}: {no_text(data[error.start], data)}") from None
+
+
+def no_text(byte: int, begin: bytes) -> str:
+    """Return the message for a byte that cannot be decoded, in a file that begins so."""
+    advice = "it is compressed: unpack it, or save it as text" if is_packed(begin) else "save the file as UTF-8"
+    return f"expected text in UTF-8; got the byte 0x{byte:02x}: {advice}"
+
+
+def is_packed(begin: bytes) -> bool:
+    """Whether a file that begins so is compressed."""
+    return begin.startswith(_PACKED)
+
+
+def encoding_of(begin: bytes) -> str:
+    """Return the encoding of a text that begins so; see `decode`."""
+    return next((name for mark, name in _MARKS if begin.startswith(mark)), None) or _unmarked(begin)
 
 
 def _unmarked(data: bytes) -> str:

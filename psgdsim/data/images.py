@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import re
-import zipfile
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
@@ -19,7 +18,8 @@ from psgdsim.data.pixels import Scale, scale_pixels
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import Streamed, some_rows
 from psgdsim.errors import DatasetError
-from psgdsim.input_columns import arrow_files, read_arrow
+from psgdsim.input_columns.arrays import map_arrays
+from psgdsim.input_columns.arrow import arrow_files, map_table
 
 if TYPE_CHECKING:
     import numpy as np
@@ -207,21 +207,18 @@ def _channels_last(images: np.ndarray) -> np.ndarray:
 
 def _arrays_in(path: Path) -> Iterator[tuple[str, np.ndarray]]:
     """Yield the arrays in a file of numpy's, or in the files of a folder, by their names in small letters."""
-    import numpy as np
-
     if not path.is_dir():
-        try:
-            with path.open("rb") as opened, np.load(opened) as arrays:
-                yield from ((name.lower(), arrays[name]) for name in arrays.files)
-        except (OSError, ValueError, AttributeError, TypeError, EOFError, zipfile.BadZipFile) as error:
-            raise DatasetError(f"data images: {path}: expected a folder or a .npz file: {error}") from None
+        arrays = _mapped(path)
+        if not any(arrays):
+            raise DatasetError(f"data images: {path}: expected a folder or a .npz file; got no arrays with names")
+        yield from ((name.lower(), array) for name, array in arrays.items())
         return
     for file in visible_files(path):
         name = file.name.lower()
         if name == "data_batch_1":
             raise DatasetError(f"data images: {path}: expected the binary version of CIFAR; got the pickled one")
         if name.endswith(".npy"):
-            yield name, _mapped(file)
+            yield from ((name, array) for array in _mapped(file).values())
         elif "idx" in name:
             if file.suffix == ".gz" and file.with_suffix("").exists():  # as torchvision leaves them
                 continue
@@ -230,13 +227,11 @@ def _arrays_in(path: Path) -> Iterator[tuple[str, np.ndarray]]:
             yield from _cifar(file, name)
 
 
-def _mapped(file: Path) -> Any:
-    import numpy as np
-
+def _mapped(file: Path) -> dict[str, np.ndarray]:
     try:
-        return np.asarray(np.load(file, mmap_mode="r"))
-    except (OSError, ValueError, EOFError) as error:
-        raise DatasetError(f"data images: {file}: cannot be read: {error}") from None
+        return map_arrays(file)
+    except ValueError as error:
+        raise DatasetError(f"data images: {error}") from None
 
 
 def _cifar(file: Path, name: str) -> Iterator[tuple[str, np.ndarray]]:
@@ -314,7 +309,7 @@ def _in_folders(path: Path) -> _Sources:
 
 def _in_table(path: Path) -> _Sources:
     try:
-        table = read_arrow(path)
+        table = map_table(path)
     except ValueError as error:
         raise DatasetError(f"data images: {error}") from None
     pictures = next((column for column in table.columns if str(column.type).startswith("struct<bytes")), None)

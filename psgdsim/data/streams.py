@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
 MAX_LOADED: Final = 2**30
 """Rows that take more are streamed, unless a scenario says otherwise [byte]."""
+
+PART_NBYTES: Final = 2**22
 
 
 class Streamed:
@@ -40,8 +42,21 @@ def some_rows(read: Callable[[np.ndarray], np.ndarray], places: np.ndarray, *, s
         places: where each row is, integers.
         stream: whether to read them only when they are needed; None if they take more than 1 GiB.
     """
+    import numpy as np
+
     rows = Streamed(read, places)
-    return rows if stream or (stream is None and rows.nbytes > MAX_LOADED) else rows[:]
+    if stream or (stream is None and rows.nbytes > MAX_LOADED):
+        return rows
+    loaded = np.empty(rows.shape, rows.dtype)
+    for part in in_parts(len(rows), loaded[:1].nbytes):  # reading may take several times the size of its result
+        loaded[part] = rows[part]
+    return loaded
+
+
+def in_parts(num_rows: int, row_nbytes: int) -> Iterator[slice]:
+    """Yield stretches of rows that are small enough to compute with."""
+    num = 1 + PART_NBYTES // max(1, row_nbytes)
+    return (slice(first, first + num) for first in range(0, num_rows, num))
 
 
 def for_kernels(rows: np.ndarray | Streamed) -> Any:

@@ -2,33 +2,32 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+import contextlib
+import itertools
+import math
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple
 
 from pydantic import Field
 
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.paths import DataPath
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import some_rows
-from psgdsim.errors import DatasetError, nearest, shown
-from psgdsim.input_columns import NONE, is_number, read_columns
+from psgdsim.data.streams import in_parts, some_rows
+from psgdsim.data.table_store import Column, store
+from psgdsim.errors import DatasetError, shown
+from psgdsim.input_columns import check_column, read_pieces
+from psgdsim.input_columns.cells import as_numbers, is_number
 
 if TYPE_CHECKING:
     import numpy as np
-
-MAX_NBYTES: Final = 2**31
-"""The largest table [byte]."""
 
 MAX_CLASSES: Final = 100
 """Whole numbers with more different values than this are numbers, unless a scenario says otherwise."""
 
 MAX_WORDS: Final = 1000
 """How many different texts a column may have that a model sees; each becomes an input."""
-
-_DATE: Final = re.compile(r"\d{1,4}([./ -])(\d{1,2}|[A-Za-z]{3})\1\d{1,4}\b")
 
 
 @register_dataset("table")
@@ -46,7 +45,7 @@ def table(
     scale_target: bool = False,
     stream: bool | None = None,
 ) -> DatasetPart:
-    """Read a table: a CSV file in any of the forms that spreadsheets write, Parquet, or numpy's `.npz`.
+    """Read a table: a CSV file in any of the forms that spreadsheets write, Parquet, `.jsonl`, or numpy's `.npz`.
 
     Numbers are scaled to mean 0 and variance 1 over the rows to train on; a missing one is the mean. A column of texts
     becomes one input for each different text, 1 where a row has it. Rows without a target are left out. Dates such
@@ -54,7 +53,8 @@ def table(
 
     Args:
         path: the file; relative to the working directory.
-        target: the column to predict, by its title, or by its number where there are no titles; null for the last one.
+        target: the column to predict, by its title, or by its number where there are no titles; null for the last one
+            that is not left out.
         predict: `class` or `number`; null for classes if the target has texts, or at most 100 different whole numbers.
         leave_out: columns that the model does not see, such as names.
         test_share: share of the rows that is for testing.
@@ -65,44 +65,88 @@ def table(
             time series of its own.
         as_text: columns whose values are names, even if they look like numbers or dates.
         scale_target: also scale a number to predict to mean 0 and variance 1.
-        stream: whether to make inputs of the columns only when a step needs them; null if they would take more than
-            1 GiB.
+        stream: whether to read rows only when a step needs them; null if they would take more than 1 GiB.
     """
 
     def load(_seed: int) -> Dataset:
         import numpy as np
 
-        columns = _read(path, [*leave_out, *as_text, *filter(None, [target, group])])
-        wanted = target or list(columns)[-1]
-        kept = columns[wanted] != "" if columns[wanted].dtype == object else np.isfinite(columns[wanted])
-        groups = np.unique(columns[group][kept], return_inverse=True)[1] if group else np.zeros(kept.sum(), int)
-        names = [name for name in columns if name == wanted or name not in (*leave_out, group)]
-        texts = (*as_text, wanted) if predict == "class" and columns[wanted].dtype == object else as_text
-        seen = {name: _typed(columns[name][kept], f"{path}: {name}", is_text=name in texts) for name in names}
-        targets, num_outputs = _targets(seen[wanted] if window else seen.pop(wanted), predict, f"{path}: {wanted}")
+        found = _read(path, target, group, leave_out, as_text, has_classes=predict == "class")
+        values = found.values(found.target)
+        kept = np.flatnonzero(np.isfinite(values))
+        groups = _groups(found)[kept]
+        targets, num_outputs = _targets(values[kept], found, predict)
         order, sources = _windows(groups, window) if window else _single_rows(len(targets), in_order=in_order)
         train, test = np.split(order, [len(order) - round(test_share * len(order))])
         if not len(train):
             rows = f"more than {window} rows" if window else "rows"
-            raise DatasetError(f"data table: {path}: expected {rows} with a value in the column {shown(wanted)}")
+            raise found.error(f"expected {rows} with a value in the column {shown(found.target.name)}")
         if scale_target and targets.dtype == np.float32:
-            targets = _scaled(targets, train)
-        inputs = _inputs(seen, train, path)
-        first, second = (some_rows(lambda some: inputs(sources(some)), each, stream=stream) for each in (train, test))
+            mean, spread = _moments(targets[:, None], train)
+            targets = ((targets - mean) / spread).astype(np.float32)
+        seen = [each for each in found.columns if (window if each is found.target else each is not found.group)]
+        inputs = _inputs(found, seen, kept[np.sort(train)])
+        first, second = (some_rows(lambda ids: inputs(kept[sources(ids)]), ids, stream=stream) for ids in (train, test))
         return Dataset(first, targets[train], second, targets[test], num_outputs, groups[train] if group else None)
 
     return DatasetPart(load)
 
 
-def _read(path: str, named: list[str]) -> dict[str, np.ndarray]:
+class _Table(NamedTuple):
+    """The columns of a file that are needed, with their rows as `store` returns them."""
+
+    path: str
+    matrix: np.ndarray
+    columns: list[Column]
+    target: Column
+    group: Column | None
+    mark: str
+
+    def values(self, column: Column) -> np.ndarray:
+        return self.matrix.take([self.columns.index(column)], axis=1).ravel()
+
+    def error(self, message: str) -> DatasetError:
+        return DatasetError(f"data table: {self.path}: {message}")
+
+
+def _read(
+    path: str,
+    target: str | None,
+    group: str | None,
+    leave_out: Sequence[str],
+    as_text: Sequence[str],
+    *,
+    has_classes: bool,
+) -> _Table:
+    def is_wanted(name: str) -> bool:
+        return name in (target, group) or name not in leave_out
+
     try:
-        columns = read_columns(path, MAX_NBYTES)
+        pieces = read_pieces(Path(path), is_wanted)
+        first = next(pieces)
+        for name in (*leave_out, *as_text, *filter(None, [target, group])):
+            check_column(Path(path), first, name)
+        if not (names := list(filter(is_wanted, first.columns))):
+            raise ValueError(f"{path}: expected a column that is not in leave_out")
+        target = target or names[-1]
+        texts = (*as_text, group, target if has_classes else None)
+        columns = {
+            name: Column(name, "text" if name in texts else None, math.inf if name in (target, group) else MAX_WORDS)
+            for name in names
+        }
+        matrix = store(path, itertools.chain([first], pieces), list(columns.values()), columns[target])
     except ValueError as error:
         raise DatasetError(f"data table: {error}") from None
-    for name in named:
-        if name not in columns:
-            raise DatasetError(f"data table: {path}: unknown column {shown(name)}; {nearest(name, columns)}")
-    return columns
+    return _Table(path, matrix, list(columns.values()), columns[target], columns[group] if group else None, first.mark)
+
+
+def _groups(found: _Table) -> np.ndarray:
+    """Return the group of each row, numbered in the order in which they first come; rows without any are one, too."""
+    import numpy as np
+
+    if found.group is None:
+        return np.zeros(len(found.matrix), np.int32)
+    return np.nan_to_num(found.values(found.group), nan=len(found.group.codes)).astype(np.int32)
 
 
 def _single_rows(num_rows: int, *, in_order: bool) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
@@ -123,77 +167,61 @@ def _windows(groups: np.ndarray, window: int) -> tuple[np.ndarray, Callable[[np.
     return order[ages[order] >= window], lambda rows: by_group[places[rows, None] + np.arange(-window, 0)]
 
 
-def _typed(column: np.ndarray, place: str, *, is_text: bool) -> np.ndarray:
-    """Return a column with dates as numbers; one stray cell must not turn all its numbers into names."""
-    import numpy as np
-
-    if column.dtype != object:
-        return np.where(np.isnan(column), "", column.astype(str)).astype(object) if is_text else column
-    texts = [] if is_text else [text for text in dict.fromkeys(column.tolist()) if text.lower() not in ("", NONE)]
-    advice = "mend it, or name the column in as_text or leave_out"
-    if 2 * sum(map(is_number, texts)) > len(texts):
-        odd = min(texts, key=lambda text: (is_number(text), "," not in text, "." not in text))
-        expected = "numbers with one clear decimal mark" if is_number(odd) else "numbers, as in other rows"
-        raise DatasetError(f"data table: {place}: expected {expected}; got {shown(odd)}: {advice}")
-    if 2 * sum(bool(_DATE.match(text.replace("T", " "))) for text in texts) <= len(texts):
-        return column
-    seconds = {}
-    for text in texts:
-        try:
-            moment = datetime.fromisoformat(text)
-        except ValueError:
-            raise DatasetError(f"data table: {place}: expected a date as 2024-01-31; got {text!r}: {advice}") from None
-        seconds[text] = moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
-    return np.array([seconds.get(text, np.nan) for text in column])
-
-
-def _targets(values: np.ndarray, predict: str | None, place: str) -> tuple[np.ndarray, int]:
+def _targets(values: np.ndarray, found: _Table, predict: str | None) -> tuple[np.ndarray, int]:
     """Return class numbers in the order of the classes, or numbers, and how many outputs a model has for them."""
     import numpy as np
 
-    has_texts = values.dtype == object
-    if has_texts and predict == "number":
-        raise DatasetError(
-            f"data table: {place}: expected numbers; got {shown(min(values, key=is_number, default=''))}"
-        )
-    if predict == "number":
+    column = found.target
+    if column.kind == "text":
+        if predict == "number":
+            odd = min(column.codes, key=is_number, default="")
+            raise found.error(f"{column.name}: expected numbers; got {shown(odd)}")
+        names = np.array(list(column.codes), object)
+        with contextlib.suppress(ValueError):  # 2 comes before 10, and 2.0 is the same class
+            names = as_numbers(list(column.codes), found.mark)
+        names, classes = np.unique(names, return_inverse=True)
+        return classes.astype(np.int32)[values.astype(int)], len(names)
+    if predict == "number" or np.any(values % 1) or len(names := np.unique(values)) > MAX_CLASSES:
         return values.astype(np.float32), 1
-    names, classes = np.unique(values, return_inverse=True)
-    is_small = has_texts or (len(names) <= MAX_CLASSES and not np.any(names % 1))
-    if predict is None and not is_small:
-        return values.astype(np.float32), 1
-    return classes.astype(np.int32), len(names)
+    return np.searchsorted(names, values).astype(np.int32), len(names)
 
 
-def _inputs(columns: Mapping[str, np.ndarray], train: np.ndarray, path: str) -> Callable[[np.ndarray], np.ndarray]:
+def _inputs(found: _Table, seen: Sequence[Column], train: np.ndarray) -> Callable[[np.ndarray], np.ndarray]:
     """Return `(rows) -> what a model sees of each`, float32."""
     import numpy as np
 
-    if not columns:
-        raise DatasetError(f"data table: {path}: expected a column besides the target")
+    matrix, places = found.matrix, {column.name: i for i, column in enumerate(found.columns)}
+    inputs = [(places[column.name], code) for column in seen for code in _codes_seen(column)]
+    if not inputs:
+        raise found.error(f"expected a column besides the target {shown(found.target.name)}, or a window")
+    sources, codes = np.array(inputs).T
+    mean, spread = (each[sources] for each in _moments(matrix, train))
 
-    def of_column(name: str, column: np.ndarray) -> Callable[[np.ndarray], np.ndarray]:
-        if column.dtype != object:
-            scaled = _scaled(column, train).astype(np.float32)
-            return lambda rows: scaled[rows, None]
-        texts, codes = np.unique(column, return_inverse=True)
-        known = np.flatnonzero(texts != "")
-        if len(known) > MAX_WORDS:
-            raise DatasetError(
-                f"data table: {path}: the column {shown(name)} has {len(known)} different texts, such as "
-                f"{shown(texts[known[0]])}; expected at most {MAX_WORDS}: name it in leave_out"
-            )
-        return lambda rows: codes[rows, None] == known
+    def read(rows: np.ndarray) -> np.ndarray:
+        cells = matrix[rows][..., sources]
+        scaled = np.where(np.isfinite(cells), (cells - mean) / spread, 0.0)
+        return np.where(codes < 0, scaled, cells == codes).astype(np.float32, order="C")
 
-    parts = [of_column(name, column) for name, column in columns.items()]
-    return lambda rows: np.concatenate([part(rows) for part in parts], axis=-1, dtype=np.float32)
+    return read
 
 
-def _scaled(values: np.ndarray, train: np.ndarray) -> np.ndarray:
-    """Return numbers with mean 0 and variance 1 over the rows to train on, and 0 for each that is missing."""
+def _codes_seen(column: Column) -> list[int]:
+    """Return for each input of a column the code of its text; -1 for a number."""
+    return [code for _, code in sorted(column.codes.items())] if column.kind == "text" else [-1]
+
+
+def _moments(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return mean and standard deviation of each column over some rows, without what is missing; 1 instead of 0."""
     import numpy as np
 
-    known = values[train][np.isfinite(values[train])]
-    mean, spread = (known.mean(), known.std()) if len(known) else (0.0, 1.0)
-    scaled = (values - mean) / (spread or 1.0)
-    return np.where(np.isfinite(scaled), scaled, 0.0)
+    mean = np.zeros(matrix.shape[1])
+    for _ in range(2):  # the second time around the mean, for squares of dates would lose their differences
+        sums = np.zeros((3, len(mean)))
+        for part in in_parts(len(rows), mean.nbytes):
+            off = matrix[rows[part]] - mean
+            is_known = np.isfinite(off)
+            off[~is_known] = 0.0
+            sums += [is_known.sum(0), off.sum(0), (off * off).sum(0)]
+        shift, square = sums[1:] / np.maximum(sums[0], 1)
+        mean += shift
+    return mean, np.sqrt(np.where(square > shift**2, square - shift**2, 1.0))

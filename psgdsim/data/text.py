@@ -27,9 +27,6 @@ if TYPE_CHECKING:
 NUM_BYTES: Final = 256
 """Tokens there are: one for each byte."""
 
-MAX_NBYTES: Final = 2**30
-"""The largest CSV file [byte]."""
-
 PIECE_NBYTES: Final = 2**24
 """A larger text is read in pieces of about this size, and must be in UTF-8 [byte]."""
 
@@ -132,7 +129,7 @@ def _tokenizer(file: str) -> tuple[Callable[[str], np.ndarray], int]:
 def _read(path: Path, column: str | None) -> list[Iterable[str]]:
     """Return the pieces of a file, of each file in a folder, or of a table's column."""
     if column is not None:
-        return [(f"\n{cell}" if i else cell for i, cell in enumerate(read_texts(path, column, MAX_NBYTES)))]
+        return [(f"\n{cell}" if i else cell for i, cell in enumerate(read_texts(path, column)))]
     files = visible_files(path) if path.is_dir() else [path]
     if not files:
         raise DatasetError(f"{path}: expected a text file, or a folder with some; the folder is empty")

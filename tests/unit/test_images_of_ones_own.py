@@ -93,7 +93,7 @@ def test_what_is_no_image_gets_one_error(tmp_path):
         "empty": "expected a folder for each class",
         "bad": "1.png: cannot be read as a picture",
         "a.npz": "got images of shape (5, 4, 6, 3) and 4 labels",
-        "none": "expected a folder or a .npz file",
+        "none": "cannot be read: No such file",
     }.items():
         with pytest.raises(DatasetError) as raised:
             images(str(tmp_path / name)).load(0)

@@ -86,7 +86,10 @@ def test_parquet_is_read_too(tmp_path):
         ("x,x\n1,2\n", {}, "two are called 'x'"),
         ("x,y\n", {}, "expected rows below the header"),
         ("just a text\n", {}, "expected rows below the header"),
-        ("", {}, "expected a table of several columns"),
+        ("", {}, "expected a table; the file has no rows"),
+        ("y\n1\n2\n", {}, "expected a column besides the target 'y', or a window"),
+        ('x,y\n1,a\n2,"b\n3,c\n', {}, "table.csv:3: unexpected end of data"),
+        (b"\x1f\x8b\x08", {}, "table.csv: cannot be read: Compressed file ended"),
         ("x,y\n1,a\n", {"predict": "number"}, "expected numbers; got 'a'"),
         ("x,y\n1,\n", {}, "expected rows with a value in the column 'y'"),
         ("who,y\n" + "".join(f"u{i},1\n" for i in range(1001)), {}, "'who' has 1001 different texts"),
@@ -122,6 +125,11 @@ def test_a_window_has_the_past_of_its_own_series(tmp_path):
     assert data.train_groups.tolist() == [0, 1]
 
 
+def test_a_time_series_may_be_one_column(tmp_path):
+    data = read(tmp_path, "watts\n0.5\n1.5\n3.5\n", window=1)
+    assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[[-2]], [[-1]]], [1.5, 3.5])
+
+
 def test_none_is_a_word_among_words(tmp_path):
     data = read(tmp_path, "x,day,pain\n1,2024-01-01,None\nNone,None,mild\n3,2024-01-03,severe\n")
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[-1, -1], [0, 0], [1, 1]], [0, 1, 2])
@@ -140,6 +148,6 @@ def test_a_file_of_excel_for_windows_in_the_home_folder(tiny, tmp_path, monkeypa
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[-1], [1]], [1, 0])
 
 
-def test_a_compressed_file_is_called_so(tmp_path):
+def test_a_file_of_an_unknown_compression_is_called_so(tmp_path):
     with pytest.raises(DatasetError, match="it is compressed: unpack it"):
-        read(tmp_path, b"\x1f\x8b\x08")
+        read(tmp_path, b"\x28\xb5\x2f\xfd")

@@ -1,0 +1,43 @@
+"""Tables with an object of JSON in each line."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.errors import shown
+from psgdsim.input_columns.cells import Cells, Piece, Wanted, of_values
+from psgdsim.input_columns.lines import Lines, in_pieces
+
+SUFFIXES: Final = frozenset({".jsonl", ".ndjson", ".json"})
+
+
+def pieces(path: Path, is_wanted: Wanted) -> Iterator[Piece]:
+    """Yield the rows of a file; each key that some line has is a column."""
+    try:
+        lines = Lines(path)
+        names: dict[str, Any] = {}
+        for record, _ in _records(lines):
+            names |= record
+        for records in in_pieces(_records(lines)):
+            columns: dict[str, Cells] = {}
+            for name in names:
+                columns |= of_values(name, [each.get(name) for each in records]) if is_wanted(name) else [(name, ())]
+            yield Piece(columns)
+    except ValueError as error:
+        raise ValueError(f"{path}:{error}") from None
+
+
+def _records(lines: Lines) -> Iterator[tuple[dict[str, Any], int]]:
+    for number, line in enumerate(lines, start=1):
+        if line.isspace():
+            continue
+        try:
+            record = json.loads(line)
+        except (ValueError, RecursionError):
+            record = None
+        if type(record) is not dict:
+            raise ValueError(f"{number}: expected an object of JSON in each line; got {shown(line.strip())}")
+        yield record, len(line)

@@ -1,0 +1,104 @@
+"""The lines of a text file of any size, which may be compressed."""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import importlib
+import io
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import IO, Final, TypeVar
+
+from psgdsim.input_columns import cells
+from psgdsim.input_files import encoding_of, is_packed, no_text
+
+MAX_LINE: Final = 2**26
+"""The longest line [character]."""
+
+_UNPACKERS: Final = {b"\x1f\x8b": "gzip", b"BZh91AY": "bz2", b"\xfd7zXZ": "lzma"}
+"""Imported when needed: a Python may be built without them."""
+
+_BLOCK_NBYTES: Final = 2**20
+
+_T = TypeVar("_T")
+
+
+def first_bytes(path: Path) -> bytes:
+    """Return how a file begins; a `ValueError` begins with the path."""
+    try:
+        if path.exists() and not path.is_file():
+            raise ValueError("it is no regular file")
+        with path.open("rb") as file:
+            return file.read(8)
+    except (OSError, ValueError) as error:
+        raise ValueError(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
+
+
+class Lines:
+    """The lines of a file in UTF-8, UTF-16, or else Windows-1252, in which Excel saves; read anew in each loop.
+
+    Raises:
+        ValueError: it is no such file; the message is what follows `PATH:`.
+    """
+
+    def __init__(self, path: Path) -> None:
+        begin = first_bytes(path)
+        self._path = path
+        self._unpacker = next((name for mark, name in _UNPACKERS.items() if begin.startswith(mark)), "io")
+        begin = next(self._blocks())
+        self._encoding = encoding_of(begin)
+        if (problem := self._problem(self._encoding, begin)) is not None:
+            if self._encoding != "utf-8" or b"\0" in begin or is_packed(begin) or self._problem("cp1252", begin):
+                raise ValueError(problem)
+            self._encoding = "cp1252"
+
+    def __iter__(self) -> Iterator[str]:
+        with self._open() as file, io.TextIOWrapper(file, self._encoding) as text:
+            while line := text.readline(MAX_LINE):
+                if len(line) == MAX_LINE:
+                    raise ValueError(f"it has a line of {MAX_LINE} characters or more")
+                yield line
+
+    @contextlib.contextmanager
+    def _open(self) -> Iterator[IO[bytes]]:
+        try:
+            with importlib.import_module(self._unpacker).open(self._path, "rb") as file:
+                yield file
+        except Exception as error:  # each compression has errors of its own
+            raise ValueError(f" cannot be read: {error}") from None
+
+    def _blocks(self) -> Iterator[bytes]:
+        """Yield the content; the last block is empty."""
+        with self._open() as file:
+            while block := file.read(_BLOCK_NBYTES):
+                yield block
+        yield b""
+
+    def _problem(self, encoding: str, begin: bytes) -> str | None:
+        """Return the first place that is not in an encoding: one letter in the last line may tell which it is."""
+        decoder, line, column = codecs.getincrementaldecoder(encoding)(), 1, 1
+        for block in self._blocks():
+            odd = None
+            try:
+                text = decoder.decode(block, final=not block)
+            except UnicodeDecodeError as error:
+                text, odd = error.object[: error.start].decode(encoding, errors="replace"), error.object[error.start]
+            line += text.count("\n")
+            column = len(text) - text.rfind("\n") if "\n" in text else column + len(text)
+            if odd is not None:
+                return f"{line}:{column}: {no_text(odd, begin)}"
+        return None
+
+
+def in_pieces(rows: Iterable[tuple[_T, int]]) -> Iterator[list[_T]]:
+    """Yield rows, which come with their size in the file [byte], some at a time."""
+    piece, total = [], 0
+    for row, nbytes in rows:
+        piece.append(row)
+        total += nbytes
+        if total >= cells.PIECE_NBYTES:
+            yield piece
+            piece, total = [], 0
+    if piece:
+        yield piece
