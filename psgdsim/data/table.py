@@ -103,7 +103,8 @@ class _Table(NamedTuple):
     mark: str
 
     def values(self, column: Column) -> np.ndarray:
-        return self.matrix.take([self.columns.index(column)], axis=1).ravel()
+        values: np.ndarray = self.matrix[:, self.columns.index(column)].copy()
+        return values
 
     def error(self, message: str) -> DatasetError:
         return DatasetError(f"data table: {self.path}: {message}")

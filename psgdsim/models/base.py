@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import jax
 
 Params = Any
-StateKept = Literal["recomputed", "shared"]
+StateKept = Literal["auto", "recomputed", "shared"]
 
 STATE: Final = "state"
 """The key of a model's state among its parameters."""
@@ -87,7 +87,8 @@ class Model:
             as the running means of batch normalisation. Its parameters are a dict with the state under `"state"`, and
             it has no stages.
         state: `recomputed`, the state is neither kept nor sent, and each evaluation finds it anew from training rows;
-            `shared`, it travels with the parameters, and is averaged whenever the strategy averages.
+            `shared`, it travels with the parameters, and is averaged whenever the strategy averages; `auto`, as the
+            strategy says (`Strategy.averages_state`).
         state_batches: from how many batches a state is recomputed; enough for running means to forget their start.
     """
 
@@ -102,7 +103,7 @@ class Model:
     is_language: bool = False
     noisy_apply: Callable[[Params, jax.Array, jax.Array], jax.Array] | None = None
     stateful_apply: Callable[[Params, jax.Array, jax.Array], tuple[jax.Array, Any]] | None = None
-    state: StateKept = "recomputed"
+    state: StateKept = "auto"
     state_batches: int = 1000
 
     def __post_init__(self) -> None:

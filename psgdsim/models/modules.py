@@ -29,7 +29,7 @@ _Started = tuple[Params, Any, Callable[..., tuple[Any, Any]]]
 """Parameters, state, and `(params, state, inputs, key) -> (outputs, state)`; the key is None in an evaluation."""
 
 
-def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: StateKept = "recomputed") -> Model:
+def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
     """Return a module of `flax.linen` as a model.
 
     An argument `train`, `training`, `is_training` or `deterministic` of its `__call__` is set. Collections other than
@@ -54,7 +54,7 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
     return _model(start, predict, state)
 
 
-def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateKept = "recomputed") -> Model:
+def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
     """Return a module of `flax.nnx` as a model; its `train()` or `eval()` is called, and its streams get new keys.
 
     Args:
@@ -84,7 +84,7 @@ def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateK
     return _model(start, predict, state)
 
 
-def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: StateKept = "recomputed") -> Model:
+def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
     """Return a module of equinox as a model.
 
     It gets one row at a time, along the axis `batch`; then its state, if it has one, and `key`, if it takes one.
@@ -121,7 +121,7 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
     return _model(start, predict, state)
 
 
-def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: StateKept = "recomputed") -> Model:
+def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
     """Return a function that uses modules of haiku as a model.
 
     Args:

@@ -33,7 +33,7 @@ def resnet(
     width: Width = 16,
     groups: Annotated[int, Field(ge=1, le=1024)] = 8,
     norm: Literal["group", "batch"] = "group",
-    state: StateKept = "recomputed",
+    state: StateKept = "auto",
     dtype: Precision = "float32",
 ) -> Model:
     """Classify images with a residual network, as those for CIFAR-10.
@@ -55,7 +55,8 @@ def resnet(
         groups: into how many groups channels are normalised.
         norm: `group`, over some channels of each image; `batch`, over each channel of a worker's rows.
         state: of `batch`. `recomputed`, statistics are not sent, and each evaluation finds them anew from training
-            rows; `shared`, running means travel with the parameters, and are averaged whenever the strategy averages.
+            rows; `shared`, running means travel with the parameters, and are averaged whenever the strategy averages;
+            `auto`, as the strategy says.
         dtype: type of the parameters and of the arithmetic; `mixed` keeps float32 parameters and computes in bfloat16.
     """
     if depth % 6 != 2:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from psgdsim.codecs.shapes import check_functions
@@ -18,6 +18,7 @@ from psgdsim.scenario.calibration import Clock, resolve_compute
 from psgdsim.scenario.changes import Change
 from psgdsim.scenario.faults import Fault, with_byzantine_workers
 from psgdsim.scenario.memory import check_memory
+from psgdsim.scenario.misfits import fitting_state
 from psgdsim.scenario.schema import Interval, Scenario
 from psgdsim.schedule import Schedule
 from psgdsim.strategies.base import Strategy
@@ -183,6 +184,8 @@ def read_files(scenario: Scenario) -> None:
 def _model(scenario: Scenario, dataset: Dataset) -> Model:
     """Return the model, with parameters that any message can carry."""
     model: Model = scenario.model.build()
+    if model.stateful_apply is not None and model.state == "auto":
+        model = replace(model, state=fitting_state(scenario))
     try:
         return plain(model, dataset.input_shape, dataset.num_outputs)
     except ValueError as error:

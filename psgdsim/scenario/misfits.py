@@ -8,13 +8,11 @@ from typing import TYPE_CHECKING, Final
 from psgdsim.scenario.document import Path
 
 if TYPE_CHECKING:
+    from psgdsim.models.base import StateKept
     from psgdsim.scenario.schema import Scenario
 
 KEEP_STATE: Final = ("identity", "cast", "layers")
 """Codecs that leave variances positive, or can be told to."""
-
-DISTORT_STATE: Final = ("demo", "laq", "one_bit_adam", "sparse_loco")
-"""Strategies that compress by themselves."""
 
 
 def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
@@ -38,11 +36,22 @@ def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
             f"{scenario.optimizer.kind!r} needs whole arrays: expected one server; got {strategy.num_servers}",
         )
     if scenario.model.build().has_shared_state:
-        reasons = {
-            "servers that each have a shard cannot tell it from the parameters": strategy.is_sharded,
-            f"it is not that of the average at which {scenario.optimizer.kind!r} is evaluated": optimizer.to_average,
-            f"codec {scenario.codec.kind!r} would distort it": scenario.codec.kind not in KEEP_STATE,
-            f"strategy {scenario.strategy.kind!r} would distort it": scenario.strategy.kind in DISTORT_STATE,
-        }
-        for reason in filter(reasons.get, reasons):
-            yield ("model",), f"expected the state 'recomputed'; got 'shared', but {reason}"
+        for reason in _against_sharing(scenario):
+            yield ("model",), f"expected the state 'auto' or 'recomputed'; got 'shared', but {reason}"
+
+
+def fitting_state(scenario: Scenario) -> StateKept:
+    """Return what the state `auto` of a model stands for: what the strategy says, if no other part is in the way."""
+    is_averaged = scenario.strategy.build().averages_state and scenario.codec.build().is_identity
+    return "shared" if is_averaged and not _against_sharing(scenario) else "recomputed"
+
+
+def _against_sharing(scenario: Scenario) -> list[str]:
+    """Return why a model's state cannot travel with its parameters."""
+    optimizer, codec = scenario.optimizer, scenario.codec
+    reasons = {
+        "servers that each have a shard cannot tell it from the parameters": scenario.strategy.build().is_sharded,
+        f"it is not that of the average at which {optimizer.kind!r} is evaluated": optimizer.build().to_average,
+        f"codec {codec.kind!r} would distort it": codec.kind not in KEEP_STATE,
+    }
+    return [reason for reason, holds in reasons.items() if holds]

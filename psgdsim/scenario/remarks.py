@@ -160,6 +160,15 @@ def _kinds(spec: PartSpec) -> Iterator[str]:
         yield from _kinds(inner)
 
 
+def _state_not_averaged(experiment: Experiment) -> str | None:
+    if not experiment.task.model.has_shared_state or experiment.strategy.averages_state:
+        return None
+    return (
+        f"model: its state is shared, but strategy {experiment.scenario.strategy.kind!r} does not just average it, so "
+        "evaluations may be wrong or NaN: use the state 'auto'"
+    )
+
+
 REMARKS: Final[tuple[Remark, ...]] = (
     _names_almost_alike,
     _is_one_of_many,
@@ -168,6 +177,7 @@ REMARKS: Final[tuple[Remark, ...]] = (
     compute_of_any_batch,
     _unequal_weights,
     _vectors_for_matrices,
+    _state_not_averaged,
 )
 """Each looks at an experiment before it is run, and returns a line that names the key and what to write, or None."""
 
@@ -186,7 +196,7 @@ def divergence(experiment: Experiment, outcome: Outcome) -> str | None:
         return None
     rows = (row for report in outcome.reports for row in report.rows)
     odd = [(row["step"], row["rank"]) for row in rows if not _is_finite(row.get("loss"))]
-    if where == _EVALUATION and not odd and experiment.scenario.model.build().has_shared_state:
+    if where == _EVALUATION and not odd and experiment.task.model.has_shared_state:
         return "the evaluation is NaN, but the training is not: a shared variance may be negative; use state recomputed"
     since = f", since step {min(odd)[0]} of rank {min(odd)[1]}" if odd else ""
     advice = (

@@ -93,7 +93,14 @@ def all_reduce(
     plan = _Plan(addition, redundancy, assignment, accumulation, bucket_size, double_buffer, round_time, extra_bytes)
     is_spmd = addition.is_spmd and redundancy == accumulation == 1 and bucket_size is None and not double_buffer
     is_spmd = is_spmd and extra_bytes is None
-    return Strategy(plan.work, plan.check, plan.num_blocks, is_spmd=is_spmd, evaluates_average=True)
+    return Strategy(
+        plan.work,
+        plan.check,
+        plan.num_blocks,
+        is_spmd=is_spmd,
+        evaluates_average=True,
+        averages_state=not double_buffer,
+    )
 
 
 def _zeros(num: int) -> Any:

@@ -81,6 +81,9 @@ class Strategy:
             find out what comes of them without running them.
         evaluates_average: whether `checkpoint` gets what `Task.evaluated` returns, as schedule-free optimizers need it.
         needs_sgd: whether it keeps an optimizer's moments by itself, so that the scenario's must be `sgd`.
+        averages_state: whether a model's state, such as the statistics of batch normalisation, travels with its
+            parameters; otherwise it stays local. That suits programs that take means of models or of fresh gradients,
+            and step with `Task.apply`: anything else may make a variance negative.
 
     Raises:
         ValueError: there is a `server` but no `num_servers`, or the reverse.
@@ -104,6 +107,7 @@ class Strategy:
     as_they_come: AsTheyCome | None = None
     evaluates_average: bool = False
     needs_sgd: bool = False
+    averages_state: bool = False
 
     def __post_init__(self) -> None:
         if (self.server is not None) != (self.num_servers > 0):

@@ -86,6 +86,7 @@ def coded_shuffle(
         summarize,
         is_bitwise=True,
         evaluates_average=True,
+        averages_state=True,
         needs_all="each group decodes with packets of all its members",
     )
 

@@ -95,7 +95,8 @@ def fedavg(
         if aggregation is not None:
             aggregation.check(math.ceil(rounds.quorum * clients.num_active(world_size)))
 
-    return replace(federated(clients, lambda node, task: RoundServer(node, task, clients, rounds).run()), check=check)
+    strategy = federated(clients, lambda node, task: RoundServer(node, task, clients, rounds).run())
+    return replace(strategy, check=check, averages_state=not (proximal or control_variates))
 
 
 def federated(clients: Clients, server: Program) -> Strategy:

@@ -92,7 +92,7 @@ def d_psgd(
             if not await node.checkpoint(step, [state.params], (state, mixer.memory)):
                 return
 
-    return Strategy(worker, check, is_replicated=False)
+    return Strategy(worker, check, is_replicated=False, averages_state=mix == "after_step")
 
 
 class _Mixer(Remembers):

@@ -120,6 +120,7 @@ def gradient_coding(
         is_lock_step=False,
         survives_loss=bool(tolerated),
         evaluates_average=True,
+        averages_state=code not in ("stochastic", "bernoulli"),
     )
 
 

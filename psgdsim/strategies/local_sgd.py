@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal, NamedTuple, Protocol
 from pydantic import Field
 
 from psgdsim.compilation import lazy_jit
+from psgdsim.models.base import split_state
 from psgdsim.node import Kernel, Node
 from psgdsim.strategies.addition import Addition, Algorithm, Averager
 from psgdsim.strategies.base import Program, Strategy, register_strategy
@@ -130,7 +131,7 @@ def local_sgd(
     """
     addition = Addition(algorithm, group_size, segments)
     program = Rounds(period, buffers, addition, post_local).program(take_mean)
-    return Strategy(program, addition.check, is_spmd=addition.is_spmd)
+    return Strategy(program, addition.check, is_spmd=addition.is_spmd, averages_state=True)
 
 
 # --- the worker ---------------------------------------------------------------------------------------------------
@@ -197,9 +198,19 @@ class _Worker(Remembers):
             change, moved = change
             means = await node.compute(MOVE, self._base[1], moved)
             opt_state = await node.compute(WITH_FLOATS, opt_state, means)
-        self._synced = await self._outer(node, self._task, self._state, self._synced, change)
+        self._synced = await self._outer_step(change)
         self._state = self._state._replace(params=self._synced.start, opt_state=opt_state)
         self._base = await self._shared()
+
+    async def _outer_step(self, change: Any) -> Synced:
+        """Apply the mean change; a model's state becomes the mean, for a momentum would make variances negative."""
+        node, task, before = self._node, self._task, self._synced
+        if not task.model.has_shared_state:
+            return await self._outer(node, task, self._state, before, change)
+        start, model, moved = await node.compute(WITHOUT_STATE, before.start, before.model, change)
+        after = await self._outer(node, task, self._state, Synced(start, model, before.memory), moved)
+        start, model = await node.compute(WITH_MEAN_STATE, before.start, change, after.start, after.model)
+        return Synced(start, model, after.memory)
 
     async def _shared(self) -> Any:
         """Return what is averaged."""
@@ -243,6 +254,17 @@ def _with_floats(tree: Any, floats: Any) -> Any:
     return jax.tree.map(lambda leaf: next(rest) if _is_float(leaf) else leaf, tree)
 
 
+def _without_state(*trees: Any) -> list[Any]:
+    return [split_state(tree)[0] for tree in trees]
+
+
+def _with_mean_state(before: Any, change: Any, *trees: Any) -> list[Any]:
+    mean = _move(split_state(before)[1], split_state(change)[1])
+    return [tree | mean for tree in trees]
+
+
+WITHOUT_STATE = Kernel("without_state", lazy_jit(_without_state))
+WITH_MEAN_STATE = Kernel("with_mean_state", lazy_jit(_with_mean_state))
 MOVE = Kernel("move", lazy_jit(_move))
 DIFFERENCE = Kernel("difference", lazy_jit(_difference))
 FLOATS = Kernel("floats", lazy_jit(_floats))

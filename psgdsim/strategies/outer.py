@@ -70,7 +70,7 @@ def slow_mo(
         params, memory = await node.compute(SLOW_MOMENTUM, before.model, memory, change, *settings)
         return Synced(params, params, (memory, now))
 
-    return Strategy(Rounds(period, buffers, addition).program(step), addition.check)
+    return Strategy(Rounds(period, buffers, addition).program(step), addition.check, averages_state=True)
 
 
 @register_strategy("bmuf")
@@ -114,7 +114,7 @@ def bmuf(
         settings = block_learning_rate, momentum, ahead
         return Synced(*await node.compute(BLOCK_MOMENTUM, before.model, memory, change, *settings))
 
-    return Strategy(Rounds(period, buffers, addition).program(step), addition.check)
+    return Strategy(Rounds(period, buffers, addition).program(step), addition.check, averages_state=True)
 
 
 @register_strategy("diloco")
@@ -167,7 +167,7 @@ def diloco(
             raise ValueError(f"replicas: expected a divisor of world_size ({world_size}); got {replicas}")
 
     inner = step_alone if replicas == 1 else _step_of_replicas(replicas)
-    return Strategy(Rounds(period, "maintain", addition, inner=inner).program(outer.step), check)
+    return Strategy(Rounds(period, "maintain", addition, inner=inner).program(outer.step), check, averages_state=True)
 
 
 @dataclass(frozen=True)

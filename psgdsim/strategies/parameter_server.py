@@ -212,6 +212,7 @@ def parameter_server(
         awaits_lost=on_peer_loss == "wait",
         needs_all=_needs(sync, servers, on_peer_loss),
         is_sharded=servers > 1,
+        averages_state=sync in ("bsp", *RESTARTING) and servers == 1 and downlink is None,
         is_spmd=not is_led and servers == 1 and aggregation is None,
         as_they_come=AsTheyCome(delay_compensation) if sync == "async" and downlink is None else None,
     )

@@ -14,6 +14,12 @@ TWINS = {
         "strategy": {"kind": "diloco", "period": 2, "algorithm": "broadcast"},
         "codec": {"layers": ROTATED},
     },
+    "a state past an outer optimizer": {
+        "strategy": {"kind": "diloco", "period": 2, "outer_optimizer": {"kind": "adam", "learning_rate": 0.01}},
+        "plugins": ["library_models"],
+        "model": {"kind": "centred_for_test"},
+        "data": {"kind": "table"},
+    },
     "schedule-free, a state, streamed rows": {
         "optimizer": {"kind": "schedule_free"},
         "strategy": {"kind": "all_reduce"},

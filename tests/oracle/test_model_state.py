@@ -17,6 +17,7 @@ from psgdsim.models.layers import cross_entropy
 from psgdsim.models.plain import plain
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.remarks import remarks
 
 DATA = {"kind": "synthetic_classification", "num_features": 4, "num_samples": 96}
 SOURCE = "a loop over the batches"
@@ -35,6 +36,8 @@ WAYS = {
     "as one gradient": {"execution": "batched"},
     "on a server": {"strategy": {"kind": "parameter_server"}},
     "local between rounds": {"strategy": {"kind": "local_sgd", "period": 2}},
+    "past an outer momentum": {"strategy": {"kind": "diloco", "period": 2}},
+    "past a block momentum": {"strategy": {"kind": "bmuf", "period": 2, "nesterov": True}},
 }
 
 
@@ -60,7 +63,6 @@ def test_a_recomputed_state_is_not_sent_and_is_that_of_the_data(tiny):
     ("changes", "error"),
     [
         ({"codec": {"kind": "terngrad"}}, "codec 'terngrad' would distort it"),
-        ({"strategy": {"kind": "demo"}}, "strategy 'demo' would distort it"),
         ({"strategy": {"kind": "parameter_server", "servers": 2}}, "cannot tell it from the parameters"),
         ({"optimizer": {"kind": "schedule_free"}}, "not that of the average"),
         ({"model": {"kind": "centred_for_test", "state": "shard"}}, "did you mean 'shared'"),
@@ -68,7 +70,46 @@ def test_a_recomputed_state_is_not_sent_and_is_that_of_the_data(tiny):
 )
 def test_what_would_spoil_a_shared_state_is_refused(changes, error, tiny):
     with pytest.raises(ScenarioError, match=error):
-        from_dict({**tiny, "model": {"kind": "centred_for_test"}, **changes})
+        from_dict({**tiny, "model": {"kind": "centred_for_test", "state": "shared"}, **changes})
+
+
+@pytest.mark.parametrize(
+    ("state", "changes", "is_sent", "is_warned"),
+    [
+        ("auto", {}, True, False),
+        ("auto", {"strategy": {"kind": "asgd"}}, False, False),
+        ("auto", {"strategy": {"kind": "fedavg", "proximal": 0.1}}, False, False),
+        ("auto", {"codec": {"kind": "terngrad"}}, False, False),
+        ("auto", {"optimizer": {"kind": "schedule_free"}}, False, False),
+        ("recomputed", {}, False, False),
+        ("shared", {"strategy": {"kind": "demo"}}, True, True),
+    ],
+)
+def test_the_strategy_says_whether_a_state_is_sent_unless_the_model_does(state, changes, is_sent, is_warned, tiny):
+    experiment = build(from_dict({**tiny, "model": {"kind": "centred_for_test", "state": state}, **changes}))
+    assert ("state" in jax.eval_shape(lambda: experiment.task.init.function(0, None).params)) == is_sent
+    assert any("does not just average it" in line for line in remarks(experiment)) == is_warned
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "strategy",
+    [
+        {"kind": "coded_shuffle", "redundancy": 2},
+        {"kind": "gradient_coding", "stragglers": 1, "code": "cyclic_repetition"},
+        {"kind": "parameter_server", "sync": "k_batch_sync", "k": 3},
+        {"kind": "slow_mo", "period": 2},
+        {"kind": "des_loc", "period": 2},
+        {"kind": "d_psgd", "mix": "after_step"},
+        {"kind": "fedavg", "local_epochs": 1, "full_batch": True, "server_optimizer": {"kind": "adam"}},
+    ],
+    ids=lambda strategy: strategy["kind"],
+)
+def test_where_all_rows_are_zero_an_averaged_state_decays_as_that_of_one_worker(strategy, tiny, tmp_path):
+    (tmp_path / "a.csv").write_text("0,0\n0,1\n" * 60)
+    tiny |= {"model": {"kind": "centred_for_test"}, "data": {"kind": "table", "path": str(tmp_path / "a.csv")}}
+    params = psgdsim.run({**tiny, "strategy": strategy}, out=tmp_path / "run").params
+    assert params["state"].item() == pytest.approx(5 * 0.9**4, rel=1e-5)
 
 
 def drawn(model, *shapes):

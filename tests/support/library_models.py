@@ -53,14 +53,14 @@ def haiku(state):
 
 
 @models.register_model("library_for_test")
-def module(library: str, state: str = "shared", dtype: str = "float32") -> models.Model:
+def module(library: str, state: str = "auto", dtype: str = "float32") -> models.Model:
     """Classify with a module of a library."""
     make = {"flax.linen": linen, "flax.nnx": nnx, "equinox": equinox, "haiku": haiku}[library]
     return models.in_precision(make(state), dtype)
 
 
 @models.register_model("centred_for_test")
-def centred(state: str = "shared") -> models.Model:
+def centred(state: str = "auto") -> models.Model:
     """Classify rows less their mean."""
 
     def init(key, shape, outputs):

@@ -65,7 +65,9 @@ def des_loc(
         by_path = dict(zip(due, means, strict=True))
         return state._replace(opt_state=jax.tree_util.tree_map_with_path(by_path.get, state.opt_state))
 
-    return Strategy(Rounds(period, "maintain", addition, inner=inner).program(take_mean), addition.check)
+    return Strategy(
+        Rounds(period, "maintain", addition, inner=inner).program(take_mean), addition.check, averages_state=True
+    )
 
 
 def _fields(opt_state: Any, names: set[str]) -> dict[Any, Any]:
