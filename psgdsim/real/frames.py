@@ -8,10 +8,14 @@ from typing import Any, NamedTuple
 
 from psgdsim import wire
 from psgdsim.node import snapshot
+from psgdsim.real import arithmetic
 from psgdsim.real.connection import Parts, Write
 
 _IN_THREAD_NBYTES = 2**24
 """Larger payloads are packed in a thread, so that the loop stays free."""
+
+_FROM_DEVICE_NBYTES = 2**20
+"""The same on an accelerator, where packing copies: at 10 GB/s this takes about as long as passing work to a thread."""
 
 
 class Frame(NamedTuple):
@@ -46,6 +50,6 @@ def pack(payload: Any, tag: str, *, src: int, group: int, phase: int) -> Frame:
     wire.check_tag(tag)
     nbytes, payload_nbytes = wire.nbytes(payload), wire.tensor_nbytes(payload)
     make = partial(wire.pack_parts, snapshot(payload), src=src, tag=tag, group=group, phase=phase)
-    is_large = payload_nbytes > _IN_THREAD_NBYTES
+    is_large = payload_nbytes > (_IN_THREAD_NBYTES if arithmetic.is_on_host() else _FROM_DEVICE_NBYTES)
     parts: Parts = asyncio.get_running_loop().run_in_executor(None, make) if is_large else make()
     return Frame(parts, tag, nbytes, payload_nbytes)
