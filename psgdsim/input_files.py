@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import os
+import re
 from pathlib import Path
 from typing import Final
 
@@ -12,8 +13,10 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-_PACKED: Final = (b"\x1f\x8b", b"PK\x03\x04", b"BZh91AY", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
-"""How files of gzip, zip, bzip2, xz and zstd begin."""
+_PACKED: Final = re.compile(
+    rb"(?P<gzip>\x1f\x8b)|(?P<bz2>BZh[1-9]1AY)|(?P<lzma>\xfd7zXZ)|(?P<zip>PK\x03\x04)|(?P<zstd>\x28\xb5\x2f\xfd)"
+)
+"""How compressed files begin."""
 
 _BEGIN: Final = 64
 
@@ -67,18 +70,18 @@ def decode(data: bytes) -> str:
     except UnicodeDecodeError as error:
         before = data[: error.start].decode(encoding, errors="replace")
         line, column = before.count("\n") + 1, len(before) - (before.rfind("\n") + 1) + 1
-        raise ValueError(f"{line}:{column}: {no_text(data[error.start], data)}") from None
+        raise ValueError(f"{line}:{column}: {undecodable(data[error.start], data)}") from None
 
 
-def no_text(byte: int, begin: bytes) -> str:
+def undecodable(byte: int, begin: bytes) -> str:
     """Return the message for a byte that cannot be decoded, in a file that begins so."""
-    advice = "it is compressed: unpack it, or save it as text" if is_packed(begin) else "save the file as UTF-8"
+    advice = "it is compressed: unpack it, or save it as text" if compression_of(begin) else "save the file as UTF-8"
     return f"expected text in UTF-8; got the byte 0x{byte:02x}: {advice}"
 
 
-def is_packed(begin: bytes) -> bool:
-    """Whether a file that begins so is compressed."""
-    return begin.startswith(_PACKED)
+def compression_of(begin: bytes) -> str | None:
+    """Return how a file that begins so is compressed, if it is."""
+    return found.lastgroup if (found := _PACKED.match(begin)) else None
 
 
 def encoding_of(begin: bytes) -> str:

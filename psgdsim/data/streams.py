@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.input_columns import cells
+
 if TYPE_CHECKING:
     import numpy as np
 
 MAX_LOADED: Final = 2**30
 """Rows that take more are streamed, unless a scenario says otherwise [byte]."""
-
-PART_NBYTES: Final = 2**22
 
 
 class Streamed:
@@ -48,14 +48,14 @@ def some_rows(read: Callable[[np.ndarray], np.ndarray], places: np.ndarray, *, s
     if stream or (stream is None and rows.nbytes > MAX_LOADED):
         return rows
     loaded = np.empty(rows.shape, rows.dtype)
-    for part in in_parts(len(rows), loaded[:1].nbytes):  # reading may take several times the size of its result
-        loaded[part] = rows[part]
+    for some in stretches(len(rows), loaded[:1].nbytes):  # reading may take several times the size of its result
+        loaded[some] = rows[some]
     return loaded
 
 
-def in_parts(num_rows: int, row_nbytes: int) -> Iterator[slice]:
+def stretches(num_rows: int, row_nbytes: int) -> Iterator[slice]:
     """Yield stretches of rows that are small enough to compute with."""
-    num = 1 + PART_NBYTES // max(1, row_nbytes)
+    num = 1 + cells.PIECE_NBYTES // max(1, row_nbytes)
     return (slice(first, first + num) for first in range(0, num_rows, num))
 
 

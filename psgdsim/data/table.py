@@ -14,7 +14,7 @@ from pydantic import Field
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.paths import DataPath
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import in_parts, some_rows
+from psgdsim.data.streams import some_rows, stretches
 from psgdsim.data.table_store import Column, store
 from psgdsim.errors import DatasetError, shown
 from psgdsim.input_columns import check_column, read_pieces
@@ -81,6 +81,11 @@ def table(
         if not len(train):
             rows = f"more than {window} rows" if window else "rows"
             raise found.error(f"expected {rows} with a value in the column {shown(found.target.name)}")
+        if num_outputs == 1 and targets.dtype == np.int32:
+            raise found.error(
+                f"{found.target.name}: expected two classes or more; all rows have the same one, or none: in CSV, "
+                "cells such as -, ? and NA are missing values"
+            )
         if scale_target and targets.dtype == np.float32:
             mean, spread = _moments(targets[:, None], train)
             targets = ((targets - mean) / spread).astype(np.float32)
@@ -103,8 +108,7 @@ class _Table(NamedTuple):
     mark: str
 
     def values(self, column: Column) -> np.ndarray:
-        values: np.ndarray = self.matrix[:, self.columns.index(column)].copy()
-        return values
+        return self.matrix[:, self.columns.index(column)].copy()
 
     def error(self, message: str) -> DatasetError:
         return DatasetError(f"data table: {self.path}: {message}")
@@ -147,7 +151,7 @@ def _groups(found: _Table) -> np.ndarray:
 
     if found.group is None:
         return np.zeros(len(found.matrix), np.int32)
-    return np.nan_to_num(found.values(found.group), nan=len(found.group.codes)).astype(np.int32)
+    return np.asarray(np.nan_to_num(found.values(found.group), nan=len(found.group.codes)), np.int32)
 
 
 def _single_rows(num_rows: int, *, in_order: bool) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
@@ -218,8 +222,8 @@ def _moments(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarr
     mean = np.zeros(matrix.shape[1])
     for _ in range(2):  # the second time around the mean, for squares of dates would lose their differences
         sums = np.zeros((3, len(mean)))
-        for part in in_parts(len(rows), mean.nbytes):
-            off = matrix[rows[part]] - mean
+        for some in stretches(len(rows), mean.nbytes):
+            off = matrix[rows[some]] - mean
             is_known = np.isfinite(off)
             off[~is_known] = 0.0
             sums += [is_known.sum(0), off.sum(0), (off * off).sum(0)]

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 Kind = Literal["number", "date", "text"]
 
+_ADVICE: Final = "mend it, or name the column in as_text or leave_out"
 _DATE: Final = re.compile(r"\d{1,4}([./ -])(\d{1,2}|[A-Za-z]{3})\1\d{1,4}\b")
 
 
@@ -53,7 +54,7 @@ class Column:
         try:
             return as_numbers(cells, piece.mark) if self.kind == "number" else _seconds(as_texts(cells))
         except ValueError as error:
-            raise ValueError(f"{self.name}: {error}: mend it, or name the column in as_text or leave_out") from None
+            raise ValueError(f"{self.name}: {error}: {_ADVICE}") from None
 
     def _coded(self, texts: Sequence[str], no_text: frozenset[str]) -> np.ndarray:
         import numpy as np
@@ -122,6 +123,7 @@ def store(path: str, pieces: Iterable[Piece], columns: Sequence[Column], target:
 def _encoded(path: str, pieces: Iterable[Piece], columns: Sequence[Column], target: Column) -> Iterator[np.ndarray]:
     import numpy as np
 
+    guessed = [column for column in columns if column.kind is None]
     for piece in pieces:
         try:
             targets = target.encode(piece)
@@ -133,3 +135,7 @@ def _encoded(path: str, pieces: Iterable[Piece], columns: Sequence[Column], targ
         for column in columns:
             column.num_blank += len(rows) if column.kind is None else 0
         yield rows
+    for column in guessed:  # in a sorted file, a stray word may fill the first piece
+        if (kind := _kind_of(list(column.codes))) in ("number", "date"):
+            odd = min(column.codes, key=lambda text: _kind_of([text]) != "text")
+            raise ValueError(f"{path}: {column.name}: expected {kind}s, as in other rows; got {shown(odd)}: {_ADVICE}")

@@ -26,10 +26,7 @@ def read_pieces(path: Path, is_wanted: Wanted) -> Iterator[Piece]:
     for piece in _reader(path)(path, is_wanted):
         names = names or set(piece.columns)
         if odd := names ^ set(piece.columns):
-            raise ValueError(
-                f"{path}: expected the same columns in all rows, and lists of one length; only some have "
-                f"{shown(min(odd))}"
-            )
+            raise ValueError(f"{path}: expected the same columns in all files; only some have {shown(min(odd))}")
         yield piece
     if not names:
         raise ValueError(f"{path}: expected some rows; there are none")

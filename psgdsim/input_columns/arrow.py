@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.input_columns import cells
-from psgdsim.input_columns.cells import Cells, Piece, Wanted, of_values
+from psgdsim.input_columns.cells import Cells, Piece, Wanted, has_long_ids, of_values
 from psgdsim.input_columns.lines import first_bytes
 
 _PARQUET: Final = b"PAR1"
@@ -19,27 +20,40 @@ BEGINS: Final = (_PARQUET, _FEATHER, b"\xff\xff\xff\xff")
 
 def pieces(path: Path, is_wanted: Wanted) -> Iterator[Piece]:
     """Yield the rows of a file, or of a folder's `arrow_files`, without the index of pandas."""
+
+    @functools.cache
+    def first_of(name: str) -> Any:
+        columns = (batch[name].drop_null() for batch in _batches(path) if name in batch.schema.names)
+        return next((column[0].as_py() for column in columns if len(column)), None)
+
+    def piece(batch: Any) -> Piece:
+        columns: dict[str, Cells] = {}
+        for name, column in zip(batch.schema.names, batch.columns, strict=True):
+            if not name.startswith("__index_level_"):
+                columns |= _of_column(name, column, first_of) if is_wanted(name) else [(name, ())]
+        return Piece(columns)
+
     for batch in _batches(path):
         num = 1 + len(batch) * cells.PIECE_NBYTES // (1 + batch.nbytes)
-        for first in range(0, len(batch), num):
-            columns: dict[str, Cells] = {}
-            for name, column in zip(batch.schema.names, batch.slice(first, num).columns, strict=True):
-                if not name.startswith("__index_level_"):
-                    columns |= _of_column(name, column) if is_wanted(name) else [(name, ())]
-            yield Piece(columns)
+        try:
+            yield from (piece(batch.slice(at, num)) for at in range(0, len(batch), num))
+        except ValueError as error:
+            raise ValueError(f"{path}:{error}") from None
 
 
-def _of_column(name: str, column: Any) -> Iterator[tuple[str, Cells]]:
+def _of_column(name: str, column: Any, first_of: Callable[[str], Any]) -> Iterator[tuple[str, Cells]]:
     from pyarrow import types
 
+    column = column.dictionary_decode() if types.is_dictionary(column.type) else column
+    column = column.cast("int64") if types.is_duration(column.type) else column
     kinds = types.is_integer, types.is_floating, types.is_boolean, types.is_decimal, types.is_null
-    held = column.type.value_type if types.is_dictionary(column.type) else column.type
-    if any(is_kind(held) for is_kind in kinds):
-        yield name, column.cast("float64", safe=False).to_numpy(zero_copy_only=False)
-    elif types.is_nested(held):
-        yield from of_values(name, column.to_numpy(zero_copy_only=False).tolist())
-    else:
-        yield name, ["" if value is None else str(value) for value in column.to_pylist()]
+    if any(is_kind(column.type) for is_kind in kinds):
+        numbers = column.cast("float64", safe=False).to_numpy(zero_copy_only=False)
+        if not (types.is_integer(column.type) and has_long_ids(numbers)):
+            return iter([(name, numbers)])
+    is_vector = hasattr(column.type, "value_type") and types.is_floating(column.type.value_type)
+    values = column.to_numpy(zero_copy_only=False).tolist() if is_vector else column.to_pylist()  # many times as fast
+    return of_values(name, values, first_of(name) if types.is_nested(column.type) else None)
 
 
 def arrow_files(folder: Path) -> list[Path]:

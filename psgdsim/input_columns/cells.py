@@ -105,16 +105,50 @@ def of_array(name: str, array: np.ndarray) -> Iterator[tuple[str, Cells]]:
         for i, column in enumerate(array.reshape(len(array), -1).T, start=1):
             yield from of_array(f"{name}.{i}".lstrip("."), column)
     else:
-        yield name, array.ravel().astype(float) if array.dtype.kind in "biuf" else array.ravel().astype(str).tolist()
+        is_exact = array.dtype.kind in "bf" or (array.dtype.kind in "iu" and not has_long_ids(array.astype(float)))
+        yield name, array.ravel().astype(float) if is_exact else array.ravel().astype(str).tolist()
 
 
-def of_values(name: str, values: Sequence[Any]) -> Iterator[tuple[str, Cells]]:
-    """Yield the columns in Python's values: numbers, equally long lists of them such as embeddings, or else texts."""
+def has_long_ids(numbers: np.ndarray) -> bool:
+    """Whether different whole numbers may have become the same of these floats; readers then yield texts."""
+    return bool((abs(numbers) >= 2**53).any())
+
+
+def of_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[tuple[str, Cells]]:
+    """Yield the columns in Python's values: numbers, equally long lists of them such as embeddings, or else texts.
+
+    Args:
+        name: of their column.
+        values: None where one is missing.
+        first: the first value in the whole column that is not missing; it tells whether they are such lists.
+
+    Raises:
+        ValueError: the first is such a list, and another one is not.
+    """
     import numpy as np
 
-    if not any(isinstance(value, str) for value in values):
-        with contextlib.suppress(TypeError, ValueError, OverflowError):
-            shape = np.shape(next((value for value in values if value is not None), 0))
-            missing = np.full(shape, np.nan)
-            return of_array(name, np.array([missing if value is None else value for value in values], float))
-    return iter([(name, ["" if value is None else str(value) for value in values])])
+    if shape := _shape_of_numbers(first):
+        missing = np.full(shape, np.nan)
+        try:
+            return of_array(
+                name, np.array([missing, *(missing if each is None else each for each in values)], float)[1:]
+            )
+        except (TypeError, ValueError, OverflowError):
+            raise ValueError(
+                f" {name}: expected lists of {missing.size} numbers, as the first: mend it, or name it in leave_out"
+            ) from None
+    with contextlib.suppress(OverflowError):
+        if {*map(type, values)} <= {bool, int, float, type(None)} and not has_long_ids(
+            numbers := np.array(values, float)
+        ):
+            return iter([(name, numbers)])
+    return iter([(name, ["" if each is None else str(int(each) if type(each) is bool else each) for each in values])])
+
+
+def _shape_of_numbers(value: Any) -> tuple[int, ...]:
+    import numpy as np
+
+    with contextlib.suppress(TypeError, ValueError, OverflowError):
+        if isinstance(value, list) and (numbers := np.array(value, float)).size:
+            return numbers.shape
+    return ()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import csv
 import itertools
+import re
 import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -12,7 +13,7 @@ from typing import Final
 
 from psgdsim.errors import shown
 from psgdsim.input_columns.cells import MISSING, Piece, Wanted, bare, is_number
-from psgdsim.input_columns.lines import Lines, in_pieces
+from psgdsim.input_columns.lines import MAX_LINE, Lines, in_pieces
 from psgdsim.input_tables import HEAD, SEPARATOR_LINE, SEPARATORS, Row
 from psgdsim.table_numbers import decimal_mark
 
@@ -28,11 +29,15 @@ def pieces(path: Path, is_wanted: Wanted) -> Iterator[Piece]:
     The first row is a header if no cell in it is a number; otherwise, columns are called `1`, `2` and so on. Columns
     without a title are passed over, and so is a last row of totals.
     """
+    csv.field_size_limit(max(csv.field_size_limit(), MAX_LINE))  # a cell may be a whole document
     try:
         lines = Lines(path)
         marked = SEPARATOR_LINE.fullmatch(next(iter(lines), "").removesuffix("\n"))
         separator = marked[1] if marked else max(SEPARATORS, key=lambda each: _fit(lines, each))
-        titles, num_above = _header(list(itertools.islice(_rows(lines, separator), HEAD)))
+        head = list(itertools.islice(_rows(lines, separator), HEAD))
+        titles, num_above = _header(head)
+        if not marked and separator == ",":
+            _check_commas(head)
 
         def body() -> Iterator[list[str]]:
             return _body(itertools.islice(_rows(lines, separator), num_above, None), len(titles))
@@ -64,6 +69,16 @@ def _header(head: list[Row]) -> tuple[list[str], int]:
     return titles, len(head) - len(rows)
 
 
+def _check_commas(head: list[Row]) -> None:
+    """Raise `ValueError` if a title above two columns may as well be the header of one with decimal commas."""
+    top, *rows = (",".join(row.cells) for row in head)
+    if len(head[0].cells) == 1 < _width(head) and all(re.fullmatch(r"-?\d+(\.\d{3})*(,\d+)?", row) for row in rows):
+        raise ValueError(
+            f"{head[1].line}: expected rows that can be read in one way; got {shown(rows[0])} below {shown(top)}: "
+            "begin the file with a line `sep=;` if that is one number, or `sep=,` if two"
+        )
+
+
 def _body(rows: Iterable[Row], width: int) -> Iterator[list[str]]:
     """Yield rows of so many cells, but not the last one if it alone is called a total."""
     num_totals, last = 0, None
@@ -86,7 +101,7 @@ def _with_marks(rows: Iterable[list[str]], are_wanted: Sequence[bool]) -> Iterat
             yield from (bare(cell) for cell in cells if ("." in cell or "," in cell) and is_number(cell))
 
 
-def _rows(lines: Iterable[str], separator: str) -> Iterator[Row]:
+def _rows(lines: Iterable[str], separator: str, *, is_trimmed: bool = True) -> Iterator[Row]:
     """Yield the rows that are not empty; only whole lines are comments, for data has cells such as `Flat #4`."""
     read: list[str] = []  # the lines of the row under way
 
@@ -103,9 +118,9 @@ def _rows(lines: Iterable[str], separator: str) -> Iterator[Row]:
         for raw in reader:
             read.clear()
             cells = list(map(str.strip, raw))
-            while cells and not cells[-1]:
+            while is_trimmed and cells and not cells[-1]:
                 cells.pop()
-            if cells:
+            if any(cells):
                 yield Row(reader.line_num, cells)
     except csv.Error as error:
         line = reader.line_num - len(read) + 1
@@ -116,7 +131,7 @@ def _fit(lines: Lines, separator: str) -> tuple[float, int]:
     """Return how well a separator fits: the share of rows of the same width, then that width."""
     rows: list[Row] = []
     try:
-        rows.extend(itertools.islice(_rows(lines, separator), HEAD))
+        rows.extend(itertools.islice(_rows(lines, separator, is_trimmed=separator == " "), HEAD))
     except ValueError:
         return 0.0, _width(rows)
     width = _width(rows)

@@ -18,13 +18,14 @@ def pieces(path: Path, is_wanted: Wanted) -> Iterator[Piece]:
     """Yield the rows of a file; each key that some line has is a column."""
     try:
         lines = Lines(path)
-        names: dict[str, Any] = {}
+        firsts: dict[str, Any] = {}
         for record, _ in _records(lines):
-            names |= record
+            firsts |= {name: value for name, value in record.items() if firsts.get(name) is None}
         for records in in_pieces(_records(lines)):
             columns: dict[str, Cells] = {}
-            for name in names:
-                columns |= of_values(name, [each.get(name) for each in records]) if is_wanted(name) else [(name, ())]
+            for name, first in firsts.items():
+                values = [each.get(name) for each in records]
+                columns |= of_values(name, values, first) if is_wanted(name) else [(name, ())]
             yield Piece(columns)
     except ValueError as error:
         raise ValueError(f"{path}:{error}") from None

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import IO, Final, TypeVar
 
 from psgdsim.input_columns import cells
-from psgdsim.input_files import encoding_of, is_packed, no_text
+from psgdsim.input_files import compression_of, encoding_of, undecodable
 
 MAX_LINE: Final = 2**26
 """The longest line [character]."""
 
-_UNPACKERS: Final = {b"\x1f\x8b": "gzip", b"BZh91AY": "bz2", b"\xfd7zXZ": "lzma"}
+_UNPACKERS: Final = ("gzip", "bz2", "lzma")
 """Imported when needed: a Python may be built without them."""
 
 _BLOCK_NBYTES: Final = 2**20
@@ -43,15 +43,16 @@ class Lines:
     """
 
     def __init__(self, path: Path) -> None:
-        begin = first_bytes(path)
-        self._path = path
-        self._unpacker = next((name for mark, name in _UNPACKERS.items() if begin.startswith(mark)), "io")
+        compression = compression_of(first_bytes(path))
+        self._path, self._unpacker = path, compression if compression in _UNPACKERS else "io"
         begin = next(self._blocks())
         self._encoding = encoding_of(begin)
         if (problem := self._problem(self._encoding, begin)) is not None:
-            if self._encoding != "utf-8" or b"\0" in begin or is_packed(begin) or self._problem("cp1252", begin):
+            if self._encoding != "utf-8" or b"\0" in begin or compression_of(begin) or self._problem("cp1252", begin):
                 raise ValueError(problem)
             self._encoding = "cp1252"
+        if "\0" in next(iter(self), ""):
+            raise ValueError("1: expected text; got the byte 0x00: if it is an archive, such as .tar.gz, unpack it")
 
     def __iter__(self) -> Iterator[str]:
         with self._open() as file, io.TextIOWrapper(file, self._encoding) as text:
@@ -87,7 +88,7 @@ class Lines:
             line += text.count("\n")
             column = len(text) - text.rfind("\n") if "\n" in text else column + len(text)
             if odd is not None:
-                return f"{line}:{column}: {no_text(odd, begin)}"
+                return f"{line}:{column}: {undecodable(odd, begin)}"
         return None
 
 

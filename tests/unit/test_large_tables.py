@@ -14,16 +14,16 @@ import pyarrow
 import pytest
 from pyarrow import parquet
 
-from psgdsim.data import streams, table
+from psgdsim.data import table
 from psgdsim.errors import DatasetError
 from psgdsim.input_columns import cells, lines, read_pieces, read_texts
+from psgdsim.input_columns.arrow import map_table
 
 
 @pytest.fixture(autouse=True)
 def _small_pieces(monkeypatch):
     monkeypatch.setattr(cells, "PIECE_NBYTES", 64)
     monkeypatch.setattr(lines, "_BLOCK_NBYTES", 101)
-    monkeypatch.setattr(streams, "PART_NBYTES", 256)
 
 
 def write(file, columns):
@@ -71,7 +71,6 @@ def test_rows_in_pieces_are_those_that_numpy_makes_of_the_whole(form, stream, tm
 def test_memory_does_not_grow_with_the_cells(form, tmp_path, monkeypatch):
     monkeypatch.setattr(cells, "PIECE_NBYTES", 2**15)
     monkeypatch.setattr(lines, "_BLOCK_NBYTES", 2**15)
-    monkeypatch.setattr(streams, "PART_NBYTES", 2**15)
     peaks = []
     for num_rows in (10, 500, 1500):  # the first imports what is needed
         columns = {f"x{i}": each for i, each in enumerate(np.random.default_rng(0).random((40, num_rows)))}
@@ -102,9 +101,37 @@ def test_keys_of_json_may_come_late_and_lists_be_left_out(tmp_path):
     assert data.train_inputs[:].tolist() == [[0]] * 40 + [[-1], [1]]
 
 
+@pytest.mark.parametrize("form", ["jsonl", "parquet"])
+def test_lists_may_be_missing_for_long(form, tmp_path):
+    columns = {
+        "a": [None] * 40 + [[1.0, 3.0], [3.0, 1.0]],
+        "b": [None] * 40 + [[[1], [3]], [[3], [1]]],
+        "y": [0, 1] * 21,
+    }
+    data = load(write(tmp_path / f"a.{form}", columns))
+    assert data.train_inputs[:].tolist() == [[0] * 4] * 40 + [[-1, 1] * 2, [1, -1] * 2]
+
+
+@pytest.mark.parametrize("form", ["csv", "jsonl", "parquet", "npz"])
+def test_long_ids_stay_apart(form, tmp_path):
+    columns = {"who": [7] * 21 + [2**62, 2**62 + 1, 7], "x": [1] * 24, "y": [0, 1] * 12}
+    assert load(write(tmp_path / f"a.{form}", columns), group="who").train_groups.tolist() == [0] * 21 + [1, 2, 0]
+
+
+def test_a_duration_is_a_number(tmp_path):
+    file = write(tmp_path / "a.parquet", {"x": np.array([1, 3], "timedelta64[s]"), "y": [0, 1]})
+    assert load(file).train_inputs[:].tolist() == [[-1], [1]]
+
+
+def test_a_folder_of_parquet_files_is_one_mapped_table(tmp_path):
+    for i in range(2):
+        write(tmp_path / f"{i}.parquet", {"x": np.arange(100) + 100 * i})
+    assert map_table(tmp_path)["x"].to_pylist() == list(range(200))
+
+
 def test_texts_come_as_they_are_written(tmp_path):
-    (tmp_path / "a.csv").write_text('id,text\n1,NA\n2,007\n3,"a\n# b"\n')
-    assert list(read_texts(tmp_path / "a.csv", "text")) == ["NA", "007", "a\n# b"]
+    (tmp_path / "a.csv").write_text('id,text\n1,NA\n2,007\n3,"a\n# b"\n4,' + "long" * 50_000)
+    assert list(read_texts(tmp_path / "a.csv", "text")) == ["NA", "007", "a\n# b", "long" * 50_000]
 
 
 @pytest.mark.parametrize(
@@ -114,7 +141,8 @@ def test_texts_come_as_they_are_written(tmp_path):
         ("a.csv", b"1,2\n", b"1,2,3\n", "a.csv:101: expected 2 cells"),
         ("a.csv", b"1,2\n", b"1,23\x81\n", "a.csv:101:5: expected text in UTF-8; got the byte 0x81"),
         ("a.jsonl", b'{"x": 1, "y": 2}\n', b'{"x": 1, "', "a.jsonl:101: expected an object of JSON"),
-        ("a.jsonl", b'{"x": [1, 2], "y": 2}\n', b'{"x": [1, 2, 3], "y": 2}', "lists of one length"),
+        ("a.jsonl", b'{"x": [1, 2], "y": 2}\n', b'{"x": [1, 2, 3], "y": 2}', "a.jsonl: x: expected lists of 2 numbers"),
+        ("a.csv", b"unknown,2\n", b"1,2\n2,3\n", "1: expected numbers, as in other rows; got 'unknown'"),
     ],
 )
 def test_a_fault_far_down_is_named(name, good, bad, error, tmp_path):

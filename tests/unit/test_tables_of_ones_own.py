@@ -83,6 +83,9 @@ def test_parquet_is_read_too(tmp_path):
         ("x,y\n01/02/2024,a\n", {}, "expected a date as 2024-01-31; got '01/02/2024'"),
         ("x,y\n1,2\n", {"window": 1}, "expected more than 1 rows"),
         (b"PK\x03\x04 and no more", {}, "cannot be read"),
+        ("watts\n100,1\n101,25\n", {"window": 1}, "`sep=;` if that is one number"),
+        ("x,y\n1,+\n2,-\n", {}, "y: expected two classes or more"),
+        ("a.csv\0\0\0x,y\n1,2\n", {}, "if it is an archive"),
         ("x,x\n1,2\n", {}, "two are called 'x'"),
         ("x,y\n", {}, "expected rows below the header"),
         ("just a text\n", {}, "expected rows below the header"),
@@ -125,8 +128,16 @@ def test_a_window_has_the_past_of_its_own_series(tmp_path):
     assert data.train_groups.tolist() == [0, 1]
 
 
-def test_a_time_series_may_be_one_column(tmp_path):
-    data = read(tmp_path, "watts\n0.5\n1.5\n3.5\n", window=1)
+@pytest.mark.parametrize(
+    ("text", "leave_out"),
+    [
+        ("watts\n0.5\n1.5\n3.5\n", []),
+        ("sep=;\nwatts\n0,5\n1,5\n3,5\n", []),
+        ("watts;note\n0.5;\n1.5;\n3.5;\n", ["note"]),
+    ],
+)
+def test_a_time_series_may_be_one_column(text, leave_out, tmp_path):
+    data = read(tmp_path, text, window=1, leave_out=leave_out)
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[[-2]], [[-1]]], [1.5, 3.5])
 
 
