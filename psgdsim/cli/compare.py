@@ -35,6 +35,8 @@ def compare(
     from psgdsim.comparisons.rows import as_cells
 
     found = compare_runs(*folders, target=target, best_of=best_of, target_loss=target_loss)
+    for remark in found.remarks:
+        typer.echo(f"note: {remark}", err=True)
     if as_json:
         print_json(_plain(found))
         return

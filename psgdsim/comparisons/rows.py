@@ -50,10 +50,12 @@ class Comparison:
     Attributes:
         rows: one for each setting.
         by: the measure that they are ordered by.
+        remarks: why the comparison may be unfair, a line each.
     """
 
     rows: tuple[Row, ...]
     by: str
+    remarks: tuple[str, ...] = ()
 
     def to_pandas(self) -> pd.DataFrame:
         """Return the rows as a data frame: the settings, then of each measure its mean, margin and number of runs."""
@@ -107,7 +109,15 @@ def compare_runs(
             )
         ranked = list(firsts.values())
     best = list(map(measures[by], ranked[0].runs))
-    return Comparison(tuple(_row(group, found, measures, by, best) for group in ranked), by)
+    return Comparison(tuple(_row(group, found, measures, by, best) for group in ranked), by, _remarks(runs))
+
+
+def _remarks(runs: Sequence[Run]) -> tuple[str, ...]:
+    if len({run.result.summary.get("model_state") for run in runs} - {None}) < 2:
+        return ()
+    return (
+        "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'",
+    )
 
 
 def _measures(results: Sequence[RunResult], target: float | None, loss: float | None) -> tuple[dict[str, Measure], str]:

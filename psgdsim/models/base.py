@@ -119,7 +119,7 @@ class Model:
         """Return the mean loss of some rows in training.
 
         Its gradient in a shared state is that state less the next one. So whatever averages gradients averages the
-        changes of the state too, and no strategy needs to know of it.
+        changes of the state too.
 
         Args:
             params: the parameters, as `plain` has them.

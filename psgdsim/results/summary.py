@@ -92,6 +92,8 @@ def summarize(
     }
     if experiment.task.model.is_language and (loss := summary["final"]["test_loss"]) is not None:
         summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
+    if experiment.task.model.stateful_apply is not None:
+        summary["model_state"] = experiment.task.model.state
     if num_replaced := sum(report.num_replaced for report in outcome.reports):
         summary["skipped_updates"] = num_replaced
     if outcome.machines:

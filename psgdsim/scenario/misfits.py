@@ -43,7 +43,8 @@ def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
 def fitting_state(scenario: Scenario) -> StateKept:
     """Return what the state `auto` of a model stands for: what the strategy says, if no other part is in the way."""
     is_averaged = scenario.strategy.build().averages_state and scenario.codec.build().is_identity
-    return "shared" if is_averaged and not _against_sharing(scenario) else "recomputed"
+    is_honest = all(fault.build().falsification is None for fault in scenario.faults)
+    return "shared" if is_averaged and is_honest and not _against_sharing(scenario) else "recomputed"
 
 
 def _against_sharing(scenario: Scenario) -> list[str]:

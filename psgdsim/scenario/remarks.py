@@ -165,7 +165,7 @@ def _state_not_averaged(experiment: Experiment) -> str | None:
         return None
     return (
         f"model: its state is shared, but strategy {experiment.scenario.strategy.kind!r} does not just average it, so "
-        "evaluations may be wrong or NaN: use the state 'auto'"
+        "evaluations may be wrong or NaN: use state recomputed"
     )
 
 

@@ -81,6 +81,7 @@ def test_what_would_spoil_a_shared_state_is_refused(changes, error, tiny):
         ("auto", {"strategy": {"kind": "fedavg", "proximal": 0.1}}, False, False),
         ("auto", {"codec": {"kind": "terngrad"}}, False, False),
         ("auto", {"optimizer": {"kind": "schedule_free"}}, False, False),
+        ("auto", {"strategy": {"kind": "ssgd"}, "faults": [{"kind": "byzantine", "ranks": [1]}]}, False, False),
         ("recomputed", {}, False, False),
         ("shared", {"strategy": {"kind": "demo"}}, True, True),
     ],
@@ -110,6 +111,15 @@ def test_where_all_rows_are_zero_an_averaged_state_decays_as_that_of_one_worker(
     tiny |= {"model": {"kind": "centred_for_test"}, "data": {"kind": "table", "path": str(tmp_path / "a.csv")}}
     params = psgdsim.run({**tiny, "strategy": strategy}, out=tmp_path / "run").params
     assert params["state"].item() == pytest.approx(5 * 0.9**4, rel=1e-5)
+
+
+@pytest.mark.slow
+def test_a_comparison_of_averaged_and_local_states_says_so(tiny, tmp_path):
+    tiny |= {"model": {"kind": "centred_for_test"}, "data": DATA}
+    runs = [psgdsim.run({**tiny, "strategy": {"kind": kind}}, out=tmp_path / kind) for kind in ("ssgd", "asgd")]
+    assert [run.summary["model_state"] for run in runs] == ["shared", "recomputed"]
+    assert "running means" in psgdsim.compare(*(run.folder for run in runs)).remarks[0]
+    assert psgdsim.compare(runs[0].folder).remarks == ()
 
 
 def drawn(model, *shapes):
