@@ -4,7 +4,7 @@
 
 A cell is a short run of a parameter server with two workers, in a session of its own. Its coordinator stops at the
 stage and waits until the fault is done from here. A cell is good if the run is in a defined state in time, says which
-rank it was, and leaves no process. The exit code is 1 if any is not.
+rank it was, and leaves no process. The exit code is 1 if any is not. With `wait`, a lost worker is started again once.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.real.launch import JOIN_TIMEOUT
 
-POLICIES: Final = ("fail", "drop")
+POLICIES: Final = ("fail", "drop", "wait")
 RANKS: Final = {"worker": 1, "server": 2, "coordinator": None}
 STAGES: Final = ("joining", "rehearsal", "training", "evaluation", "reporting")
 FAULTS: Final = ("kill", "freeze", "cut")
@@ -58,7 +58,7 @@ class Cell(NamedTuple):
     @property
     def is_survived(self) -> bool:
         """Whether the run is to go on."""
-        return self.policy == "drop" and self.who == "worker" and STAGES.index(self.stage) >= STAGES.index("training")
+        return self.policy != "fail" and self.who == "worker" and STAGES.index(self.stage) >= STAGES.index("training")
 
 
 class Finding(NamedTuple):
@@ -90,11 +90,11 @@ def carry_out(cell: Cell, folder: str, heartbeat_timeout: str) -> None:
         "optimizer": {"kind": "sgd", "learning_rate": 0.01},
         "strategy": {"kind": "parameter_server", "on_peer_loss": cell.policy},
         "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
-        "real": {"heartbeat_timeout": f"{heartbeat_timeout} s"},
+        "real": {"heartbeat_timeout": f"{heartbeat_timeout} s", "restarts": int(cell.policy == "wait")},
     }
     result = psgdsim.run(scenario, mode="real", out=folder, check=False)
     log = (result.folder / "log.txt").read_text(encoding="utf-8").splitlines()
-    lost = [line.split("] ")[-1] for line in log if " is lost: " in line]
+    lost = [line.split("] ")[-1] for line in log if " is lost" in line]
     _say({"status": result.summary["status"], "error": str(result.error or ""), "lost": lost})
 
 
@@ -129,8 +129,8 @@ class Stop:
             return child
 
         def send_and_stop(crew: Crew, receivers: Any, message: Any) -> None:
+            self._reach(BEGINS.get(type(message).__name__, ""))  # first, or a quick rank answers before the fault
             send_all(crew, receivers, message)
-            self._reach(BEGINS.get(type(message).__name__, ""))
 
         async def check_and_stop(crew: Crew, event: Any) -> None:
             await check(crew, event)
