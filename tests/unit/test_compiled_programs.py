@@ -10,7 +10,6 @@ from variants import Variant, built_in_variants
 
 from psgdsim.cli.verify.execution import small_scenario
 from psgdsim.compilation import compile_clock
-from psgdsim.strategies import strategies
 from psgdsim.testing.training import run_scenario
 
 MOST = 40
@@ -19,15 +18,17 @@ MOST = 40
 MOST_HALVED = 50
 """Where vectors are cut into halves again and again, each length is compiled for itself."""
 
+BY_POWERS_OF_TWO = ("all_reduce", "d_psgd", "sgp")
+"""Their trees and graphs have other shapes where the ranks are a power of two."""
+
 FAST = ("all_reduce algorithm=tree", "parameter_server sync=async", "local_sgd period=2", "d_psgd", "lag", "ad_psgd")
 
 
 def variants() -> list[Any]:
-    """Return every strategy with 40 ranks, and most with 64; all but a few of 40 are slow."""
+    """Return every strategy with 40 ranks, and some with 64; all but a few of 40 are slow."""
     found = []
     for variant in built_in_variants():
-        is_costly = ".loco." in strategies[variant.kind].module or variant.kind in ("marina", "one_bit_adam")
-        for num_ranks in (40,) if is_costly else (40, 64):
+        for num_ranks in (40, 64) if variant.kind in BY_POWERS_OF_TWO else (40,):
             marks = () if num_ranks == 40 and variant.label in FAST else pytest.mark.slow
             found.append(pytest.param(variant, num_ranks, id=f"{variant.label}, {num_ranks}", marks=marks))
     return found
