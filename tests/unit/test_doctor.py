@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import socket
+import subprocess
+import sys
 from collections.abc import Awaitable, Callable
 from itertools import combinations
 from typing import Any
@@ -158,3 +161,20 @@ def test_machines_that_are_closed_to_each_other() -> None:
     assert {finding.advice for finding in findings([first, second, third], HERE, 5000)} == {
         "open ports 5000 to 5063 there"
     }
+
+
+ENDLESS = """
+import sys, time
+from psgdsim.data import DatasetPart, register_dataset
+from psgdsim.real.doctor import facts
+
+register_dataset("endless")(lambda: DatasetPart(lambda seed: time.sleep(3600)))
+facts.LOAD_SECONDS = 0.1
+print(repr(facts.what_is_missing(sys.argv[1])))
+"""
+
+
+@pytest.mark.slow
+def test_data_that_takes_long_to_read_is_there(tiny: dict[str, Any]) -> None:
+    text = json.dumps({**tiny, "data": {"kind": "endless"}})
+    assert subprocess.check_output([sys.executable, "-c", ENDLESS, text], text=True, timeout=120) == "''\n"

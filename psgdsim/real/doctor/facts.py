@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import platform
 import re
+import signal
 import socket
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from importlib import metadata
 from pathlib import Path
 
@@ -16,6 +18,9 @@ from psgdsim._version import __version__
 from psgdsim.data.files import search_folders
 from psgdsim.data.mnist import FOLDERS
 from psgdsim.errors import PsgdsimError
+
+LOAD_SECONDS = 5.0
+"""Data that is still being read after this time is there, and large [s]."""
 
 _LIBRARIES = ("jax", "jaxlib", "numpy")
 _GPU_FILE = re.compile(r"nvidia\d+")
@@ -93,7 +98,28 @@ def what_is_missing(text: str) -> str:
 
     try:
         resolved = scenario.loads(text)
-        resolved.data.build().load(resolved.seed)
+        with _at_most(LOAD_SECONDS):
+            resolved.data.build().load(resolved.seed)
     except PsgdsimError as error:
         return str(error)
     return ""
+
+
+class _Enough(BaseException):
+    """No `Exception`, which a reader would take for a damaged file."""
+
+
+@contextmanager
+def _at_most(seconds: float) -> Iterator[None]:
+    """End a block of the main thread quietly; a thread that went on reading would spoil the measurements."""
+
+    def interrupt(*_: object) -> None:
+        raise _Enough
+
+    signal.signal(signal.SIGALRM, interrupt)
+    with suppress(_Enough):
+        signal.setitimer(signal.ITIMER_REAL, seconds)
+        try:
+            yield
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)

@@ -79,7 +79,7 @@ class Probe:
             self._reception = Reception(listen_near(host, order.port, _ignore), order.number, self._secret)
             return self._reception.port
         if isinstance(order, Load):
-            return await asyncio.to_thread(what_is_missing, order.text)
+            return what_is_missing(order.text)  # nobody visits before all have answered
         if isinstance(order, Visit):
             ways: list[Way] = await gather([self._visitor.visit(*each) for each in order.addresses.items()])
             return dict(zip(order.addresses, ways, strict=True))
