@@ -18,7 +18,7 @@ from psgdsim.data.streams import some_rows, stretches
 from psgdsim.data.table_store import Column, store
 from psgdsim.errors import DatasetError, shown
 from psgdsim.input_columns import check_column, read_pieces
-from psgdsim.input_columns.cells import as_numbers, is_number
+from psgdsim.input_columns.cells import as_numbers, has_long_ids, is_number
 
 if TYPE_CHECKING:
     import numpy as np
@@ -75,7 +75,7 @@ def table(
         values = found.values(found.target)
         kept = np.flatnonzero(np.isfinite(values))
         groups = _groups(found)[kept]
-        targets, num_outputs = _targets(values[kept], found, predict)
+        targets, num_outputs = _targets(values[kept], found, predict, as_text)
         order, sources = _windows(groups, window) if window else _single_rows(len(targets), in_order=in_order)
         train, test = np.split(order, [len(order) - round(test_share * len(order))])
         if not len(train):
@@ -172,7 +172,7 @@ def _windows(groups: np.ndarray, window: int) -> tuple[np.ndarray, Callable[[np.
     return order[ages[order] >= window], lambda rows: by_group[places[rows, None] + np.arange(-window, 0)]
 
 
-def _targets(values: np.ndarray, found: _Table, predict: str | None) -> tuple[np.ndarray, int]:
+def _targets(values: np.ndarray, found: _Table, predict: str | None, as_text: Sequence[str]) -> tuple[np.ndarray, int]:
     """Return class numbers in the order of the classes, or numbers, and how many outputs a model has for them."""
     import numpy as np
 
@@ -183,7 +183,9 @@ def _targets(values: np.ndarray, found: _Table, predict: str | None) -> tuple[np
             raise found.error(f"{column.name}: expected numbers; got {shown(odd)}")
         names = np.array(list(column.codes), object)
         with contextlib.suppress(ValueError):  # 2 comes before 10, and 2.0 is the same class
-            names = as_numbers(list(column.codes), found.mark)
+            numbers = as_numbers(list(column.codes), found.mark)
+            if column.name not in as_text and np.isfinite(numbers).all() and not has_long_ids(numbers):
+                names = numbers
         names, classes = np.unique(names, return_inverse=True)
         return classes.astype(np.int32)[values.astype(int)], len(names)
     if predict == "number" or np.any(values % 1) or len(names := np.unique(values)) > MAX_CLASSES:

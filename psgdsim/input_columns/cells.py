@@ -129,18 +129,16 @@ def of_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[t
 
     if shape := _shape_of_numbers(first):
         missing = np.full(shape, np.nan)
+        rows = [missing if each is None else each for each in values]
         try:
-            return of_array(
-                name, np.array([missing, *(missing if each is None else each for each in values)], float)[1:]
-            )
+            return of_array(name, np.array(rows, float).reshape(len(rows), *shape))
         except (TypeError, ValueError, OverflowError):
             raise ValueError(
                 f" {name}: expected lists of {missing.size} numbers, as the first: mend it, or name it in leave_out"
             ) from None
+    is_numeric = {*map(type, values)} <= {bool, int, float, type(None)}
     with contextlib.suppress(OverflowError):
-        if {*map(type, values)} <= {bool, int, float, type(None)} and not has_long_ids(
-            numbers := np.array(values, float)
-        ):
+        if is_numeric and not has_long_ids(numbers := np.array(values, float)):
             return iter([(name, numbers)])
     return iter([(name, ["" if each is None else str(int(each) if type(each) is bool else each) for each in values])])
 

@@ -61,6 +61,19 @@ def test_whole_numbers_are_classes_unless_there_are_many(tmp_path):
     assert read(tmp_path, few, predict="number").train_targets[:3].tolist() == [0.0, 5.0, 10.0]
 
 
+@pytest.mark.parametrize(
+    ("labels", "settings", "classes"),
+    [
+        (["10", "2", "2.0"], {"predict": "class"}, [1, 0, 0]),
+        (["3.1", "3.10", "3.2"], {"as_text": ["y"]}, [0, 1, 2]),
+        ([1, 2**62, 2**62 + 1], {"predict": "class"}, [0, 1, 2]),
+    ],
+)
+def test_only_labels_that_are_the_same_number_are_one_class(labels, settings, classes, tmp_path):
+    text = "x,y\n" + "".join(f"1,{label}\n" for label in labels)
+    assert read(tmp_path, text, **settings).train_targets.tolist() == classes
+
+
 def test_columns_are_chosen_by_name(tmp_path):
     data = read(tmp_path, "id,y,x\nu1,a,1\nu2,b,2\n", target="y", leave_out=["id"])
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[-1.0], [1.0]], [0, 1])
