@@ -135,7 +135,8 @@ def _wrapped(path: Path) -> Path | None:
 
 def _part(name: str) -> str | None:
     """Return `train`, `test` or `val` if the name of an array or a folder says so."""
-    found = _PARTS.match(name.lower())
+    words = re.findall(r"[a-z\d]+", name.lower())  # whole ones first: test_strains is no set for training
+    found = _PARTS.match(" ".join(word for word in words if word in _PARTS.groupindex) or name.lower())
     return found.lastgroup if found else None
 
 

@@ -135,3 +135,11 @@ def test_arrays_are_converted_as_pictures_are(tmp_path):
     np.savez(tmp_path / "a.npz", pixel_values=PIXELS[:1], train_y=[[0, 1]], label_names=["a", "b"], ids=[7])
     one, other = (images(str(tmp_path / name), size=(2, 3), grey=True).load(0) for name in ("pictures", "a.npz"))
     assert one.train_inputs.tolist() == other.train_inputs.tolist()
+
+
+def test_a_whole_word_says_what_a_set_is_for(tmp_path):
+    sets = {"train": 4, "test_strains": 2}
+    arrays = {f"x_{name}": np.zeros((num, 2, 2), "uint8") for name, num in sets.items()}
+    np.savez(tmp_path / "a.npz", **arrays, **{f"y_{name}": np.arange(num) % 2 for name, num in sets.items()})
+    data = images(str(tmp_path / "a.npz")).load(0)
+    assert (len(data.train_inputs), len(data.test_inputs)) == (4, 2)
