@@ -10,7 +10,8 @@ PIP_INSTALL = $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
 # On every core, but the tests that start processes of their own (marked `real`) one after the other.
 PYTEST_WORKERS ?= auto
-PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadgroup
+PYTEST_FLAGS ?=
+PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadgroup $(PYTEST_FLAGS)
 
 .DEFAULT_GOAL := help
 .PHONY: help install install-dev demo test test-slow lint format bench bench-peers faults reference verification docs clean
@@ -67,7 +68,7 @@ format: $(VENV)/dev.stamp  ## repair style
 	$(BIN)/ruff format .
 
 bench: $(VENV)/core.stamp  ## measure everything that benchmarks/ can measure by itself
-	@for file in $(filter-out %_floors.py,$(wildcard benchmarks/*.py)); do \
+	@for file in $(filter-out %_floors.py %pytorch_loop.py,$(wildcard benchmarks/*.py)); do \
 		echo "# $$file" && $(BIN)/python $$file || exit 1; done
 
 bench-peers: $(VENV)/core.stamp  ## measure against other simulators, which it installs into the user's cache folder (3 GB)

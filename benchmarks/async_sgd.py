@@ -8,7 +8,7 @@ a model of 650 parameters.
 
     python benchmarks/async_sgd.py [--workers 8,64,512]
 
-Prints JSON; wall times in seconds. Compiling is not in them.
+Prints JSON; wall times in seconds. They exclude compiling.
 """
 
 from __future__ import annotations
@@ -74,8 +74,8 @@ def main() -> None:
     """Measure and print JSON."""
     from execution_floors import SIZES
 
-    from psgdsim.compilation import use_cache_on_disk
-    from psgdsim.results import versions
+    from psgdsim.base.xla.jit import use_cache_on_disk
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure simulated asynchronous SGD against a scan.")
     parser.add_argument("--workers", default="8,64,512")

@@ -6,7 +6,7 @@ a running mean; the codecs' functions are the same.
 
     python benchmarks/codec_sgd.py [--workers 8,64]
 
-Prints JSON; wall times in seconds. Compiling is not in them.
+Prints JSON; wall times in seconds. They exclude compiling.
 """
 
 from __future__ import annotations
@@ -73,8 +73,8 @@ def main() -> None:
     """Measure and print JSON."""
     from sync_sgd import STRATEGIES, num_steps, round_time, scenario_of
 
-    from psgdsim.compilation import use_cache_on_disk
-    from psgdsim.results import versions
+    from psgdsim.base.xla.jit import use_cache_on_disk
+    from psgdsim.runs.results import versions
     from psgdsim.scenario import from_dict
 
     parser = argparse.ArgumentParser(description="Measure simulated synchronous SGD with codecs.")

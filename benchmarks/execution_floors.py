@@ -1,6 +1,6 @@
-"""What simulated training is measured against: the same arithmetic in plain jax, without messages, times or metrics.
+"""The baseline for simulated training: the same arithmetic in plain jax, without messages, times or metrics.
 
-The model is a perceptron 784-128-128-10 with tanh, the batch 32 rows per worker, float32. Imported by `sync_sgd.py`,
+The model is a perceptron 784-128-128-10 with tanh, the batch 32 samples per worker, float32. Imported by `sync_sgd.py`,
 `codec_sgd.py` and `async_sgd.py`; not a benchmark of its own.
 """
 
@@ -41,7 +41,7 @@ def _loss(params: Any, inputs: Any, targets: Any) -> Any:
 
 
 def gradient(params: Any, inputs: Any, targets: Any, ids: Any) -> Any:
-    """Return the loss and the gradient on some rows."""
+    """Return the loss and the gradient on some samples."""
     return jax.value_and_grad(_loss)(params, inputs[ids], targets[ids])
 
 
@@ -65,7 +65,7 @@ def by_vmap(params: Any, inputs: Any, targets: Any, ids: Any) -> Any:
 
 @jax.jit
 def by_one_batch(params: Any, inputs: Any, targets: Any, ids: Any) -> Any:
-    """One round: the gradient of the mean loss over the rows of all workers; nobody's own loss or gradient is known."""
+    """One round: the gradient of the mean loss over all workers' samples, without per-worker losses or gradients."""
     loss, total = gradient(params, inputs, targets, ids.reshape(-1))
     return loss, apply(params, total)
 

@@ -4,13 +4,15 @@
 
 The table has random numbers with 6 decimals. Each reader runs in a new process. Memory is the highest `RssAnon` of
 Linux that is seen: pages of mapped files do not count, for the system takes them back when it needs them. The peer is
-numpy's `loadtxt` for CSV, and pyarrow's reader for the others.
+pyarrow's reader. psgdsim reads each file twice: with an empty cache of parsed tables, and from that cache.
+`imports` is a process that only imports what that needs.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import os
 import re
 import subprocess
 import sys
@@ -20,9 +22,12 @@ from pathlib import Path
 
 import numpy as np
 
+from psgdsim.data.table_cache import MIN_AGE
+
 OURS = "from psgdsim.data import table; table(path, stream=True).load(0).train_inputs[:1000]"
+IMPORTS = "import numpy, psgdsim.data"
 PEERS = {
-    "csv": "import numpy; numpy.loadtxt(path, delimiter=',', skiprows=1)",
+    "csv": "from pyarrow import csv; csv.read_csv(path)",
     "parquet": "from pyarrow import parquet; parquet.read_table(path)",
     "jsonl": "from pyarrow import json; json.read_json(path)",
 }
@@ -51,7 +56,7 @@ def measure(code: str, path: Path) -> dict[str, float]:
             time.sleep(0.02)
     if process.returncode:
         sys.exit(process.returncode)
-    return {"seconds": round(time.perf_counter() - start, 1), "MiB": most // 1024}
+    return {"seconds": round(time.perf_counter() - start, 2), "MiB": most // 1024}
 
 
 def main() -> None:
@@ -64,8 +69,11 @@ def main() -> None:
     rows = np.random.default_rng(0).normal(size=(options.rows, options.columns)).round(6)
     for form in options.formats.split(","):
         with tempfile.TemporaryDirectory() as folder:
+            os.environ["PSGDSIM_CACHE_DIR"] = folder
             write(path := Path(folder) / f"table.{form}", rows)
-            found = {"psgdsim": measure(OURS, path), "peer": measure(PEERS[form], path)}
+            time.sleep(MIN_AGE)  # the checksum of a newer file is not cached
+            found = {"psgdsim": measure(OURS, path), "cached": measure(OURS, path), "peer": measure(PEERS[form], path)}
+            found["imports"] = measure(IMPORTS, path)
             print(json.dumps({"format": form, "file_MiB": path.stat().st_size >> 20, **found}), flush=True)
 
 

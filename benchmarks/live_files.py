@@ -1,4 +1,4 @@
-"""Measure which part of a run's time goes into writing down what it finds out while it is under way.
+"""Measure which part of a run's time goes into writing its live files.
 
 Runs that end thousands of small steps per second have the most to write: with a ring all-reduce, rank by rank and as
 one, and with an asynchronous server. `share` is what their files in `live/` took of the time of the simulation.
@@ -47,13 +47,13 @@ def scenario_of(steps: int, **changes: Any) -> dict[str, Any]:
 def measure(steps: int, changes: dict[str, Any]) -> dict[str, Any]:
     """Return what a run and its live files have taken."""
     from psgdsim import scenario
-    from psgdsim.results.live import Live
+    from psgdsim.runs.results.live import Live
     from psgdsim.scenario.experiment import build
     from psgdsim.sim.run import run_sim
 
     experiment = build(scenario.from_dict(scenario_of(steps, **changes)))
     with tempfile.TemporaryDirectory() as folder:
-        live = Live(Path(folder), {}, print, lambda _stage: None)
+        live = Live(Path(folder), {})
         start = time.perf_counter()
         outcome = run_sim(experiment, None, live)
         wall = time.perf_counter() - start
@@ -68,10 +68,10 @@ def measure(steps: int, changes: dict[str, Any]) -> dict[str, Any]:
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.compilation import use_cache_on_disk
-    from psgdsim.results import versions
+    from psgdsim.base.xla.jit import use_cache_on_disk
+    from psgdsim.runs.results import versions
 
-    parser = argparse.ArgumentParser(description="Measure what the files of a run under way take of its time.")
+    parser = argparse.ArgumentParser(description="Measure the share of a run's time spent on its live files.")
     parser.add_argument("--steps", type=int, default=20_000)
     steps = parser.parse_args().steps
     use_cache_on_disk()

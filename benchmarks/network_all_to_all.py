@@ -1,17 +1,17 @@
 """Measure the simulated network on patterns that are known beforehand, against a naive vectorised loop.
 
-Hosts with 1 Gbit/s each way share a backbone of 10 Gbit/s; latency 200 us. Patterns: everybody sends 1 MB to
-everybody (of 64 hosts, 4,032 flows), and the ring all-reduce's phases, in which each host sends 1 MB on as soon as its
+Hosts with 1 Gbit/s each way share a backbone of 10 Gbit/s; latency 200 us. Patterns: each host sends 1 MB to
+all others (of 64 hosts, 4,032 flows), and the ring all-reduce's phases, in which each host sends 1 MB on as soon as its
 last send is over (126 phases, 8,064 flows); sizes all different (within half) or all equal.
 
-The floor, in the same process: the least that one would write with numpy, which shares all links anew whenever a flow
+The floor, in the same process: the least that one would write with numpy, which recomputes all rates whenever a flow
 enters or ends, and has no events, no programs, no accounts. Flows that end at the same instant end together in it
 (`floor`), or one after the other (`floor_one_by_one`); with distinct sizes that is the same. The simulator gets all
 that starts at one instant in one call.
 
     python benchmarks/network_all_to_all.py [--hosts 64] [--repeats N]
 
-Prints JSON; processor times in seconds, medians over the repeats (floor and simulator take turns).
+Prints JSON; CPU times in seconds, medians over the repeats (floor and simulator take turns).
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ def measure(pattern: str, spread: float, repeats: int) -> dict[str, Any]:
 def main() -> None:
     """Measure all patterns and print JSON."""
     global HOSTS
-    from psgdsim.results import versions
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure the simulated network against a naive numpy loop.")
     parser.add_argument("--hosts", type=int, default=HOSTS)

@@ -73,7 +73,7 @@ def measure(workers: int, transfers: int, repeats: int, *, pulls: bool) -> dict[
 
 def main() -> None:
     """Measure 8, 64 and 1,000 workers and print JSON."""
-    from psgdsim.results import versions
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure contended transfers per second.")
     parser.add_argument("--transfers", type=int, default=30_000)

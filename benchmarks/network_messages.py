@@ -44,7 +44,7 @@ def store(messages: int) -> None:
 
 def network(messages: int, *, receive: bool, model: str = "fluid") -> None:
     """Send over the network, and hand over to a receiver or not."""
-    from psgdsim.network_model import NetworkModel
+    from psgdsim.core.network_model import NetworkModel
     from psgdsim.sim.network.network import Network
     from psgdsim.topologies import star
 
@@ -70,7 +70,7 @@ def network(messages: int, *, receive: bool, model: str = "fluid") -> None:
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.results import versions
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure uncontended messages per second.")
     parser.add_argument("--messages", type=int, default=50_000)

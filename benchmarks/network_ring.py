@@ -23,7 +23,7 @@ ROUNDS = 3
 
 def measure(ranks: int, *, by_messages: bool) -> dict[str, Any]:
     """Return the time of a round."""
-    from psgdsim import collectives
+    from psgdsim.core import collectives
     from psgdsim.testing.programs import sized, time_program
     from psgdsim.topologies import star
 
@@ -54,7 +54,7 @@ def measure(ranks: int, *, by_messages: bool) -> dict[str, Any]:
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.results import versions
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure a ring all-reduce among thousands of ranks.")
     parser.add_argument("ranks", metavar="RANKS", nargs="*", type=int, default=[1024, 4096])

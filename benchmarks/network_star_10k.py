@@ -93,7 +93,7 @@ def measure(ranks: int) -> dict[str, Any]:
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.results import versions
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure one round of a parameter server in one star.")
     parser.add_argument("ranks", metavar="RANKS", nargs="*", type=int, default=[1000, 10_000])

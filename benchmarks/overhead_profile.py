@@ -3,7 +3,7 @@
 Synchronous SGD of 512 workers with a parameter server and with a ring all-reduce, and a model so small that its
 arithmetic takes no time to speak of. Three runs of each, all without their first quarter, in which much is compiled:
 one for the time of a worker's round, one that counts what happens in it, and one in which a timer looks every
-millisecond of processor time where the main thread is: in which room of psgdsim, by the innermost function.
+millisecond of CPU time where the main thread is: in which subpackage of psgdsim, by the innermost function.
 
     python benchmarks/overhead_profile.py [--workers 512] [--rounds 60]
 
@@ -29,7 +29,7 @@ from sync_sgd import STRATEGIES, scenario_of
 
 TINY: dict[str, Any] = {"model": {"kind": "mlp", "hidden": [2], "activation": "tanh"}, "batch_size": 1}
 PERIOD = 0.001
-"""Between two looks [s of processor time]."""
+"""The sampling interval [s of CPU time]."""
 
 
 def run(strategy: dict[str, Any], num_workers: int, rounds: int, at_mark: Callable[[int], None]) -> float:
@@ -126,7 +126,7 @@ class Sampler:
 
     Attributes:
         seconds: how long it was in each room; each look counts for the time since the one before, for while compiled
-            code runs nobody can look.
+            code runs no sample can be taken.
     """
 
     def __init__(self) -> None:
@@ -175,8 +175,8 @@ def main() -> None:
     """Measure and print JSON."""
     # Threads that are started from here on do not take the timer's signal: the main thread is to look.
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPROF])
-    from psgdsim.compilation import use_cache_on_disk
-    from psgdsim.results import versions
+    from psgdsim.base.xla.jit import use_cache_on_disk
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Find out where the time of a simulated round goes.")
     parser.add_argument("--workers", type=int, default=512)

@@ -1,9 +1,9 @@
 """Which part of a real step goes into recording it?
 
 An asynchronous parameter server trains a perceptron without a record, with `order` and with `hashes`, in turns. Of each
-turn, the time of a step is measured on the wall and in processor time of all ranks and the coordinator, which depends
+turn, the time of a step is measured on the wall and in CPU time of all ranks and the coordinator, which depends
 less on what else the machine does. `cost` is the median over turns of the ratio to the run without a record, less 1.
-Runs differ by more than `order` costs, so `noting_s` is the processor time in which ranks note and send the order.
+Runs differ by more than `order` costs, so `noting_s` is the CPU time in which ranks note and send the order.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from typing import Any
 import numpy as np
 
 import psgdsim
-from psgdsim.real import launch
-from psgdsim.real.recording import RecordingNode
-from psgdsim.results import versions
+from psgdsim.real.launchers import launch
+from psgdsim.real.worker.recorder import RecordingNode
+from psgdsim.runs.results import versions
 from psgdsim.strategies import Strategy, parameter_server, register_strategy
 
 
 def clock_notes(node: Any) -> list[float]:
-    """Return a list whose one element counts the processor time of a node's notes from now on."""
+    """Return a list whose one element counts the CPU time of a node's notes from now on."""
     spent = [0.0]
 
     def timed(method: Any, *arguments: Any, **keywords: Any) -> None:
@@ -42,7 +42,7 @@ def clock_notes(node: Any) -> list[float]:
 
 
 def clocked() -> Strategy:
-    """Train asynchronously, with the processor time that a rank has used in each of its rows."""
+    """Train asynchronously, with the CPU time that a rank has used in each of its rows."""
     strategy = parameter_server("async", "drop")  # workers that may be lost send their record most often
 
     async def program(node: Any, task: Any) -> None:

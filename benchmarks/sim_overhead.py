@@ -77,7 +77,7 @@ def measure(path: Path, steps: int, repeats: int) -> dict[str, Any]:
 
 def main() -> None:
     """Measure the scenarios named on the command line and print JSON."""
-    from psgdsim.results import versions
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure what simulating costs beyond the arithmetic.")
     parser.add_argument("files", metavar="FILE", nargs="*", type=Path, default=DEFAULT)

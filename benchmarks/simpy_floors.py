@@ -1,4 +1,4 @@
-"""What simulated asynchronous SGD is measured against, too: the plain way to write it, a SimPy process per worker.
+"""A second baseline for simulated asynchronous SGD: a SimPy process per worker.
 
 Workers call jitted functions as they go. Imported by `async_sgd.py`; not a benchmark of its own.
 """
@@ -35,7 +35,7 @@ class Bare:
             self.env.process(self.work(rank))
 
     def compute(self, params: Any) -> Any:
-        """Return the loss and the gradient on random rows."""
+        """Return the loss and the gradient on random samples."""
         return _compute(params, *self._data, self._generator.integers(0, 10_000, ROWS))
 
     def work(self, _rank: int) -> Iterator[Any]:
@@ -49,7 +49,7 @@ class Bare:
             yield self.env.timeout(2e-4)
 
     def update_time(self, num_updates: int) -> float:
-        """Return the wall time of an update [s], over the second half of so many."""
+        """Return the wall time of an update [s], over the second half of the updates."""
         start = 0.0
         while len(self.records) < num_updates:
             self.env.step()

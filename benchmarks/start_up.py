@@ -1,6 +1,6 @@
 """Measure what starting costs: the command's help, and a scenario until its first step has ended.
 
-The help is a process of its own, its processor time without that of a Python that does nothing. The first step is
+The help is a process of its own, its CPU time without that of a Python that does nothing. The first step is
 that of `ccdc_8nodes` in the simulator, in a process of its own, from its start on: imports, data, compiling, one step.
 The cache of compiled programs is warm (a first process fills it).
 
@@ -32,7 +32,7 @@ sys.exit("no step has ended")
 
 
 def cpu_of(*arguments: str) -> float:
-    """Return the processor time of a Python process [s]."""
+    """Return the CPU time of a Python process [s]."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run([sys.executable, *arguments], stdout=subprocess.DEVNULL, check=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -40,7 +40,7 @@ def cpu_of(*arguments: str) -> float:
 
 
 def first_step() -> tuple[float, float]:
-    """Return the wall time and the processor time of a process that ends with the scenario's first step [s]."""
+    """Return the wall time and the CPU time of a process that ends with the scenario's first step [s]."""
     with tempfile.TemporaryDirectory() as folder:
         start = time.perf_counter()
         cpu = cpu_of("-c", FIRST_STEP, str(SCENARIO), str(Path(folder) / "run"))
@@ -49,7 +49,7 @@ def first_step() -> tuple[float, float]:
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.results import versions
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure what starting costs.")
     parser.add_argument("--repeats", type=int, default=5)

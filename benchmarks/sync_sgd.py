@@ -6,7 +6,7 @@ with a running mean (see `execution_floors.py`).
 
     python benchmarks/sync_sgd.py [--workers 8,64,512]
 
-Prints JSON; wall times in seconds. Compiling is not in them.
+Prints JSON; wall times in seconds. They exclude compiling.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def run_time(num_workers: int, strategy: dict[str, Any], steps: int, **changes: 
 def num_steps(num_workers: int) -> int:
     """Return how many rounds the shorter of two runs has: about as many gradients, whatever the number of workers.
 
-    Of shards of 32 rows, the order is drawn for 8 rounds at a time: both runs have whole draws.
+    With shards of 32 samples, the order is drawn for 8 rounds at a time: both runs have whole draws.
     """
     return max(16, 10_400 // num_workers // 8 * 8)
 
@@ -87,8 +87,8 @@ def main() -> None:
     """Measure and print JSON."""
     from execution_floors import round_times
 
-    from psgdsim.compilation import use_cache_on_disk
-    from psgdsim.results import versions
+    from psgdsim.base.xla.jit import use_cache_on_disk
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure simulated synchronous SGD against its gradients.")
     parser.add_argument("--workers", default="8,64,512")

@@ -1,13 +1,14 @@
 """Measure one synchronous round of 10,000 virtual workers, and a few of them: wall time and memory.
 
-A perceptron 784-128-128-10, 32 rows per worker, a parameter server on a star whose links messages share fairly; metrics
-on. Gradients take all workers the same time, or each its own (`--compute`). Every run is in a process of its own, and
-everything is in its time but loading the data: compiling (`compile_s` of it), simulating, and collecting what happened.
+A perceptron 784-128-128-10, 32 samples per worker, a parameter server on a star whose links messages share fairly;
+metrics on. Gradients take all workers the same time, or each its own (`--compute`). Every run is in a process of its
+own, and everything is in its time but loading the data: compiling (`compile_s` of it), simulating, and collecting what
+happened.
 
     python benchmarks/ten_thousand.py [--workers 10000] [--rounds 4] [--compute constant|exponential|both]
 
 Prints JSON; wall times in seconds. `later_round_s` is what each round after the first adds. `peak_mb` is the largest
-resident memory of the process, of which `data_mb` are the training rows.
+resident memory of the process, of which `data_mb` are the training samples.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ COMPUTE: dict[str, dict[str, Any]] = {
 def run(num_workers: int, rounds: int, compute: str) -> dict[str, float]:
     """Run a scenario; return its times [s] and the memory it took [MB]."""
     from psgdsim import scenario
-    from psgdsim.compilation import compile_clock, use_cache_on_disk
+    from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
     from psgdsim.scenario.experiment import build
     from psgdsim.sim.run import run_sim
 
@@ -75,7 +76,7 @@ def _in_a_process(*arguments: Any) -> dict[str, float]:
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.results import versions
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure synchronous rounds of 10,000 virtual workers.")
     parser.add_argument("--workers", type=int, default=10_000)

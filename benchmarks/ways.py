@@ -1,4 +1,4 @@
-"""Is the default way of simulating ever slower than the plain one, rank by rank, each call as in real mode?
+"""Is the default engine ever slower than `execution: exact`?
 
 For each strategy and number of ranks a fresh process with an empty compile cache runs 40 steps of a perceptron
 784-128-128-10 (118 thousand parameters), by default and with `execution: exact`, one after the other; each ratio is

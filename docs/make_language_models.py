@@ -16,6 +16,7 @@ from scipy.optimize import newton
 import psgdsim
 from psgdsim.scenario import load
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.sweep import as_overrides, combinations
 from psgdsim.testing.training import run_scenario
 
 DOCS = Path(__file__).parent
@@ -60,8 +61,8 @@ def main() -> None:
         return
     sweep = load(SCENARIO).sweep
     assert sweep is not None
-    for setting in sweep.combinations({}):
-        cells = [f"{bandwidth(sweep.overrides(setting), share):.3g}" for share in (0.5, 0.8, 0.9, 0.95, 0.99)]
+    for setting in combinations(sweep, {}):
+        cells = [f"{bandwidth(as_overrides(sweep, setting), share):.3g}" for share in (0.5, 0.8, 0.9, 0.95, 0.99)]
         sys.stdout.write(f"| {setting['name']} | {' | '.join(cells)} |\n")
 
 

@@ -36,6 +36,7 @@ PAGES = {
             "strategies": "strategy",
             "delay_compensations": "strategy.delay_compensation",
             "aggregations": "strategy.aggregation",
+            "client_selections": "strategy.selection",
         },
     ),
     "codecs": Page(
@@ -48,12 +49,17 @@ PAGES = {
         "How a gradient changes the parameters, and how the learning rate changes over the steps.",
         {"optimizers": "optimizer", "schedules": "optimizer.schedule"},
     ),
+    "metrics": Page(
+        "Metrics",
+        "What an evaluation reports besides loss and accuracy; see [Metrics](../metrics.md).",
+        {"metrics": "evaluate.metrics"},
+    ),
     "topologies": Page("Networks", "How hosts are connected in the simulator.", {"topologies": "topology"}),
     "compute": Page("Compute times", "How long a rank computes in the simulator.", {"compute": "compute"}),
     "changes": Page(
         "Changes and faults",
         "What changes and what fails during a simulation.",
-        {"changes": "changes", "faults": "faults"},
+        {"changes": "changes", "faults": "faults", "attacks": "faults.attack"},
     ),
 }
 

@@ -26,7 +26,7 @@ HOW = {"user": "links emulated in user space", "kernel": "links shaped by the ke
 
 
 def speedups(strategy: str, changes: list[str], emulate: Any) -> tuple[list[float], list[float]]:
-    """Return rows per second against those of one worker that only computes: simulated, and real."""
+    """Return samples per second against those of one worker that only computes: simulated, and real."""
     rates = []
     for workers in WORKERS:
         scenario = Cell(strategy, workers, "star").scenario(emulate)
@@ -48,7 +48,7 @@ def main(emulate: str = "user") -> None:
         axes.plot(WORKERS, real, style["marker"], color=style["color"], label="real, over TCP")
         pairs = (f"{num}: {one:.2f} / {other:.2f}" for num, one, other in zip(WORKERS, simulated, real, strict=True))
         sys.stdout.write(f"{name:20} simulated / real  {'   '.join(pairs)}\n")
-    axes.set(xlabel="workers", ylabel="speed-up in rows per second", ylim=(0, None))
+    axes.set(xlabel="workers", ylabel="speed-up in samples per second", ylim=(0, None))
     axes.legend(frameon=False)
     finish(axes, title)
     figure.savefig(Path(__file__).parent / "images" / "emulated_speedup.png", dpi=100)

@@ -1,4 +1,4 @@
-"""Writes docs/verification.md from the rows of the tests in tests/oracle: `make verification`."""
+"""Write the tables of docs/verification.md from the rows of the tests in tests/oracle: `make verification`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,10 @@ from typing import Any
 import pytest
 
 ROOT = Path(__file__).parents[1]
+PAGE = ROOT / "docs" / "verification.md"
+
+FIRST_KEPT = "## Simulated against real runs\n"
+"""From this heading on, the page holds measurements that no test repeats; edit them in the page itself."""
 
 TEXT = """# Verification
 
@@ -24,9 +28,9 @@ psgdsim verify coded
 N (or K) is the number of workers, m the size of a vector, and `Exp(1)` a random compute time with a mean of 1 s. Means
 of random times may be off by four standard errors; `--updates` makes these runs longer, and the errors smaller.
 
-A source names the method or the number. Which loops were checked against a paper's text or its authors' code is said
-for [DiLoCo's descendants](language_models.md#what-they-are-checked-against) and for
-[federated, robust and few-bit methods](federated.md#what-they-are-checked-against).
+A source names the method or the number. The page ends with comparisons against
+[real runs](#simulated-against-real-runs), [published measurements](#simulated-against-published-measurements) and
+[other implementations](#other-implementations); the last says which methods were checked against a paper's text.
 """
 
 SUBJECTS = {
@@ -41,7 +45,7 @@ SUBJECTS = {
 
 
 class Rows:
-    """Runs the tests that hold rows, and keeps these."""
+    """A pytest plugin that runs only the tests that record rows, and collects the rows."""
 
     def __init__(self) -> None:
         self.by_subject: dict[str, list[tuple[str, ...]]] = defaultdict(list)
@@ -61,20 +65,21 @@ class Rows:
 
 
 def page(rows: dict[str, list[tuple[str, ...]]]) -> str:
-    """Return the text of the page."""
+    """Return the text of the page: new tables, followed by its present text from `FIRST_KEPT` on."""
+    present = PAGE.read_text(encoding="utf-8")
     lines = [TEXT]
     for subject, title in SUBJECTS.items():
         lines += [f"## {title}", "", "| law | expected | got | source |", "|---|---|---|---|"]
         lines += ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |" for row in rows[subject]]
         lines.append("")
-    return "\n".join(lines)
+    return "\n".join([*lines, present[present.index(FIRST_KEPT) :]])
 
 
 if __name__ == "__main__":
     kept = Rows()
     code = pytest.main(["-q", "-p", "no:cacheprovider", str(ROOT / "tests" / "oracle")], plugins=[kept])
     if kept.num_skipped:
-        sys.exit("docs/verification.md is as it was: it would lack the rows of the tests that were skipped")
+        sys.exit("docs/verification.md is unchanged: it would lack the rows of the tests that were skipped")
     if code == pytest.ExitCode.OK:
-        (ROOT / "docs" / "verification.md").write_text(page(kept.by_subject), encoding="utf-8")
+        PAGE.write_text(page(kept.by_subject), encoding="utf-8")
     sys.exit(code)

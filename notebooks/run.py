@@ -1,4 +1,4 @@
-"""Run notebooks anew, and keep what they show: in themselves, and the first picture of each in docs/images.
+"""Rerun the notebooks, save their outputs, and copy the first plot of each to docs/images.
 
 python notebooks/run.py [NAME...]
 """
@@ -32,7 +32,7 @@ class _ThisInterpreter(KernelSpecManager):
 
 
 def execute(path: Path, folder: Path, parameters: str = "") -> Any:
-    """Return a notebook as it has run.
+    """Run a notebook and return it with its outputs.
 
     Args:
         path: the notebook.
@@ -51,7 +51,7 @@ def execute(path: Path, folder: Path, parameters: str = "") -> Any:
 
 
 def pictures(notebook: Any) -> list[bytes]:
-    """Return the pictures that a notebook shows, as PNG."""
+    """Return the plots that a notebook shows, as PNG."""
     outputs = [output.get("data", {}) for cell in notebook.cells for output in cell.get("outputs", [])]
     return [base64.b64decode(data["image/png"]) for data in outputs if "image/png" in data]
 

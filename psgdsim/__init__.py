@@ -15,48 +15,86 @@ __all__ = [
     "compare",
     "errors",
     "load_run",
+    "plan",
+    "register_aggregation",
+    "register_attack",
+    "register_client_selection",
     "register_codec",
     "register_dataset",
+    "register_metric",
     "register_model",
+    "register_partition",
     "register_strategy",
     "register_topology",
     "replay",
     "resume",
     "run",
+    "save_model",
     "sweep",
 ]
 
 if TYPE_CHECKING:
     from psgdsim.codecs.base import register_codec as register_codec
     from psgdsim.comparisons import compare as compare
+    from psgdsim.core.metrics.base import register_metric as register_metric
     from psgdsim.data.base import register_dataset as register_dataset
-    from psgdsim.entry import run as run
+    from psgdsim.data.base import register_partition as register_partition
     from psgdsim.models.base import register_model as register_model
-    from psgdsim.replays import replay as replay
-    from psgdsim.results import RunResult as RunResult
-    from psgdsim.results import load_run as load_run
-    from psgdsim.resumption import resume as resume
+    from psgdsim.report.plan import plan as plan
+    from psgdsim.runs.export import save_model as save_model
+    from psgdsim.runs.replay import replay as replay
+    from psgdsim.runs.results import RunResult as RunResult
+    from psgdsim.runs.results import load_run as load_run
+    from psgdsim.runs.resume import resume as resume
+    from psgdsim.runs.run import run as run
     from psgdsim.strategies.base import register_strategy as register_strategy
+    from psgdsim.strategies.common.aggregation import register_aggregation as register_aggregation
+    from psgdsim.strategies.common.attacks import register_attack as register_attack
+    from psgdsim.strategies.federated.selection import register_client_selection as register_client_selection
     from psgdsim.sweeps import sweep as sweep
     from psgdsim.topologies.base import register_topology as register_topology
 else:
-    # Imported when first asked for (PEP 562): the command's help must not wait for what it does not need.
+    # Imported lazily (PEP 562), so that the command's help stays fast.
     _HOMES = {
-        "RunResult": "results",
+        "RunResult": "runs.results",
         "compare": "comparisons",
-        "load_run": "results",
+        "load_run": "runs.results",
+        "plan": "report.plan",
+        "register_aggregation": "strategies.common.aggregation",
+        "register_attack": "strategies.common.attacks",
+        "register_client_selection": "strategies.federated.selection",
         "register_codec": "codecs.base",
         "register_dataset": "data.base",
+        "register_metric": "core.metrics.base",
         "register_model": "models.base",
+        "register_partition": "data.base",
         "register_strategy": "strategies.base",
         "register_topology": "topologies.base",
-        "replay": "replays",
-        "resume": "resumption",
-        "run": "entry",
+        "replay": "runs.replay",
+        "resume": "runs.resume",
+        "run": "runs.run",
+        "save_model": "runs.export",
         "sweep": "sweeps",
     }
+    _MODULES = (
+        "checkpoint",
+        "collectives",
+        "comparisons",
+        "explanations",
+        "fidelity",
+        "metrics",
+        "node",
+        "per_rank",
+        "report",
+        "rng",
+        "sweeps",
+        "task",
+        "units",
+    )
 
     def __getattr__(name: str) -> Any:
+        if name in _MODULES:
+            return import_module(f"{__name__}.{name}")
         if name not in _HOMES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         value = globals()[name] = getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)

@@ -1,263 +1,38 @@
-"""Quantities with units: always written in YAML, plain floats in base units inside.
+"""Quantities with units. YAML always states the unit; internally they are plain floats in base units.
 
-`10 Gbit/s`, `50 us`, `25 MiB`, in any spelling that everybody reads alike: `10 Gbps`, `10G`, `125 MB/s`. What can be
-read in two ways, and a bare number, is an error that proposes what to write. Values are parsed exactly: `50 us` is the
-float 5e-5.
+The public import path; the code is in `psgdsim.base.units`.
 """
 
-from __future__ import annotations
-
-import math
-import re
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
-from decimal import Decimal, DecimalException
-from itertools import product
-from typing import Annotated, Any, Final
-
-from pydantic import BeforeValidator, PlainSerializer, WithJsonSchema
-
-from psgdsim.errors import shown
-
-ROUNDING: Final = 1e-9
-"""By this part a sum of some million durations may miss the time that it stands for: ten times 0.1 is not 1."""
-
-_QUANTITY: Final = re.compile(r"([+-]?(?:\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE][+-]?\d+)?)\s*(\S.*)?")
-_THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")
-"""A number in which the comma may stand for a decimal point, or may part thousands."""
-
-_SHORT: Final = 6
-"""So many characters a number has at most that reads well: 1 GB is not written 953.67431640625 MiB."""
-
-
-@dataclass(frozen=True)
-class Dimension:
-    """One kind of quantity.
-
-    Args:
-        name: what it is, for messages.
-        units: each unit's size in the base unit, largest first; one of them is written.
-        example: a value as one would write it.
-        words: other names of units that are read in any letter case, here in small letters, and their sizes.
-        symbols: those in which letter case matters.
-        readings: names that mean one thing to some and another to others, and the units that they may stand for.
-    """
-
-    name: str
-    units: Mapping[str, Decimal]
-    example: str
-    words: Mapping[str, Decimal] = field(default_factory=dict)
-    symbols: Mapping[str, Decimal] = field(default_factory=dict)
-    readings: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-
-    def parse(self, text: object) -> float:
-        """Return the value in base units.
-
-        Raises:
-            ValueError: not a number and a unit of this dimension; the message proposes the fix.
-        """
-        if isinstance(text, int | float) and not isinstance(text, bool):
-            raise ValueError(
-                f"expected a {self.name} with its unit, such as '{self.example}'; got the bare number {text}"
-            )
-        match = _QUANTITY.fullmatch(text.strip()) if isinstance(text, str) and len(text) <= 64 else None
-        if match is None:
-            raise self._error(text)
-        number, unit = match.groups()
-        size = self.units.get(unit) or self.symbols.get(unit) or self.words.get((unit or "").lower())
-        if size is None:
-            raise self._error(text, self._advice(number, unit))
-        if _THOUSANDS.fullmatch(number):
-            raise self._error(text, _write(f"{number.replace(',', mark)} {unit}" for mark in ("", ".")))
-        try:
-            value = float(Decimal(number.replace(",", ".")) * size)
-        except (DecimalException, OverflowError):
-            raise self._error(text) from None
-        if not 0 <= value < float("inf"):
-            raise ValueError(f"expected a {self.name} of at least 0, such as '{self.example}'; got {shown(text)}")
-        return value
-
-    def _error(self, text: object, advice: str = "") -> ValueError:
-        got = f"{shown(text)}: {advice}" if advice else shown(text)
-        return ValueError(f"expected a {self.name} such as '{self.example}'; got {got}")
-
-    def _advice(self, number: str, unit: str | None) -> str:
-        if unit is None:
-            return f"the unit is missing; one of {', '.join(self.units)}"
-        if unit in self.readings:
-            return _write(f"{number} {reading}" for reading in self.readings[unit])
-        same = [known for known in self.units if known.lower() == unit.lower()]
-        if same:
-            return _write([f"{number} {same[0]}"])
-        return f"no such unit; one of {', '.join(self.units)}"
-
-    def format(self, value: float) -> str:
-        """Write a value so that `parse` returns it exactly, in the unit that reads best."""
-        exact = Decimal(repr(float(value)))
-        texts = [
-            (_plain(exact / scale), unit)
-            for unit, scale in self.units.items()
-            if exact >= scale and float(Decimal(_plain(exact / scale)) * scale) == value
-        ]
-        for number, unit in [text for text in texts if len(text[0]) <= _SHORT] or texts:
-            return f"{number} {unit}"
-        base = next(unit for unit, scale in self.units.items() if scale == 1)
-        return f"{_plain(exact)} {base}"
-
-
-def _write(proposals: Iterable[str]) -> str:
-    return "write " + " or ".join(f"'{proposal}'" for proposal in proposals)
-
-
-def _plain(number: Decimal) -> str:
-    text = format(number.normalize(), "f")
-    return text if len(text) <= 24 else str(number.normalize())
-
-
-_SI: Final = {
-    "T": Decimal(10) ** 12,
-    "G": Decimal(10) ** 9,
-    "M": Decimal(10) ** 6,
-    "k": Decimal(10) ** 3,
-    "": Decimal(1),
-}
-_BINARY: Final = {"Ti": Decimal(1024) ** 4, "Gi": Decimal(1024) ** 3, "Mi": Decimal(1024) ** 2, "Ki": Decimal(1024)}
-
-
-def _spelled(prefixes: Mapping[str, Decimal], *endings: str, size: int = 1) -> dict[str, Decimal]:
-    """Return the sizes of every prefix with every ending; `K` stands for `k`, too."""
-    spelled = {**prefixes, **({"K": prefixes["k"]} if "k" in prefixes else {})}
-    return {prefix + ending: size * scale for (prefix, scale), ending in product(spelled.items(), endings)}
-
-
-def _words(symbols: Mapping[str, Decimal]) -> dict[str, Decimal]:
-    return {name.lower(): size for name, size in symbols.items()}
-
-
-TIME = Dimension(
-    "time",
-    {
-        "h": Decimal(3600),
-        "min": Decimal(60),
-        "s": Decimal(1),
-        "ms": Decimal("1e-3"),
-        "us": Decimal("1e-6"),
-        "ns": Decimal("1e-9"),
-    },
-    "50 us",
-    {
-        **dict.fromkeys(("hr", "hrs", "hour", "hours"), Decimal(3600)),
-        **dict.fromkeys(("min", "mins", "minute", "minutes"), Decimal(60)),
-        **dict.fromkeys(("sec", "secs", "second", "seconds"), Decimal(1)),
-        **dict.fromkeys(("msec", "msecs", "millisecond", "milliseconds"), Decimal("1e-3")),
-        **dict.fromkeys(("usec", "usecs", "microsecond", "microseconds"), Decimal("1e-6")),
-        **dict.fromkeys(("nsec", "nsecs", "nanosecond", "nanoseconds"), Decimal("1e-9")),
-    },
-    {"\N{MICRO SIGN}s": Decimal("1e-6"), "\N{GREEK SMALL LETTER MU}s": Decimal("1e-6")},
-    {"m": ("min", "ms")},
+from psgdsim.base.units import (
+    BANDWIDTH,
+    FLOP_RATE,
+    ROUNDING,
+    SIZE,
+    THROUGHPUT,
+    TIME,
+    Bandwidth,
+    Dimension,
+    Duration,
+    FlopRate,
+    Size,
+    Throughput,
+    horizon,
+    since,
 )
 
-_LARGE: Final = {prefix: size for prefix, size in _SI.items() if prefix}
-_BITS: Final = ("bit", "bits", "bit/s", "bits/s", "bit/sec", "bits/sec")
-_BYTES: Final = ("byte/s", "bytes/s", "byte/sec", "bytes/sec")
-
-BANDWIDTH = Dimension(
-    "bandwidth",
-    {f"{prefix}bit/s": size for prefix, size in _SI.items()},
-    "10 Gbit/s",
-    _words({**_spelled({**_SI, **_BINARY}, *_BITS), **_spelled({**_SI, **_BINARY}, *_BYTES, size=8)}),
-    {
-        **_spelled({**_SI, **_BINARY}, "b/s", "bps"),
-        **_spelled({**_SI, **_BINARY}, "B/s", "Bps", size=8),
-        **_spelled(_LARGE, "", "b", "bE"),
-        **{f"{prefix.lower()}bps": size for prefix, size in _SI.items()},
-    },
-    {
-        unit: (f"{prefix}bit/s", f"{prefix}B/s")
-        for prefix in _LARGE
-        for unit in (f"{prefix}B", f"{prefix.upper()}BPS", f"{prefix.lower()}b/s", f"{prefix.lower()}b")
-        if unit not in ("kb", "kb/s")
-    },
-)
-
-SIZE = Dimension(
-    "size",
-    {**_spelled(_BINARY, "B"), **{f"{prefix}B": size for prefix, size in _SI.items()}},
-    "25 MiB",
-    _words({**_spelled({**_SI, **_BINARY}, "byte", "bytes"), **_spelled(_BINARY, "B")}),
-    readings={
-        **dict.fromkeys(("KB", "K", "k"), ("kB", "KiB")),
-        **{prefix: (f"{prefix}B", f"{prefix}iB") for prefix in ("M", "G", "T")},
-    },
-)
-
-_FLOP_PREFIXES: Final = {"P": Decimal(10) ** 15, **_SI}
-
-FLOP_RATE = Dimension(
-    "rate",
-    {f"{prefix}FLOP/s": size for prefix, size in _FLOP_PREFIXES.items()},
-    "10 TFLOP/s",
-    _words(_spelled(_FLOP_PREFIXES, "FLOP", "FLOPS", "FLOP/s", "FLOPS/s")),
-)
-
-
-THROUGHPUT = Dimension(
-    "throughput",
-    {f"{prefix}B/s": size for prefix, size in _SI.items()},
-    "2 GB/s",
-    _words(
-        {**_spelled({**_SI, **_BINARY}, *_BYTES), **{name: size / 8 for name, size in _spelled(_SI, *_BITS).items()}}
-    ),
-    {
-        **_spelled({**_SI, **_BINARY}, "B", "Bps", "B/s"),
-        **{name: size / 8 for name, size in _spelled(_SI, "b/s", "bps").items()},
-    },
-)
-
-
-def _quantity(dimension: Dimension) -> Any:
-    """Return a pydantic type: a float in base units that reads and writes text with a unit."""
-    schema = {"type": "string", "format": dimension.name, "examples": [dimension.example]}
-    return Annotated[
-        float,
-        BeforeValidator(dimension.parse),
-        PlainSerializer(dimension.format, return_type=str),
-        WithJsonSchema(schema),
-    ]
-
-
-Duration = _quantity(TIME)
-"""Seconds; written `50 us` in YAML."""
-
-Bandwidth = _quantity(BANDWIDTH)
-"""Bits per second; written `10 Gbit/s` in YAML."""
-
-Size = _quantity(SIZE)
-"""Bytes; written `25 MiB` in YAML."""
-
-FlopRate = _quantity(FLOP_RATE)
-"""Floating-point operations per second; written `10 TFLOP/s` in YAML."""
-
-Throughput = _quantity(THROUGHPUT)
-"""Bytes per second that a machine works through; written `2 GB/s` in YAML."""
-
-
-def horizon(now: float) -> float:
-    """Return the latest written time that has come when it is `now` by a clock that adds up durations [s].
-
-    Example:
-        >>> now = 0.1 + 0.7
-        >>> now >= 0.8, horizon(now) >= 0.8
-        (False, True)
-    """
-    return now * (1 + ROUNDING)
-
-
-def since(begin: float, time: float) -> float:
-    """Return how long after one time of a clock another one is [s], without the digits that such large numbers lose.
-
-    Example:
-        >>> 1700000000.4 - 1700000000.3, since(1700000000.3, 1700000000.4)
-        (0.10000014305114746, 0.1)
-    """
-    return round(time - begin, int(-math.log10(math.ulp(time))))
+__all__ = [
+    "BANDWIDTH",
+    "FLOP_RATE",
+    "ROUNDING",
+    "SIZE",
+    "THROUGHPUT",
+    "TIME",
+    "Bandwidth",
+    "Dimension",
+    "Duration",
+    "FlopRate",
+    "Size",
+    "Throughput",
+    "horizon",
+    "since",
+]

@@ -1,7 +1,7 @@
-# Question: what does one machine, four times slower, cost ranks that average in pairs and wait for nobody?
-# See: next to nothing: the others make 150 steps in 3 s, with it and without (compute.delay=0 s), and the test accuracy is
-# 0.93 with it and 0.94 without (rank 0). d_psgd, whose ranks wait for their neighbours, makes 150 steps without it but only
-# 42 with it, and has 0.90 then; all_reduce around a ring 36, and 0.89.
+# Question: what does one machine, four times slower, cost ranks that average in pairs and never wait?
+# See: next to nothing: the others make 150 steps in 3 s, with it and without (compute.delay=0 s), and the test accuracy
+# is 0.93 with it and 0.94 without (rank 0). d_psgd, whose ranks wait for their neighbours, makes only 42 steps with it,
+# and has 0.90 then; all_reduce around a ring 36, and 0.89.
 name: ad-psgd-8-nodes
 seed: 1
 world_size: 8

@@ -1,6 +1,6 @@
 # Question: which all-reduce is fastest for which size of gradient, on 16 machines joined by 10 Gbit/s and 50 us?
-# See: with 104 kB a step takes 1 ms of arithmetic and 0.53 ms of recursive_doubling, 0.56 of halving_doubling, 1.07 of
-# tree, 1.66 of ring; with 1.2 MB (model.hidden=[512, 512]) 2.2 of halving_doubling, 3.3 of ring, 4.1 of the first.
+# See: a step takes 1 ms of arithmetic and 0.53 ms of recursive_doubling, 0.56 of halving_doubling, 1.07 of tree, 1.66
+# of ring; with a larger model (model.hidden=[512, 512]) 2.2 of halving_doubling, 3.3 of ring, 4.1 of the first.
 name: all-reduce-16-nodes
 seed: 1
 world_size: 16

@@ -1,6 +1,7 @@
-# Question: what does one machine, four times slower, cost a parameter server that waits for nobody?
-# See: 1.94 s for 5 epochs instead of 1.87 s; with strategy.sync=bsp, which waits for all, 4.84 s instead of 1.86 s. A
-# gradient is 6.9 updates old on average, 21 at most; each is applied whole, so a rate of 0.05 does what 0.4 does in bsp.
+# Question: what does one machine, four times slower, cost a parameter server that never waits?
+# See: 1.93 s for 5 epochs instead of 1.86 s; with strategy.sync=bsp, which waits for all, 4.84 s instead of 1.86 s. A
+# gradient is 6.9 updates old on average, 21 at most; each is applied whole, so it takes a smaller learning rate than
+# bsp.
 name: async-8-nodes
 seed: 1
 world_size: 8

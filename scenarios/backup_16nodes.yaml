@@ -1,6 +1,6 @@
 # Question: how many of 16 workers should a synchronous step not wait for, if computing times have a long tail?
-# See: 7.8 s for 20 epochs with two backup workers, 18.6 s with none, 9.4 s with one, 7.2 s with four; the test accuracy
-# is 0.94 to 0.96. What is not waited for is sent in vain: 371 MB instead of 335 MB, with four 418 MB.
+# See: 7.8 s for 20 epochs with two backup workers, 18.6 s with none, 7.2 s with four; the test accuracy is about 0.95
+# each time. Gradients that are not waited for are sent in vain: 371 MB instead of 335 MB, with four 418 MB.
 name: backup-16-nodes
 seed: 1
 world_size: 16

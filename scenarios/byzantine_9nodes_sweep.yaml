@@ -1,5 +1,6 @@
 # Question: what is left of training if two of nine workers send their gradients times -5?
-# See: nothing with the mean, this one: a test accuracy of 0.092. Robust aggregations come close to a run without faults.
+# See: nothing with the mean, this one: a test accuracy below 0.2. With the median it is above 0.85, close to a run
+# without faults.
 name: byzantine-9-nodes-sweep
 seed: 1
 world_size: 9

@@ -1,6 +1,7 @@
 # Question: what does coding the shuffle gain, where the switch copies multicasts, and what does it cost?
-# See: 8/7 D of gradient on the wire per step, not 8 D (plain_8nodes) or 14 D (ring_8nodes), for 7 times the arithmetic. At
-# 100 Mbit/s arithmetic decides and ring wins; at topology.bandwidth='1 Mbit/s' ccdc does. Same accuracy, 0.84, in all.
+# See: 8/7 D, about 1.1 D, of gradient on the wire per step, a fraction of what plain_8nodes and ring_8nodes send, for 7
+# times the arithmetic. At 100 Mbit/s arithmetic decides and ring wins; at topology.bandwidth='1 Mbit/s' ccdc does. Same
+# accuracy, 0.84, in all.
 name: ccdc-8-nodes
 seed: 1
 world_size: 8

@@ -1,7 +1,6 @@
 # Question: how few bytes of gradient train as well as all of them?
-# See: 21.4 MB for 200 steps with 4 bits per coordinate, 168 MB with none, 42 MB with 8 bits, 5.7 MB with a sign and error
-# feedback, 3.5 MB with the largest hundredth and error feedback; the test accuracy is 0.94 or 0.95 with each of them, and
-# the time 5.5 s, 15.8 s, 7.0 s, 4.4 s and 4.3 s, of which 4 s are computation.
+# See: 21.4 MB and 5.5 s for 200 steps with four bits per coordinate, 168 MB and 15.8 s without a codec; the test
+# accuracy is 0.94 both times. codecs_8nodes_sweep compares more codecs.
 name: codecs-8-nodes
 seed: 1
 world_size: 8

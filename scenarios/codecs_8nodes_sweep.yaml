@@ -1,7 +1,7 @@
 # Question: which codec takes the fewest bytes to train to a test accuracy of 0.9?
-# See: 0.87 MB with a hundredth of the values in four bits each and error feedback, 58.7 MB as they are. Elias codes send
-# levels of the norm in a third of what four bits per value take; signs with signum take the fewest steps, 50. What drops too
-# much does not get there, such as sketches of 500 columns with error feedback.
+# See: 0.87 MB with a hundredth of the values in four bits each and error feedback, 58.7 MB as they are. Elias codes
+# send levels of the norm in a third of what four bits per value take; signs with signum take the fewest steps, 50. A
+# codec that drops too much does not get there, such as a small sketch with error feedback.
 name: codecs-8-nodes-sweep
 seed: 1
 world_size: 8

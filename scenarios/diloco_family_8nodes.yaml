@@ -1,6 +1,6 @@
 # Question: eight machines at two sites, one of them half as fast: what does each descendant of DiLoCo save?
-# See: DiLoCo takes 46 s and 1.1 MB. SparseLoCo sends a fifth of that, NoLoCo half; those that wait for nobody take 21 to
-# 24 s. All end at a test accuracy of 0.92 to 0.95. To compare them: psgdsim sweep diloco_family_8nodes
+# See: DiLoCo takes 46 s and 1.1 MB. SparseLoCo sends 0.21 MB, NoLoCo 0.51 MB; asynchronous DiLoCo, which does not wait,
+# takes 23 s. These end at a test accuracy above 0.9. To compare all: psgdsim sweep diloco_family_8nodes
 name: diloco-family-8-nodes
 seed: 1
 world_size: 8

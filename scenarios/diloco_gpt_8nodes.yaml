@@ -1,6 +1,5 @@
 # Question: which way to train a language model on eight machines far apart gets to an accuracy of 0.8 first?
-# See: DeMo after 32 s and 70 MB, and Streaming DiLoCo after 34 s and 37 MB; local SGD takes 46 s, DiLoCo 59 s and an
-# all-reduce in every step 138 s for 492 MB.
+# See: DeMo and Streaming DiLoCo, this one, whose first 60 steps take 70 ms each; with an all-reduce in every step, 345 ms.
 # To compare them: psgdsim sweep diloco_gpt_8nodes --out runs/gpt, then psgdsim compare runs/gpt.
 name: diloco-gpt-8-nodes
 seed: 1

@@ -1,8 +1,7 @@
 # Question: eight machines send 1 % of their gradients; what is gained if the server answers in as few values?
-# See: 2.5 MB come down instead of 184 MB, and 20 epochs take 7.9 s instead of the 22.4 s of strategy.downlink=null, or the
-# 34.1 s of dense gradients, too; the test accuracy is 0.96 each time. With strategy.downlink={kind: sgq} 24 MB and 9.5 s;
-# with {kind: top_k, ratio: 0.001} 0.94 after 7.7 s. A codec that is no contraction loses the model:
-# {kind: qsgd, levels: 1, bucket_size: 512, norm: l2} ends at 0.07.
+# See: 2.5 MB come down instead of 184 MB, and 20 epochs take 7.9 s instead of the 22.4 s of strategy.downlink=null; the
+# test accuracy is 0.96 both times. A downlink codec that is no contraction, such as qsgd with one level, ruins the
+# model.
 name: double-compression-8-nodes
 seed: 1
 world_size: 8

@@ -1,6 +1,6 @@
 # Question: what costs a ring more, 250 ms of a host at a tenth of its bandwidth, a machine 4 times slower, or a cut?
-# See: 1.50 s without any; the host adds 0.20 s, the machine 0.15 s, the cut all of its 0.25 s: 2.10 s with all three, for
-# each makes all ranks wait. The cut heals within real.heartbeat_timeout, so nobody is lost; same parameters as without.
+# See: 1.50 s without any, 1.70 s with the slow host, 2.10 s with all three, because each makes all ranks wait. The cut
+# heals within real.heartbeat_timeout, so no rank is lost; the parameters are the same as without.
 name: faults-8-nodes
 seed: 1
 world_size: 8

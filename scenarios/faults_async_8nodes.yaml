@@ -1,6 +1,7 @@
-# Question: what do a slow link, a crash and a partition cost an asynchronous parameter server, which waits for nobody?
-# See: 1.43 s instead of 1.36 s, for only those that are hit lose their gradients; with strategy.sync=bsp 1.79 s. Gradients
-# that the partition held back are up to 57 updates old. The timeline shows all three, and rank 4 coming back.
+# Question: what do a slow link, a crash and a partition cost an asynchronous parameter server, which never waits?
+# See: 1.43 s instead of 1.35 s, because only the ranks that are hit lose their gradients; with strategy.sync=bsp
+# 1.79 s. Gradients that the partition held back are up to 57 updates old. The timeline shows all three, and rank 4
+# coming back.
 name: faults-async-8-nodes
 seed: 1
 world_size: 8

@@ -1,7 +1,7 @@
 # Question: how many rounds does it save if clients train for five epochs of their own between two averages?
-# See: 4 rounds and 4.2 MB to 90% instead of 74 rounds and 78 MB, in 4.9 s instead of 66, with FedSGD, one step on all of a
-# client's rows (strategy.full_batch=true, strategy.local_epochs=1). With two classes per client
-# (data.partition={kind: label_shards}) it is 32 rounds instead of 100.
+# See: 4 rounds, 4.2 MB and 4.9 s to a test accuracy of 0.9, instead of 74 rounds, 78 MB and 66 s with FedSGD, one step
+# on all of a client's rows (strategy.full_batch=true, strategy.local_epochs=1). With two classes per client
+# (data.partition={kind: label_shards}) both take more rounds.
 name: fedavg-20-clients
 seed: 1
 world_size: 20

@@ -1,7 +1,6 @@
 # Question: what does it save to average with two neighbours instead of all ranks, where messages take long?
-# See: 2.9 s for 20 epochs and a test accuracy of 0.90 (rank 0); all_reduce takes 20.4 s around a ring and 9.5 s with
-# halving_doubling, and has 0.94. sgp takes 4.5 s, for half the bytes, and has 0.94; with tau=1 2.8 s and 0.93, for nobody
-# waits for the network then.
+# See: 2.9 s for 20 epochs and a test accuracy of 0.90 (first rank); all_reduce around a ring takes 20.4 s, and has 0.94.
+# sgp takes 4.5 s, for half the bytes, and has 0.94; with tau=1 it is quicker, because no rank waits for the network.
 name: gossip-16-nodes
 seed: 1
 world_size: 16

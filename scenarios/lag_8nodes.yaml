@@ -1,7 +1,7 @@
 # Question: how much of the uplink does it save if each of eight machines sends its gradient only when that has changed?
 # See: 3.4 MB up instead of the 6.6 MB of strategy={kind: parameter_server}, with the same accuracy, 0.93, after as many
-# steps; with strategy.trigger=server 0.9 MB up and as much down, and 6.7 s instead of 16.1; with strategy={kind: laq}
-# 0.6 MB up. Where all machines have the same mix of classes (data.partition={kind: iid}) lag sends 0.5 MB.
+# steps; with strategy.trigger=server 0.95 MB up and as much down. Where all machines have the same mix of classes
+# (data.partition={kind: iid}) lag sends still less.
 name: lag-8-nodes
 seed: 1
 world_size: 8

@@ -1,6 +1,6 @@
 # Question: what do eight local steps between two averages save at 10 Mbit/s, and what do they cost in accuracy?
-# See: 41 MB instead of the 324 MB of strategy.kind=all_reduce in 10.4 s instead of 40.5, with the same accuracy, 0.93. If
-# each machine has two classes only (data.partition={kind: label_shards}), 8 steps end at 0.89 and 32 steps at 0.82.
+# See: 41 MB instead of the 324 MB of strategy={kind: all_reduce} in 10.4 s instead of 40.5, with the same accuracy,
+# 0.93. If each machine has two classes only (data.partition={kind: label_shards}), it ends at 0.89.
 name: local-sgd-8-nodes
 seed: 1
 world_size: 8

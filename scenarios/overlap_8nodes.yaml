@@ -1,7 +1,7 @@
 # Question: how much of an all-reduce does computation hide, on 8 machines joined by 1 Gbit/s?
-# See: without buckets (bucket_size: null) a step takes 57 ms, 30 of arithmetic and 27 of the ring; with these buckets 46;
-# with 1 MiB, which two layers fill, 51; with strategy='{kind: all_reduce, double_buffer: true}' 30, and an accuracy of
-# 0.94 instead of 0.95, for gradients are one step late.
+# See: without buckets (bucket_size: null) a step takes 57 ms, of which 30 are arithmetic; with these buckets 46; with
+# 1 MiB, which two layers fill, 51; with strategy='{kind: all_reduce, double_buffer: true}' 30, but gradients are one
+# step late.
 name: overlap-8-nodes
 seed: 1
 world_size: 8

@@ -1,6 +1,7 @@
 # Question: how fast is plain synchronous SGD in which every rank sends its gradient to all others?
 # See: 8 D of gradient on the wire per step where the switch copies multicasts, 56 D with topology.multicast=unicast, in
-# little more time: each host must receive 7 D either way. The same bits in the parameters as ccdc_8nodes.
+# little more time: each host must receive the gradients of all others either way. The same bits in the parameters as
+# ccdc_8nodes.
 name: plain-8-nodes
 seed: 1
 world_size: 8

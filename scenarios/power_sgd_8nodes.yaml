@@ -1,7 +1,7 @@
 # Question: what does it save around a ring to send gradients as products of thin matrices?
-# See: 18 MB instead of the 322 MB of codec={kind: identity}, and 9.0 s instead of 11.4 s for 20 epochs, with the same
+# See: 22 MB instead of the 324 MB of codec={kind: identity}, and 9.0 s instead of 11.4 s for 20 epochs, with the same
 # test accuracy, 0.96; the two rounds of a step have twice the latencies. Without error_feedback,
-# codec={kind: power_sgd, rank: 2}, it ends at 0.92.
+# codec={kind: power_sgd, rank: 2}, the accuracy is lower.
 name: power-sgd-8-nodes
 seed: 1
 world_size: 8

@@ -1,6 +1,6 @@
 # Question: 12 of 16 machines are ten times slower: does it pay to drop their old gradients, as Ringmaster ASGD does?
-# See: after 2 s the test loss is 0.25; with strategy={kind: asgd}, which applies them, 3.7; with ssgd, which waits, 1.7.
-# But asgd at half the learning rate has 0.25, too: here dropping allows a higher rate, and saves no time.
+# See: after 2 s the test loss is 0.25; with strategy={kind: asgd}, which applies them, it is above 1; with ssgd, which
+# waits, 1.7. But asgd at half the learning rate has 0.25, too: here dropping allows a higher rate, and saves no time.
 name: ringmaster-16-nodes
 seed: 1
 world_size: 16

@@ -1,7 +1,7 @@
 # Question: between waiting for all 16 workers and for none, what does it bring to wait for the first few?
 # See: 5.0 s for 20 epochs and a test accuracy of 0.96, with gradients 3.0 updates old on average (16 / k - 1). With
-# strategy.k=8 6.4 s, with k=16 10.7 s, as with sync=bsp: each update uses more gradients, so that 20 epochs have fewer
-# of them, and the accuracy is 0.96 and 0.93. With k=1 4.3 s, but a staleness of 14.9 is too much for a rate of 0.1.
+# strategy.k=16 10.7 s, as with sync=bsp: each update uses more gradients, so that 20 epochs have fewer updates, and the
+# accuracy is 0.93. With k=1 4.3 s, but a staleness of 14.9 is too much for a rate of 0.1.
 name: servers-16-nodes
 seed: 1
 world_size: 16

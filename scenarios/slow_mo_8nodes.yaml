@@ -1,6 +1,6 @@
 # Question: does a slow momentum on top of the averages of local SGD learn more from the same bytes and time?
-# See: a test accuracy of 0.956 after 20 epochs, where local_sgd has 0.928, both with 41 MB in 10.4 s; with the same period
-# bmuf has 0.958 and diloco 0.961 with their defaults: what these have in common is a longer step for the same gradients.
+# See: a test accuracy of 0.96 after 20 epochs, where local_sgd has 0.93, both with 41 MB in 10.4 s; diloco with the
+# same period has 0.96, too: both take a longer step for the same gradients.
 name: slow-mo-8-nodes
 seed: 1
 world_size: 8

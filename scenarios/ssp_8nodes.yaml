@@ -1,7 +1,7 @@
 # Question: if now one machine is slow and now another, how far ahead must the others be allowed to get?
-# See: 4.3 s for 10 epochs with staleness_bound=4, 8.7 s with 0 (all wait for the slowest), 5.7 s with 1, 3.8 s with 16
-# and 3.7 s with sync=async: a small bound gets most of it. All have a test accuracy of 0.96. With cached_reads=true,
-# 147 MB instead of 185 MB are sent, but gradients are 10.8 updates old instead of 6.2.
+# See: 4.3 s for 10 epochs with staleness_bound=4, 8.7 s with 0 (all wait for the slowest), and 3.7 s with sync=async: a
+# small bound gets most of it. All have a test accuracy of 0.96. With cached_reads=true fewer bytes are sent, but
+# gradients are older.
 name: ssp-8-nodes
 seed: 1
 world_size: 8

@@ -1,7 +1,7 @@
 # Question: where gradients are so old that they do harm, does it help to make them smaller, or to correct them?
-# See: with equal machines, 15 of 16 gradients are 15 updates old. At a rate of 0.05 plain sync=async has got to an accuracy of
-# 0.24 after 10 epochs, with this compensation to 0.79; staleness_aware, which counts such a gradient for 1/15, has 0.84,
-# and bsp 0.84. All take 2.4 s: where machines are equal, waiting costs nothing. Not so in async_8nodes.
+# See: with equal machines, a gradient is up to 15 updates old. At a rate of 0.05 plain sync=async has an accuracy below
+# 0.5 after 10 epochs, with this compensation 0.79, and bsp 0.84. All take 2.4 s: where machines are equal, waiting
+# costs nothing. Not so in async_8nodes.
 name: stale-16-nodes
 seed: 1
 world_size: 16

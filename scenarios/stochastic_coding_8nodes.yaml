@@ -1,8 +1,8 @@
 # Question: is a gradient that is right only in the mean worth the arithmetic that it saves?
 # See: 2.13 s for 5 epochs and a test accuracy of 0.93, where exact gradients (strategy.code=cyclic_repetition, of three
 # copies of each block; strategy.copies=null) take 2.68 s, parameter_server 3.69 s, and both have 0.94. One copy
-# (strategy.copies=1), which ignores whoever is late, takes 1.58 s and has 0.94 as well, on blocks of unlike classes; the
-# code bernoulli 2.51 s and 0.94. One run does not tell 0.93 from 0.94.
+# (strategy.copies=1), which ignores late workers, takes 1.58 s and has 0.94 as well, on blocks of unlike classes. One
+# run does not tell 0.93 from 0.94.
 name: stochastic-coding-8-nodes
 seed: 1
 world_size: 8

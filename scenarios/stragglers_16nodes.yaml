@@ -1,7 +1,6 @@
 # Question: on 16 ranks that are slow now and then, which way to train is the best one?
-# See: 18.1 s for 120 steps (an accuracy of 0.94); 7.9 s with two backup workers (0.94), 5.1 s with sync=async,
-# compensation and a rate of 0.05 (0.96), 6.5 s with ad_psgd (0.93). local_sgd with period=8 takes 14.4 s, and an eighth of
-# the bytes (0.94).
+# See: 18.1 s for 120 steps (an accuracy of 0.94); 7.9 s with two backup workers (0.94), 6.5 s with ad_psgd (0.93).
+# local_sgd with period=8 takes 14.4 s, and an eighth of the bytes (0.94).
 name: stragglers-16-nodes
 seed: 1
 world_size: 16

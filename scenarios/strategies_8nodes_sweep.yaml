@@ -1,7 +1,7 @@
 # Question: which strategy trains to a test accuracy of 0.9 in the shortest time, and which with the fewest bytes?
-# See: averages after eight steps with a momentum of their own (slow_mo, bmuf, diloco) are the quickest, 2.2 s, for 11.8 MB;
-# only fedavg sends less, in 15 s, for it evaluates once in 10 rounds, and has 0.96 by then. A step of asgd is an update per
-# worker. One server's link is what ssgd, lag and gradient_coding wait for: 17 s and more, where all_reduce takes 5.8 s.
+# See: averages after eight steps with a momentum of their own (slow_mo, bmuf, diloco) are the quickest, 2.2 s, for
+# 11.8 MB; only fedavg sends less, in 15 s, because it evaluates once in 10 rounds. A step of asgd is an update per
+# worker. ssgd, lag and gradient_coding wait for one server's link: 17 s and more, where all_reduce takes 5.8 s.
 name: strategies-8-nodes-sweep
 seed: 1
 world_size: 8

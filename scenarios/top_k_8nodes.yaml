@@ -1,7 +1,7 @@
 # Question: what is lost if each of eight machines sends only the largest 1 % of its gradient?
-# See: 2.3 MB go up instead of 184 MB, and as many parameters as ever come down: 22.4 s instead of the 34.1 s of
+# See: 2.5 MB go up instead of 184 MB, and as many parameters as ever come down: 22.4 s instead of the 34.1 s of
 # codec={kind: identity}, with the same test accuracy, 0.96. Without error feedback, codec={kind: top_k, ratio: 0.01},
-# it ends at 0.92; at a ratio of 0.001 at 0.77, and with error feedback still at 0.96.
+# it ends at 0.92.
 name: top-k-8-nodes
 seed: 1
 world_size: 8

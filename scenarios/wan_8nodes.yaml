@@ -1,6 +1,6 @@
 # Question: eight machines at two sites, 20 ms and 100 Mbit/s apart: what does it save to cross that link only once?
-# See: 3.1 s for 5 epochs in groups of one site each, 16.6 s around a ring, whose 14 messages one after the other all wait for
-# that link; local_sgd is quicker still, and sends an eighth. The test accuracy is 0.88 (local_sgd 0.89) in all of them.
+# See: 3.1 s for 5 epochs in groups of one site each, 16.6 s around a ring, whose messages one after the other all wait
+# for that link; the test accuracy is 0.88 both times. local_sgd is quicker still, and sends an eighth.
 name: wan-8-nodes
 seed: 1
 world_size: 8

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import gc
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any
@@ -10,7 +11,8 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-from psgdsim.compilation import use_cache_on_disk
+from psgdsim.base.xla.jit import use_cache_on_disk
+from psgdsim.scenario.families import FAMILIES
 
 # The same examples in every run, and no wall clock: a failure can be repeated, and a slow machine is no failure.
 settings.register_profile("psgdsim", derandomize=True, deadline=None, database=None)
@@ -40,7 +42,7 @@ def tiny() -> dict[str, Any]:
 @pytest.fixture(scope="session")
 def template() -> Iterator[None]:
     """Let all real runs fork their processes from one template, which imports jax once for all of them."""
-    from psgdsim.real import launch
+    from psgdsim.real.launchers import launch
 
     with launch.kept_template():
         yield
@@ -52,9 +54,36 @@ def _start_from_the_template(request: pytest.FixtureRequest) -> None:
         request.getfixturevalue("template")
 
 
+@pytest.fixture(autouse=True)
+def _forget_lookalikes() -> Iterator[None]:
+    """Remove the parts that a test has registered and that pass for built-in ones, lest later tests count them."""
+    before = {(family.name, part.name) for family in FAMILIES.values() for part in family}
+    yield
+    for family in FAMILIES.values():
+        for part in family:
+            if (family.name, part.name) not in before and part.module.startswith("psgdsim."):
+                del family._parts[part.name]
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--combinations", default="6", metavar="[FIRST..]END", help="seeds of the combinations test")
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if "combination" in metafunc.fixturenames:
+        first, _, end = metafunc.config.getoption("combinations").rpartition("..")
+        metafunc.parametrize("combination", range(int(first or 0), int(end)))
+
+
 def pytest_configure() -> None:
     """Keep what is compiled, as psgdsim does: the next run would spend most of its time on compiling the same."""
     use_cache_on_disk()
+    gc.set_threshold(50_000, 20, 20)
+
+
+def pytest_collection_finish() -> None:
+    """Exempt all modules and tests from garbage collection, which would scan them again and again."""
+    gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -6,18 +6,29 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
+from importlib import metadata
 from pathlib import Path
 
-from psgdsim.user_cache import user_cache_folder
+from psgdsim.base.user_cache import user_cache_folder
+
+TORCH = ("torch==2.13.0", "numpy==2.4.6")
+
+
+def is_installed(requirement: str) -> bool:
+    """Whether this Python has exactly the version that `NAME==VERSION` asks for, in any build."""
+    name, _, version = requirement.partition("==")
+    return any(each.version.partition("+")[0] == version for each in metadata.distributions(name=name))
 
 
 def interpreter_of(name: str, requirements: Sequence[str]) -> Path:
-    """Return the Python of an environment, made first unless it is there.
+    """Return the Python of an environment, made first unless it is there; this Python if it has all that is required.
 
     Args:
         name: what it is called.
         requirements: for pip.
     """
+    if all(map(is_installed, requirements)):
+        return Path(sys.executable)
     folder = (user_cache_folder() or Path(tempfile.gettempdir())) / "psgdsim" / "peers" / name
     python, stamp = folder / "bin" / "python", folder / "installed.txt"
     wanted = "\n".join(requirements)

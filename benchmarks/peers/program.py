@@ -7,7 +7,7 @@ numbers); RESULT is the JSON file to write.
 
 The module's `run_rounds(inputs, targets, num_clients, num_rounds, after_round)` trains for that many rounds and calls
 `after_round(finish)` after each; `finish()` waits until the parameters are there, for a peer that computes ahead. It
-returns the mean loss over all rows before and after, which shows that the peer did train.
+returns the mean loss over all samples before and after, which shows that the peer did train.
 """
 
 from __future__ import annotations

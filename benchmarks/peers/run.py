@@ -1,6 +1,6 @@
 """Measure a synchronous round against other simulators of distributed training: FedJAX, pfl-research, Flower.
 
-The same in each: a perceptron 784-128-128-10 with tanh in float32, the same rows, 32 of them per client, one step of
+The same in each: a perceptron 784-128-128-10 with tanh in float32, the same samples, 32 of them per client, one step of
 SGD per client and round, the mean of all clients applied at the server. For psgdsim that is `round_time` of
 `sync_sgd.py` (parameter server, bsp, execution `batched`), in this process; for a peer its own federated averaging with
 one local step, written as its documentation says, in a process of its own in an environment that holds its pinned
@@ -12,9 +12,9 @@ psgdsim makes the gradients of few workers one by one if they are at most 1,000 
 twice: in a run of some 20,000 gradients (`ratio`), and in one of as many rounds as the peer's (`ratio_in_short_runs`).
 A peer's time per round does not depend on the number of rounds.
 
-`one_batch_s` is what the round's arithmetic takes in plain jax, as one gradient over the rows of all clients, without
-messages, times, or what any client lost; `ratio_of_one_batch` is the peer's time over that. psgdsim does the same
-arithmetic in chunks, which is quicker where the rows do not fit the cache.
+`one_batch_s` is what the round's arithmetic takes in plain jax, as one gradient over the samples of all clients,
+without messages, times, or what any client lost; `ratio_of_one_batch` is the peer's time over that. psgdsim does the
+same arithmetic in chunks, which is faster where the samples do not fit the cache.
 
 What may be unfair: psgdsim also simulates a network and writes records, which no peer does. It knows that all clients
 start from the same parameters and may sum up their gradients as one; the peers train models that differ per client, as
@@ -72,7 +72,7 @@ PEERS = {
 
 
 def write_data(num_clients: int, file: Path) -> None:
-    """Write the rows that psgdsim trains on."""
+    """Write the samples that psgdsim trains on."""
     import numpy as np
 
     from psgdsim import scenario
@@ -138,8 +138,8 @@ def compare(name: str, num_clients: int, num_pairs: int) -> dict[str, Any]:
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.compilation import use_cache_on_disk
-    from psgdsim.results import versions
+    from psgdsim.base.xla.jit import use_cache_on_disk
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure a simulated synchronous round against other simulators.")
     parser.add_argument("peers", nargs="*", metavar="peer", help=f"of {', '.join(PEERS)}; default: all")

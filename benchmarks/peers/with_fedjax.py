@@ -1,8 +1,8 @@
 """Synchronous SGD in FedJAX, as in its example of federated averaging, with one local step per round.
 
-Its own `fed_avg` algorithm on in-memory clients that hold equal shards of the rows; every client takes part in every
-round with 32 rows drawn anew. Its default back end runs one jitted client step after the other; the one that uses
-`pmap` is for several devices, and a CPU is one.
+Its own `fed_avg` algorithm on in-memory clients that hold equal shards of the samples; every client takes part in every
+round with 32 samples drawn at random. Its default back end runs one jitted client step after the other; the one that
+uses `pmap` is for several devices, and a CPU is one.
 
 The last FedJAX (2023) calls `jax.tree_map`, which jax has since moved; it is given back its old name here, so that both
 sides run on the same jax.

@@ -1,9 +1,9 @@
 """Synchronous SGD in Flower's simulation engine with PyTorch, as in its quickstart, with one local step per round.
 
 Its own `FedAvg` strategy on its back end of Ray actors, one core each, so that all cores are at work (by default an
-actor takes two). A client keeps its shard of the rows in its actor's memory and draws 32 of them anew for each round;
-no evaluation. The engine asks every 0.1 s whether all answers are there, which at few clients is most of a round.
-"""
+actor takes two). A client keeps its shard of the samples in its actor's memory and draws 32 of them anew for each
+round; no evaluation. The engine asks every 0.1 s whether all answers are there, which at few clients is most of a
+round."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from flwr.simulation import run_simulation
 from torch_perceptron import RATE, ROWS, Perceptron
 
 DATA = "PEERS_DATA"
-"""The environment variable that tells an actor where the rows are."""
+"""The environment variable that tells an actor where the samples are."""
 
 client_app = ClientApp()
 

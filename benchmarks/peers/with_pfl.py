@@ -1,10 +1,9 @@
 """Synchronous SGD in pfl-research with PyTorch, as in its guide to federated averaging, with one local step per round.
 
-Its own `FederatedAveraging` on its simulated back end, in one process. A user of a round is 32 rows drawn anew from all
-rows, which is how it makes users of data without any; no evaluation after the first round, no privacy mechanism,
-no printing. PyTorch has one thread: with two on two cores, a round of 8 clients took 10 ms or 300 ms instead of 11,
-depending on whether another process wanted a core. pfl's own way to use several cores is several processes.
-"""
+Its own `FederatedAveraging` on its simulated back end, in one process. A user of a round is 32 samples drawn at random
+from all rows, which is how it makes users of data without any; no evaluation after the first round, no privacy
+mechanism, no printing. PyTorch has one thread: with two on two cores, a round of 8 clients took 10 ms or 300 ms instead
+of 11, depending on whether another process wanted a core. pfl's own way to use several cores is several processes."""
 
 from __future__ import annotations
 
@@ -29,7 +28,7 @@ class MeasuredPerceptron(Perceptron):
     """The perceptron with the metrics that pfl asks for."""
 
     def metrics(self, inputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
-        """Return the loss, weighted by rows."""
+        """Return the loss, weighted by samples."""
         return {"loss": Weighted(self.mean_loss(inputs, targets) * len(inputs), len(inputs))}
 
 

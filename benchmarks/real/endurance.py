@@ -23,7 +23,7 @@ SMALL = ["model={kind: softmax_regression}", "epochs=null", "evaluate.every=null
 
 START = """
 import sys, time, psgdsim
-from psgdsim.real.launch import some_template
+from psgdsim.real.launchers.launch import some_template
 
 with some_template():  # as the command does
     tell = lambda stage: stage == "training" and print(time.time())

@@ -1,15 +1,16 @@
 """Measure real mode: training steps beside DDP over gloo, and all-reduces beside gloo's and Open MPI's.
 
-All ranks are processes on this machine, connected by loopback. Training: a perceptron 784-1024-1024-10 with ReLU in
-float32 (1.9 million parameters), 128 rows per rank, SGD, a ring all-reduce; each program has as many threads per rank
-as there are cores for it. A step's time is the mean over a run without its first fifth, an all-reduce's the median.
-All are measured in turn, `--turns` times; `ratio` is the median over turns of a peer's seconds over psgdsim's, so
-above 1 psgdsim is faster.
+All ranks are processes on this machine, connected by loopback. Training is in float32 with a ring all-reduce: a
+perceptron 784-1024-1024-10 (1.9 million parameters, 128 samples per rank, SGD), a transformer of width 128, depth 4 and
+context 128 (8 samples, AdamW), and a ResNet of depth 20 on MNIST (32 samples, SGD). Each program has as many threads
+per rank as there are cores for it. A step's time is the mean over a run without its first fifth, an all-reduce's the
+median. All are measured in turn, `--turns` times; `ratio` is the median over turns of a peer's seconds over psgdsim's,
+so above 1 psgdsim is faster.
 
-    python benchmarks/real/run.py [--ranks 2,4] [--turns 5]
+    python benchmarks/real/run.py [--ranks 2,4] [--turns 5] [--rows perceptron,transformer,resnet,sums]
 
-PyTorch is installed once by pip, into `psgdsim/peers/ddp` in the user's cache folder. So is mpi4py; Open MPI
-is left out where there is no `mpirun`. Prints JSON; times in seconds.
+Unless PyTorch is installed, pip installs it once into `psgdsim/peers/ddp` in the user's cache folder, and so mpi4py;
+Open MPI is left out where there is no `mpirun`. Prints JSON; times in seconds.
 """
 
 from __future__ import annotations
@@ -30,14 +31,39 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent / "peers")]
 
-from environment import interpreter_of  # noqa: E402
+from environment import TORCH, interpreter_of  # noqa: E402
 
 import psgdsim  # noqa: E402
 
-REQUIREMENTS = ("torch==2.13.0", "numpy==2.4.6")
 NUM_STEPS, NUM_SUMS = 100, 15
 SIZES = {f"{mebibytes} MiB": mebibytes * 2**18 for mebibytes in (1, 7, 64)}
 """Numbers of float32 values."""
+
+RING = {"kind": "all_reduce", "algorithm": "ring"}
+PERCEPTRON = {
+    "batch_size": 128,
+    "max_steps": NUM_STEPS,
+    "model": {"kind": "mlp", "hidden": [1024, 1024], "activation": "relu"},
+    "data": {"kind": "synthetic_classification", "num_samples": 4096, "num_features": 784},
+    "optimizer": {"kind": "sgd", "learning_rate": 0.05},
+}
+MODELS: dict[str, dict[str, Any]] = {
+    "perceptron": PERCEPTRON,
+    "transformer": {
+        "batch_size": 8,
+        "max_steps": 20,
+        "model": {"kind": "transformer", "width": 128, "depth": 4, "heads": 4},
+        "data": {"kind": "text", "context": 128},
+        "optimizer": {"kind": "adamw", "learning_rate": 0.001},
+    },
+    "resnet": {
+        **PERCEPTRON,
+        "batch_size": 32,
+        "max_steps": 20,
+        "model": {"kind": "resnet", "depth": 20, "width": 16},
+        "data": {"kind": "mnist", "subset": 4096, "split": "t10k"},
+    },
+}
 
 
 def rows_of(num_ranks: int, num_steps: int, strategy: dict[str, Any], **changes: Any) -> list[dict[str, str]]:
@@ -45,14 +71,11 @@ def rows_of(num_ranks: int, num_steps: int, strategy: dict[str, Any], **changes:
     scenario = {
         "name": "real",
         "world_size": num_ranks,
-        "batch_size": 128,
+        **PERCEPTRON,
         "max_steps": num_steps,
-        "model": {"kind": "mlp", "hidden": [1024, 1024], "activation": "relu"},
-        "data": {"kind": "synthetic_classification", "num_samples": 4096, "num_features": 784},
-        "optimizer": {"kind": "sgd", "learning_rate": 0.05},
         "strategy": strategy,
         "topology": {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "50 us"},
-        "evaluate": {"every": None},
+        "evaluate": {"every": None, "max_rows": 32},
         **changes,
     }
     with tempfile.TemporaryDirectory() as folder:
@@ -61,42 +84,50 @@ def rows_of(num_ranks: int, num_steps: int, strategy: dict[str, Any], **changes:
             return [row for row in csv.DictReader(file) if row["rank"] == "0"]
 
 
-def measure_own(num_ranks: int) -> dict[str, float]:
-    """Return the seconds of a training step and of an all-reduce of each size in psgdsim."""
-    ends = [float(row["time"]) for row in rows_of(num_ranks, NUM_STEPS, {"kind": "all_reduce", "algorithm": "ring"})]
-    first = NUM_STEPS // 5
+def seconds_of_step(num_ranks: int, scenario: dict[str, Any]) -> float:
+    """Return the wall time of a training step in psgdsim, without the first ones."""
+    ends = [float(row["time"]) for row in rows_of(num_ranks, scenario["max_steps"], RING, **scenario)]
+    first = len(ends) // 5
+    return (ends[-1] - ends[first]) / (len(ends) - 1 - first)
+
+
+def measure_own(num_ranks: int, models: dict[str, Any], sizes: dict[str, int]) -> dict[str, float]:
+    """Return the seconds of a training step of each model and of an all-reduce of each size in psgdsim."""
+    steps = {name: seconds_of_step(num_ranks, scenario) for name, scenario in models.items()}
+    if not sizes:
+        return steps
     small = {"model": {"kind": "mlp", "hidden": []}, "plugins": ["all_reduces"]}
-    sums = rows_of(num_ranks, NUM_SUMS, {"kind": "all_reduces", "sizes": list(SIZES.values())}, **small)
-    medians = {name: statistics.median(float(row[str(size)]) for row in sums) for name, size in SIZES.items()}
-    return {"step": (ends[-1] - ends[first]) / (NUM_STEPS - 1 - first), **medians}
+    sums = rows_of(num_ranks, NUM_SUMS, {"kind": "all_reduces", "sizes": list(sizes.values())}, **small)
+    return steps | {name: statistics.median(float(row[str(size)]) for row in sums) for name, size in sizes.items()}
 
 
-def measure_ddp(num_ranks: int) -> dict[str, float]:
+def measure_ddp(num_ranks: int, models: dict[str, Any], sizes: dict[str, int]) -> dict[str, float]:
     """Return the same of PyTorch."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-    arguments = [str(num_ranks), str(NUM_STEPS), json.dumps(list(SIZES.values())), str(port)]
-    command = [interpreter_of("ddp", REQUIREMENTS), HERE / "with_ddp.py", *arguments]
+    arguments = [str(num_ranks), json.dumps(models), json.dumps(list(sizes.values())), str(port)]
+    command = [interpreter_of("ddp", TORCH), HERE / "with_ddp.py", *arguments]
     ended = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=600, check=True)
     found = json.loads(ended.stdout.splitlines()[-1])
-    return {"step": found["step"], **{name: found[str(size)] for name, size in SIZES.items()}}
+    return {name: found[name] for name in models} | {name: found[str(size)] for name, size in sizes.items()}
 
 
-def measure_mpi(num_ranks: int) -> dict[str, float]:
+def measure_mpi(num_ranks: int, _models: dict[str, Any], sizes: dict[str, int]) -> dict[str, float]:
     """Return the seconds of Open MPI's all-reduces, which go over TCP like the others'."""
-    if shutil.which("mpirun") is None:
+    if not sizes or shutil.which("mpirun") is None:
         return {}
     over_tcp = ["--mca", "pml", "ob1", "--mca", "btl", "tcp,self", "--mca", "btl_tcp_if_include", "lo"]
     mpirun = ["mpirun", "--allow-run-as-root", "--oversubscribe", *over_tcp, "-np", str(num_ranks)]
-    program = [interpreter_of("mpi", ("mpi4py>=4.1", "numpy")), HERE / "with_mpi.py", json.dumps([*SIZES.values()])]
+    program = [interpreter_of("mpi", ("mpi4py>=4.1", "numpy")), HERE / "with_mpi.py", json.dumps([*sizes.values()])]
     found = json.loads(subprocess.run([*mpirun, *program], stdout=subprocess.PIPE, timeout=600, check=True).stdout)
-    return {name: found[str(size)] for name, size in SIZES.items()}
+    return {name: found[str(size)] for name, size in sizes.items()}
 
 
-def compare(num_ranks: int, num_turns: int) -> dict[str, Any]:
+def compare(num_ranks: int, num_turns: int, rows: list[str]) -> dict[str, Any]:
     """Measure all in turn."""
+    models, sizes = {name: MODELS[name] for name in rows if name != "sums"}, SIZES if "sums" in rows else {}
     measures = {"psgdsim": measure_own, "pytorch": measure_ddp, "mpi": measure_mpi}
-    turns = [{who: measure(num_ranks) for who, measure in measures.items()} for _ in range(num_turns)]
+    turns = [{who: measure(num_ranks, models, sizes) for who, measure in measures.items()} for _ in range(num_turns)]
     return {
         name: {
             who: {
@@ -106,21 +137,25 @@ def compare(num_ranks: int, num_turns: int) -> dict[str, Any]:
             for who in measures
             if name in turns[0][who]
         }
-        for name in ("step", *SIZES)
+        for name in (*models, *sizes)
     }
 
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.results import versions
+    from psgdsim.runs.results import versions
 
     parser = argparse.ArgumentParser(description="Measure real mode against PyTorch's DDP over gloo.")
     parser.add_argument("--ranks", default="2,4", help="numbers of ranks, separated by commas")
     parser.add_argument("--turns", type=int, default=5, help="how often each is measured")
+    parser.add_argument("--rows", default=",".join([*MODELS, "sums"]), help="models and `sums`, separated by commas")
     arguments = parser.parse_args()
-    interpreter_of("ddp", REQUIREMENTS)
-    results = {f"{num} ranks": compare(int(num), arguments.turns) for num in arguments.ranks.split(",")}
-    about = {"cores": os.cpu_count(), "versions": versions(), "peer": REQUIREMENTS}
+    rows = arguments.rows.split(",")
+    if unknown := set(rows) - {*MODELS, "sums"}:
+        parser.error(f"expected rows of {', '.join(MODELS)}, sums; got {', '.join(sorted(unknown))}")
+    interpreter_of("ddp", TORCH)
+    results = {f"{num} ranks": compare(int(num), arguments.turns, rows) for num in arguments.ranks.split(",")}
+    about = {"cores": os.cpu_count(), "versions": versions(), "peer": TORCH}
     print(json.dumps({**about, **results}, indent=2))
 
 

@@ -1,6 +1,6 @@
-"""What `run.py` measures of PyTorch: steps of DDP over gloo on loopback, and all-reduces; prints JSON.
+"""Measure PyTorch for `run.py`: steps of DDP over gloo on loopback, and all-reduces; prints JSON.
 
-with_ddp.py RANKS STEPS SIZES PORT
+with_ddp.py RANKS SCENARIOS SIZES PORT
 """
 
 from __future__ import annotations
@@ -9,37 +9,34 @@ import json
 import os
 import sys
 import time
+from pathlib import Path
+from typing import Any
 
 import torch
 from torch import distributed
-from torch.nn import functional, parallel
+from torch.nn import parallel
 
-BATCH = 128
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers"))
+
+from torch_models import model_of, optimizer_of, samples_of, train
+
+NUM_SAMPLES = 4096
 
 
-def seconds_of_step(num_steps: int) -> float:
+def seconds_of_step(scenario: dict[str, Any]) -> float:
     """Return the wall time of a training step, without the first ones."""
-    model = torch.nn.Sequential(
-        *(torch.nn.Linear(784, 1024), torch.nn.ReLU()),
-        *(torch.nn.Linear(1024, 1024), torch.nn.ReLU()),
-        torch.nn.Linear(1024, 10),
-    )
-    replica = parallel.DistributedDataParallel(model)
-    optimizer = torch.optim.SGD(replica.parameters(), 0.05)
-    inputs, targets = torch.randn(4096, 784), torch.randint(0, 10, (4096,))
+    replica, num_steps = parallel.DistributedDataParallel(model_of(scenario)), scenario["max_steps"]
+    optimizer, (inputs, targets) = optimizer_of(scenario, replica), samples_of(scenario, NUM_SAMPLES)
     ends = []
-    for _ in range(num_steps):
-        ids = torch.randint(0, 4096, (BATCH,))
-        optimizer.zero_grad()
-        functional.cross_entropy(replica(inputs[ids]), targets[ids]).backward()
-        optimizer.step()
+    for ids in torch.randint(NUM_SAMPLES, (num_steps, scenario["batch_size"])):
+        train(replica, optimizer, inputs[ids], targets[ids])
         ends.append(time.perf_counter())
     first = num_steps // 5
     return (ends[-1] - ends[first]) / (num_steps - 1 - first)
 
 
 def seconds_of_sum(size: int, num_sums: int) -> float:
-    """Return the median wall time of an all-reduce of so many float32 values."""
+    """Return the median wall time of an all-reduce of this many float32 values."""
     times = []
     for _ in range(num_sums):
         vector = torch.ones(size)
@@ -50,12 +47,13 @@ def seconds_of_sum(size: int, num_sums: int) -> float:
     return sorted(times)[num_sums // 2]
 
 
-def work(rank: int, num_ranks: int, num_steps: int, sizes: list[int], port: int) -> None:
+def work(rank: int, num_ranks: int, scenarios: dict[str, Any], sizes: list[int], port: int) -> None:
     """Measure as one rank; the first prints."""
     os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=str(port), GLOO_SOCKET_IFNAME="lo")
     torch.set_num_threads(max(1, (os.cpu_count() or 1) // num_ranks))
     distributed.init_process_group("gloo", rank=rank, world_size=num_ranks)
-    result = {"step": seconds_of_step(num_steps), **{str(size): seconds_of_sum(size, 15) for size in sizes}}
+    result = {name: seconds_of_step(scenario) for name, scenario in scenarios.items()}
+    result |= {str(size): seconds_of_sum(size, 15) for size in sizes}
     if rank == 0:
         print(json.dumps(result), flush=True)
     distributed.barrier()
@@ -63,6 +61,6 @@ def work(rank: int, num_ranks: int, num_steps: int, sizes: list[int], port: int)
 
 
 if __name__ == "__main__":
-    ranks, steps, chosen, free_port = sys.argv[1:]
-    arguments = (int(ranks), int(steps), json.loads(chosen), int(free_port))
+    ranks, models, chosen, free_port = sys.argv[1:]
+    arguments = (int(ranks), json.loads(models), json.loads(chosen), int(free_port))
     torch.multiprocessing.spawn(work, arguments, nprocs=int(ranks))

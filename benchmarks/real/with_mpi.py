@@ -1,4 +1,4 @@
-"""What `run.py` measures of Open MPI: all-reduces over TCP on loopback; prints JSON.
+"""Measure Open MPI for `run.py`: all-reduces over TCP on loopback; prints JSON.
 
 mpirun -np RANKS python with_mpi.py SIZES
 """
@@ -15,7 +15,7 @@ from mpi4py import MPI
 
 
 def seconds_of_sum(size: int) -> float:
-    """Return the wall time of one all-reduce of so many float32 values."""
+    """Return the wall time of one all-reduce of this many float32 values."""
     vector = np.ones(size, np.float32)
     MPI.COMM_WORLD.Barrier()
     start = time.perf_counter()

@@ -1,3 +1,3 @@
-"""The `psgdsim` command: arguments in, text and exit codes out; all work is done below."""
+"""The `psgdsim` command: it parses arguments, prints results and sets exit codes; lower layers do the work."""
 
 from psgdsim.cli.app import main as main

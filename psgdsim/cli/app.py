@@ -1,17 +1,16 @@
-"""The commands. Everything heavy is imported inside them: help and completion must stay light."""
+"""The commands. Heavy modules are imported inside them, so that help and completion stay fast."""
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
 import sys
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated
 
 import typer
 
+from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.cli import (
     calibrate,
     certs,
@@ -19,16 +18,17 @@ from psgdsim.cli import (
     codecs,
     compare,
     dashboard,
-    distributed,
     doctor,
     explain,
     export,
     fidelity,
     output,
+    plan,
     plot,
     replay,
     report,
     resume,
+    run,
     scenarios,
     show,
     submit,
@@ -36,10 +36,8 @@ from psgdsim.cli import (
     verify,
     watch,
 )
-from psgdsim.cli.launched import hosts_of_job, join_group
 from psgdsim.cli.panels import BEGIN, MACHINES, MANY, TOOLS, PanelGroup
-from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
-from psgdsim.errors import PsgdsimError, ScenarioError
+from psgdsim.cli.scenarios import AsJson
 
 app = typer.Typer(
     name="psgdsim",
@@ -53,8 +51,6 @@ app = typer.Typer(
 CANNOT_WRITE = 74
 """The exit code for output that cannot be written (EX_IOERR of sysexits.h)."""
 
-Mode = Literal["sim", "real"]
-File = Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)]
 Connect = Annotated[str, typer.Option("--connect", metavar="HOST:PORT", help="Where the coordinator listens.")]
 
 
@@ -62,10 +58,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Run the `psgdsim` command and end the process with its exit code.
 
     Args:
-        arguments: what follows the command's name; by default those of this process.
+        arguments: the command-line arguments; by default those of this process.
     """
-    # Until a run takes the signal over there is nothing to save: Ctrl-C ends the process at once, and an exception that
-    # some library's callback would swallow is never made of it.
+    # Until a run installs its own handler there is nothing to save, so Ctrl-C ends the process immediately. A
+    # KeyboardInterrupt could be swallowed by a library's callback.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     output.complete_streams()
     given = list(sys.argv[1:] if arguments is None else arguments)
@@ -77,7 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             raise
         output.print_error(error)
         sys.exit(error.exit_code)
-    except OSError as error:  # what is left is standard output: a full disk, a pipe that nobody reads
+    except OSError as error:  # only standard output can fail here: a full disk or a closed pipe
         output.give_up_stdout(error)
         sys.exit(CANNOT_WRITE)
 
@@ -100,78 +96,6 @@ def options(
     """Read the options that all commands share."""
 
 
-def run(
-    file: File,
-    *,
-    mode: Annotated[Mode, typer.Option(help="`sim`, simulated; `real`, as processes connected by TCP.")] = "sim",
-    emulate: Annotated[
-        Literal["user", "kernel"] | None,
-        typer.Option(help="Run in real mode, with the scenario's links, compute times and faults; kernel needs root."),
-    ] = None,
-    out: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="The run folder (default: runs/NAME-MODE-TIME).")
-    ] = None,
-    overrides: Overrides = None,
-    seed: Annotated[int | None, typer.Option(min=0, help="Override the scenario's seed.")] = None,
-    track: Annotated[
-        list[str] | None,
-        typer.Option(metavar=export.TRACKERS, help="Log the run to an experiment tracker; repeatable."),
-    ] = None,
-    is_distributed: Annotated[
-        bool, typer.Option("--distributed", help="Spread a simulation over the processes of srun, mpirun or torchrun.")
-    ] = False,
-    hosts: Annotated[
-        Path | None,
-        typer.Option(
-            metavar="FILE", help="Start the ranks of real mode by ssh on the machines in this file, or on `ray`."
-        ),
-    ] = None,
-    restarts: Annotated[
-        int,
-        typer.Option(
-            min=0,
-            help="Real mode: start lost workers again, and continue from the last checkpoint, this many times each.",
-        ),
-    ] = 0,
-    record: Annotated[
-        bool, typer.Option("--record", help="Real mode: keep the order of events, for `psgdsim replay`.")
-    ] = False,
-    as_json: AsJson = False,
-) -> None:
-    """Run a scenario and write its run folder.
-
-    In real mode, started by mpirun, srun or torchrun, each process is a rank.
-    """
-    changes = ["real.record=order"] * record + (overrides or [])
-    if emulate is not None:
-        mode, changes = "real", [*changes, f"real.emulate={emulate}"]
-    if record and mode != "real":
-        raise ScenarioError("--record: a simulation is the same each time, and needs no record: add --mode real")
-    with contextlib.ExitStack() as stack:
-        if is_distributed:
-            distributed.join(file, mode, changes + [f"seed={seed}"] * (seed is not None), out, stack)
-        if mode == "real" and hosts is None and emulate is None:
-            hosts = hosts_of_job()
-        if mode == "real" and hosts is None:
-            from psgdsim.real.launch import some_template
-
-            settings = join_group(file, changes, restarts, stack)
-            changes = [*changes, *settings]
-            if not settings:  # it starts the ranks itself: their modules are imported while it reads the data
-                stack.enter_context(some_template())
-        _run(
-            file,
-            mode,
-            out=out,
-            overrides=changes,
-            seed=seed,
-            track=track or [],
-            hosts=hosts,
-            restarts=restarts,
-            is_json=as_json,
-        )
-
-
 def worker(
     connect: Connect,
     *,
@@ -182,24 +106,25 @@ def worker(
     rank: Annotated[int | None, typer.Option(min=0, help="The rank to ask for (default: the first free one).")] = None,
 ) -> None:
     """Join a real run as a worker."""
-    from psgdsim.real.launch import RANK_VARIABLE
+    from psgdsim.real.launchers.launch import RANK_VARIABLE, check_system
 
+    check_system()
     address = split_address(connect)
     if rank is not None:
         os.environ[RANK_VARIABLE] = str(rank)
     if stay:
-        from psgdsim.real import staying
+        from psgdsim.real.worker import daemon
 
-        _exit(staying.stay(*address))
+        _exit(daemon.stay(*address))
         return
-    from psgdsim.real import worker as real_worker
+    from psgdsim.real.worker import main as real_worker
 
     _exit(real_worker.main(*address, is_started_by_hand=rank is not None))
 
 
 def relay(connect: Connect) -> None:
     """Copy multicasts for a real run."""
-    from psgdsim.real import relay as real_relay
+    from psgdsim.real.worker import relay as real_relay
 
     _exit(real_relay.main(*split_address(connect)))
 
@@ -217,9 +142,7 @@ def server(
     block_assignment: classic.BlockAssignment = "iid",
     data: classic.Data = "digits",
     ip: classic.Address = "127.0.0.1",
-    out: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="The run folder (default: runs/NAME-MODE-TIME).")
-    ] = None,
+    out: run.Out = None,
     as_json: AsJson = False,
 ) -> None:
     """Wait for clients, then train with them in real mode.
@@ -239,7 +162,7 @@ def server(
         data=data,
         host=ip,
     )
-    _run(scenario, "real", out=out, overrides=[], seed=None, is_json=as_json)
+    run.run_and_print(scenario, "real", out=out, overrides=[], seed=None, is_json=as_json)
 
 
 def client(
@@ -247,48 +170,9 @@ def client(
     port: Annotated[int, typer.Option(min=1, max=65535, help="The server's port.")] = 55555,
 ) -> None:
     """Join the run of a `psgdsim server` as a worker."""
-    from psgdsim.real import worker as real_worker
+    from psgdsim.real.worker import main as real_worker
 
     _exit(real_worker.main(ip, port))
-
-
-def _run(
-    scenario: Path | dict[str, Any],
-    mode: Mode,
-    *,
-    out: Path | None,
-    overrides: list[str],
-    seed: int | None,
-    track: Sequence[str] = (),
-    hosts: Path | None = None,
-    restarts: int = 0,
-    is_json: bool,
-) -> None:
-    """Run a scenario, show its progress and print its summary; of a failed run too, before its error is raised."""
-    from psgdsim.cli.progress import TerminalProgress
-
-    with TerminalProgress() as progress:
-        from psgdsim.entry import run as run_scenario
-        from psgdsim.resumption import restart
-
-        def say(line: str) -> None:
-            typer.echo(line, err=True)
-
-        result = run_scenario(
-            scenario,
-            mode=mode,
-            out=out,
-            overrides=[f"real.restarts={restarts}"] * bool(restarts) + overrides,
-            seed=seed,
-            progress=progress,
-            announce=say,
-            stage=progress.enter,
-            track=track,
-            hosts=hosts,
-            check=False,
-        )
-        result = restart(result, restarts, hosts=hosts, progress=progress, announce=say, stage=progress.enter)
-    output.finish(result, is_json=is_json, is_named=out is not None)
 
 
 def _exit(code: object) -> None:
@@ -298,10 +182,10 @@ def _exit(code: object) -> None:
 
 
 def split_address(text: str) -> tuple[str, int]:
-    """Return the host and port in `HOST:PORT`; an IPv6 host stands in brackets.
+    """Return the host and port in `HOST:PORT`; an IPv6 host is written in brackets.
 
     Raises:
-        ScenarioError: it is no such text.
+        ScenarioError: the text is not of this form.
 
     Example:
         >>> split_address("[::1]:80")
@@ -319,11 +203,12 @@ for _panel, _name, _command in (
     (BEGIN, "init", scenarios.init),
     (BEGIN, "list", scenarios.list_parts),
     (BEGIN, "check", scenarios.check),
-    (BEGIN, "run", run),
+    (BEGIN, "run", run.run),
     (BEGIN, "status", watch.status),
     (BEGIN, "stop", watch.stop),
     (BEGIN, "resume", resume.resume),
     (BEGIN, "explain", explain.explain),
+    (MANY, "plan", plan.plan),
     (MANY, "sweep", sweep.sweep),
     (MANY, "compare", compare.compare),
     (MANY, "plot", plot.plot),

@@ -7,8 +7,9 @@ from typing import Annotated
 
 import typer
 
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.cli import output
 from psgdsim.cli.scenarios import SCENARIO_HELP, Overrides
-from psgdsim.errors import PsgdsimError
 
 
 def calibrate(
@@ -22,22 +23,20 @@ def calibrate(
 ) -> None:
     """Measure machines for the simulator.
 
-    A scenario takes the result up with a last line `include: machine.yaml`.
+    To use the result, end a scenario with the line `include: machine.yaml`.
     """
-    from psgdsim.fidelity import calibration
-    from psgdsim.results import write_text
+    from psgdsim.report.fidelity import calibration
+    from psgdsim.runs.results import write_text
 
     if out is not None and (out.is_dir() or not out.parent.is_dir()):
         raise PsgdsimError(f"--out: expected a file in a folder that exists; got {out}")
     if out is not None and out.resolve() in {each.resolve() for each in (file, hosts) if each is not None}:
         raise PsgdsimError(f"--out: expected a file of its own, such as machine.yaml; got {out}, which is an input")
-    found = calibration.calibrate(
-        file, overrides=overrides or [], hosts=hosts, announce=lambda line: typer.echo(line, err=True)
-    )
+    found = calibration.calibrate(file, overrides=overrides or [], hosts=hosts, announce=output.print_message)
     typer.echo(str(found), nl=False)
     if out is not None:
         try:
             write_text(out, str(found))
         except OSError as error:
             raise PsgdsimError(f"cannot write to {out}: {error.strerror}") from None
-        typer.echo(f"wrote {out}; a scenario takes it up with a last line `include: {out}`", err=True)
+        typer.echo(f"wrote {out}; to use it, end a scenario with the line `include: {out}`", err=True)

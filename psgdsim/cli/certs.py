@@ -1,4 +1,4 @@
-"""`psgdsim certs`: certificates with which the machines of real runs talk TLS."""
+"""`psgdsim certs`: create TLS certificates for the machines of real runs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from psgdsim.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError
 
 
 def certs(
@@ -25,10 +25,10 @@ def certs(
     Only machines with a certificate from the same DIR can join. Repeat the command to add machines.
     """
     try:
-        from psgdsim.real.certificates import make_certificates
+        from psgdsim.real.net.certificates import make_certificates
     except ModuleNotFoundError:
-        raise PsgdsimError("psgdsim certs needs cryptography: pip install 'psgdsim[tls]'") from None
-    from psgdsim.real.tls import CERTS_VARIABLE
+        raise PsgdsimError('psgdsim certs needs cryptography: pip install -e ".[tls]"') from None
+    from psgdsim.real.net.tls import CERTS_VARIABLE
 
     places = make_certificates(folder, names or ["all"], days)
     for place in places:

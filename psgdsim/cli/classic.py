@@ -10,11 +10,11 @@ from typing import Annotated, Any
 
 import typer
 
-from psgdsim.errors import ScenarioError, nearest
+from psgdsim.base.errors import ScenarioError, nearest
 
 NodeCount = Annotated[int, typer.Option("--node-count", "--node_count", min=1, help="The number of clients.")]
 BatchSize = Annotated[
-    int, typer.Option("--batch-size", "--batch_size", min=1, help="Rows per step over all clients together.")
+    int, typer.Option("--batch-size", "--batch_size", min=1, help="Samples per step over all clients together.")
 ]
 Redundancy = Annotated[int, typer.Option("--redundancy", min=1, help="How many clients compute each block.")]
 CodecName = Annotated[
@@ -23,7 +23,7 @@ CodecName = Annotated[
 ]
 PsgdName = Annotated[str, typer.Option("--psgd", help="The strategy: ssgd, synchronous SGD.")]
 LearnRate = Annotated[float, typer.Option("--learn-rate", "--learn_rate", help="The learning rate of SGD.")]
-Epochs = Annotated[int, typer.Option("--epochs", min=1, help="Passes over the training rows.")]
+Epochs = Annotated[int, typer.Option("--epochs", min=1, help="Passes over the training data.")]
 Port = Annotated[
     int, typer.Option("--working-ports", "--working_ports", min=1, max=65535, help="The port to listen on.")
 ]
@@ -59,11 +59,11 @@ def scenario(
 
     Args:
         num_nodes: the number of ranks.
-        global_batch_size: rows per step, all ranks together.
+        global_batch_size: samples per step, summed over all ranks.
         redundancy: how many ranks compute each block.
         codec: `plain`, `ccdc` or a registered codec that needs no parameters.
         psgd: `ssgd`.
-        learning_rate: of SGD.
+        learning_rate: the learning rate of SGD.
         epochs: passes over the data.
         port: the coordinator's port.
         block_assignment: `iid`, `subsets`, `duplicate` or `cyclic`.
@@ -74,8 +74,7 @@ def scenario(
         Plain data for `psgdsim.run`.
 
     Raises:
-        ScenarioError: a name that does not exist, or flags that do not go together; the message names the
-            flag.
+        ScenarioError: a name is unknown, or flags conflict; the message names the flag.
     """
     _expect("--psgd", psgd, ["ssgd"])
     _expect("--block-assignment", block_assignment, _ASSIGNMENTS)
@@ -109,7 +108,7 @@ def _coding(codec: str, redundancy: int, block_assignment: str) -> tuple[dict[st
 
 def _codecs_without_parameters() -> list[str]:
     """Return the codecs whose parameters all have defaults."""
-    from psgdsim.registry import REQUIRED
+    from psgdsim.base.registry import REQUIRED
     from psgdsim.scenario.families import FAMILIES
 
     codecs = FAMILIES["codecs"]

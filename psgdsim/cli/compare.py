@@ -1,22 +1,37 @@
-"""`psgdsim compare`: which is better, and is it chance?"""
+"""`psgdsim compare`: rank runs and test whether their differences are significant."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 if TYPE_CHECKING:
-    from psgdsim.comparisons import Comparison
+    from psgdsim.report.compare.table import Comparison
+
+
+class Format(StrEnum):
+    """The formats of the table."""
+
+    TEXT = "text"
+    MARKDOWN = "markdown"
+    LATEX = "latex"
+    CSV = "csv"
 
 
 def compare(
     folders: Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")],
     *,
-    target: Annotated[float | None, typer.Option(min=0, max=1, help="Compare the time to this test accuracy.")] = None,
+    target: Annotated[
+        float | None, typer.Option(help="Compare the time to this test accuracy, or value of --metric.")
+    ] = None,
+    metric: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="A column of evals.csv or steps.csv, instead of the test accuracy."),
+    ] = None,
     target_loss: Annotated[float | None, typer.Option(help="Compare the time to this test loss.")] = None,
     best_of: Annotated[
         str | None,
@@ -24,23 +39,33 @@ def compare(
             metavar="KEY", help="Compare each setting at its best value of a key, such as optimizer.learning_rate."
         ),
     ] = None,
+    by: Annotated[
+        str | None, typer.Option(metavar="KEY", help="Rank within each value of a key, such as topology.bandwidth.")
+    ] = None,
+    form: Annotated[Format, typer.Option("--format", help="The format of the table.")] = Format.TEXT,
+    wide: Annotated[
+        bool, typer.Option("--wide", help="Show all measures, not only those that fit 100 columns.")
+    ] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON only.")] = False,
 ) -> None:
     """Rank runs, with confidence intervals.
 
-    Runs that differ only in their seed are one row, with a margin of 95 % confidence.
+    Runs that differ only in their seed form one row, with a 95 % confidence interval.
     """
-    from psgdsim.cli.output import print_json
-    from psgdsim.comparisons import compare as compare_runs
-    from psgdsim.comparisons.rows import as_cells
+    from psgdsim.cli.output import check_target, print_json
+    from psgdsim.report.compare.formats import as_table
+    from psgdsim.report.compare.table import compare as compare_runs
 
-    found = compare_runs(*folders, target=target, best_of=best_of, target_loss=target_loss)
+    check_target(target, metric, "--metric")
+    if as_json and form != Format.TEXT:
+        raise typer.BadParameter(f"expected either --json or a format; got both, with {form}", param_hint="'--format'")
+    found = compare_runs(*folders, target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by)
     for remark in found.remarks:
         typer.echo(f"note: {remark}", err=True)
     if as_json:
         print_json(_plain(found))
         return
-    typer.echo("\n".join(_aligned(as_cells(found))))
+    typer.echo(as_table(found, form.value, is_wide=wide))
 
 
 def _plain(found: Comparison) -> list[dict[str, object]]:
@@ -60,8 +85,3 @@ def _plain(found: Comparison) -> list[dict[str, object]]:
 
 def _finite(value: float) -> float | None:
     return value if math.isfinite(value) else None
-
-
-def _aligned(lines: Sequence[Sequence[str]]) -> list[str]:
-    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() for line in lines]

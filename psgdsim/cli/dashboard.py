@@ -1,4 +1,4 @@
-"""`psgdsim dashboard`: reports that keep up with their runs."""
+"""`psgdsim dashboard`: serve live reports of runs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from psgdsim.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError
 
 
 def dashboard(
@@ -26,7 +26,7 @@ def dashboard(
     """
     if not folder.is_dir():
         raise PsgdsimError(f"{folder}: no such folder; expected one that runs are written to")
-    from psgdsim.pages.server import Server
+    from psgdsim.report.html.server import Server
 
     with Server(folder, host, port) as server:
         typer.echo(server.address)

@@ -9,15 +9,16 @@ from pathlib import Path
 
 import typer
 
-from psgdsim.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError
 
 
 def join(file: Path, mode: str, changes: list[str], out: Path | None, stack: contextlib.ExitStack) -> None:
-    """Meet the other processes; the first goes on and writes the run folder, the others end here after the run."""
-    from psgdsim import entry, scenario
-    from psgdsim.real.devices import gpus
-    from psgdsim.real.groups import find_group
-    from psgdsim.real.transport import format_address
+    """Join the other processes. The first returns and writes the run folder; the others exit here after the run."""
+    from psgdsim import scenario
+    from psgdsim.real.launchers.devices import gpus, prepare
+    from psgdsim.real.launchers.external import find_group
+    from psgdsim.real.net.tcp import format_address
+    from psgdsim.runs import preflight
     from psgdsim.scenario.experiment import build
     from psgdsim.sim.run import run_sim
     from psgdsim.sim.values import processes
@@ -28,11 +29,12 @@ def join(file: Path, mode: str, changes: list[str], out: Path | None, stack: con
     if group is None:
         raise ScenarioError("--distributed: expected several processes of srun, mpirun or torchrun; this one is alone")
     resolved = scenario.load(file, changes)
-    entry.choose_folder(resolved.name, mode, out)  # refused now, nobody waits for this process
+    preflight.check(resolved, "sim", out)  # fail early, before other processes wait for this one
+    prepare(resolved, is_real=False)
     own_gpu = [group.local_rank] if 1 < group.local_size <= len(gpus()) else None
     stack.enter_context(processes.joined(format_address(group.host, group.port), group.rank, group.size, own_gpu))
     if group.rank > 0:
         experiment = build(resolved, clock=time.perf_counter, is_timed=True)
-        with contextlib.suppress(ScenarioError):  # the first says it
+        with contextlib.suppress(ScenarioError):  # the first process reports the error
             run_sim(experiment)
         raise typer.Exit

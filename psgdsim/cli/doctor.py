@@ -1,4 +1,4 @@
-"""`psgdsim doctor`: what is wrong with the machines before a run finds out."""
+"""`psgdsim doctor`: diagnose the machines before a run."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
-from psgdsim.errors import PsgdsimError
 
 if TYPE_CHECKING:
-    from psgdsim.real.doctor.examine import Patient
+    from psgdsim.real.doctor.examine import HostReport
     from psgdsim.real.doctor.facts import Facts
     from psgdsim.real.doctor.findings import Finding
 
 MAX_PAIRS: Final = 30
-"""So many pairs of machines are printed; `--json` has all."""
+"""The maximum number of machine pairs to print; `--json` has all."""
 
 
 def doctor(
@@ -35,13 +35,16 @@ def doctor(
 ) -> None:
     """Find out what is wrong with machines before a run.
 
-    It takes about ten seconds, and says what to do.
+    The check takes about ten seconds and suggests a fix for each problem.
     """
+    from psgdsim.real.launchers.launch import check_system
+
+    check_system()
     from psgdsim import scenario
     from psgdsim.real.doctor.examine import examine
     from psgdsim.real.doctor.facts import look_around
     from psgdsim.real.doctor.findings import findings
-    from psgdsim.real.ray_cluster import find_hosts
+    from psgdsim.real.launchers.ray_cluster import find_hosts
     from psgdsim.scenario.hosts import Host
 
     resolved = None if file is None else scenario.load(file, overrides or [])
@@ -60,7 +63,7 @@ def doctor(
         raise PsgdsimError(f"{num} problem{'s' * (num > 1)} found")
 
 
-def _document(patients: Sequence[Patient], found: Sequence[Finding]) -> dict[str, Any]:
+def _document(patients: Sequence[HostReport], found: Sequence[Finding]) -> dict[str, Any]:
     import msgspec
 
     known = [{"name": patient.host.name, **vars(patient), "host": patient.host.address} for patient in patients]
@@ -69,7 +72,7 @@ def _document(patients: Sequence[Patient], found: Sequence[Finding]) -> dict[str
     return plain
 
 
-def _print(patients: Sequence[Patient], found: Sequence[Finding]) -> None:
+def _print(patients: Sequence[HostReport], found: Sequence[Finding]) -> None:
     rows = [("machine", "psgdsim", "Python", "jax", "cores", "GPUs", "clock", "data files")]
     _print_table([*rows, *(_row(patient) for patient in patients)])
     pairs = list(_pairs(patients))
@@ -90,7 +93,7 @@ def _print_table(rows: Sequence[Sequence[str]]) -> None:
         typer.echo("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
 
 
-def _row(patient: Patient) -> tuple[str, ...]:
+def _row(patient: HostReport) -> tuple[str, ...]:
     facts: Facts | None = patient.facts
     if patient.trouble or facts is None:
         return patient.host.name, "?", "", "", "", "", "", ""
@@ -99,8 +102,8 @@ def _row(patient: Patient) -> tuple[str, ...]:
     return patient.host.name, *versions, str(facts.num_cores), str(facts.num_gpus), clock, ", ".join(facts.datasets)
 
 
-def _pairs(patients: Sequence[Patient]) -> Iterator[tuple[str, ...]]:
-    """Yield what is known of each pair of machines, in the direction that has been measured."""
+def _pairs(patients: Sequence[HostReport]) -> Iterator[tuple[str, ...]]:
+    """Yield the measurements for each pair of machines, in the direction that was measured."""
     for patient in patients:
         if patient.home is not None and not patient.is_here:
             yield patient.host.name, "here", *_of_way(patient.home, None)

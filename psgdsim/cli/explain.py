@@ -1,4 +1,4 @@
-"""`psgdsim explain`: what bounded a run, and what would if something were different."""
+"""`psgdsim explain`: find a run's bottlenecks and predict the effect of other settings."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ import typer
 from psgdsim.cli.scenarios import AsJson
 
 if TYPE_CHECKING:
-    from psgdsim.explanations import Explanation, WhatIf
+    from psgdsim.report.explain import Explanation, WhatIf
 
 MAX_ROWS: Final = 5
-"""So many things are named; the others together."""
+"""The number of bottlenecks listed individually; the rest are summed."""
 
 
 def explain(
@@ -35,8 +35,9 @@ def explain(
 
     Also marks it on the run's timeline, trace.json, which https://ui.perfetto.dev opens.
     """
-    from psgdsim import explanations, load_run
+    from psgdsim import load_run
     from psgdsim.cli.output import print_json
+    from psgdsim.report import explain as explanations
 
     if what_if:
         found = explanations.what_if(run, what_if)
@@ -45,10 +46,10 @@ def explain(
             return
         _print_change(found, what_if)
         return
-    from psgdsim.explanations.timeline import mark
+    from psgdsim.report.explain.timeline import mark
 
     explanation = explanations.explain(run)
-    with suppress(OSError):  # a folder that may only be read can be explained, too
+    with suppress(OSError):  # the run folder may be read-only
         mark(run, explanation.marks)
     if as_json:
         print_json(_plain(explanation))
@@ -57,14 +58,15 @@ def explain(
     how = "simulated" if loaded.summary["mode"] == "sim" else "real"
     typer.echo(f"{loaded.summary['scenario']}, {how}: {explanation.rounds} steps in {explanation.seconds:.4g} s")
     _print_bounds(explanation)
-    if advice := explanation.bounds[0].advice:
-        typer.echo(advice)
+    if explanation.limit is not None:
+        typer.echo(explanation.limit.advice)
 
 
 def _print_change(found: WhatIf, changes: list[str]) -> None:
     step, before = found.seconds / max(1, found.steps), found.seconds_before / max(1, found.steps_before)
     typer.echo(f"with {', '.join(changes)}, simulated:")
-    typer.echo(f"a step takes {step:.4g} s instead of {before:.4g} s ({100 * (step / before - 1):+.0f} %)")
+    change = f" ({100 * (step / before - 1):+.0f} %)" if before else ""
+    typer.echo(f"a step takes {step:.4g} s instead of {before:.4g} s{change}")
     typer.echo(
         f"{found.steps} steps take {found.seconds:.4g} s; {found.steps_before} took {found.seconds_before:.4g} s"
     )
@@ -73,12 +75,12 @@ def _print_change(found: WhatIf, changes: list[str]) -> None:
 
 
 def _print_bounds(explanation: Explanation) -> None:
-    typer.echo("of the time  most in  waited for")
+    typer.echo("      share  steps dominated  cause")
     rows = [(bound.part, bound.rounds, bound.what) for bound in explanation.bounds[:MAX_ROWS]]
     if rest := explanation.bounds[MAX_ROWS:]:
         rows.append((sum(bound.part for bound in rest), sum(bound.rounds for bound in rest), "others"))
     for part, rounds, what in rows:
-        typer.echo(f"{100 * part:9.0f} %  {rounds:>7}  {what}")
+        typer.echo(f"{100 * part:9.0f} %  {rounds:>15}  {what}")
 
 
 def _plain(explanation: Explanation | None) -> dict[str, Any] | None:

@@ -1,4 +1,4 @@
-"""`psgdsim export`: runs and sweeps in experiment trackers."""
+"""`psgdsim export`: runs and sweeps in experiment trackers, and trained models in files."""
 
 from __future__ import annotations
 
@@ -7,19 +7,37 @@ from typing import Annotated, Final
 
 import typer
 
+from psgdsim.base.errors import ScenarioError
+
 TRACKERS: Final = "tensorboard|mlflow|wandb"
+FORMATS: Final = "safetensors|hugging_face|peft"
 
 
 def export(
     folders: Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")],
     *,
-    to: Annotated[list[str], typer.Option(metavar=TRACKERS, help="The tracker; repeatable.")],
+    to: Annotated[
+        list[str],
+        typer.Option(
+            metavar="NAME",
+            help=f"A tracker, repeatable: {TRACKERS.replace('|', ', ')}. Or a format: {FORMATS.replace('|', ', ')}.",
+        ),
+    ],
+    out: Annotated[Path | None, typer.Option(metavar="PATH", help="The file or folder to save a model in.")] = None,
 ) -> None:
-    """Add runs to an experiment tracker.
+    """Add runs to a tracker, or save a trained model.
 
-    A run under way is followed to its end, as with `psgdsim run --track`.
+    An active run is followed until it ends, as with `psgdsim run --track`. A model is saved with its frozen
+    parameters: as one safetensors file, as a folder for transformers, or as an adapter for peft.
     """
-    from psgdsim.tracking.export import export as export_run
+    from psgdsim.runs.export import export as export_run
+    from psgdsim.runs.export import save_model
 
+    if out is not None or set(to) & set(FORMATS.split("|")):
+        if out is None or len(folders) > 1 or len(to) > 1:
+            raise ScenarioError("to save a model, expected one run folder, one format and --out")
+        save_model(folders[0], out, to[0])
+        typer.echo(f"wrote {out}")
+        return
     for folder in folders:
         export_run(folder, to, announce=typer.echo)

@@ -1,4 +1,4 @@
-"""`psgdsim fidelity`: simulated seconds beside measured ones."""
+"""`psgdsim fidelity`: compare simulated times with measured ones."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.cli import output
 from psgdsim.cli.output import print_json
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
-from psgdsim.errors import PsgdsimError
 
 if TYPE_CHECKING:
-    from psgdsim.fidelity import Outcome
-    from psgdsim.fidelity.pairs import Comparison, Emulation, Quantity
-    from psgdsim.fidelity.suite import Cell
+    from psgdsim.report.fidelity import Outcome
+    from psgdsim.report.fidelity.pairs import Comparison, Emulation, Quantity
+    from psgdsim.report.fidelity.suite import Cell
 
 _HOW = {"none": "on the machines as they are", "user": "emulated in user space", "kernel": "on the kernel's links"}
 
@@ -38,9 +39,9 @@ def fidelity(
     out: Annotated[Path | None, typer.Option(metavar="DIR", help="Keep the runs in this folder.")] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Hold simulated seconds against measured ones.
+    """Compare simulated times with measured ones.
 
-    Of a scenario, which is run in both modes; of a suite of them; or against what others have published.
+    Runs one scenario or a suite of scenarios in both modes, or compares simulations with published measurements.
     """
     chosen = [name for name, value in (("FILE", file), ("--suite", suite), ("--published", published)) if value]
     if len(chosen) != 1:
@@ -55,19 +56,21 @@ def fidelity(
     elif file is None:
         _suite(emulate, repeat or 1, out, as_json=as_json)
     else:
-        from psgdsim.fidelity.pairs import compare
+        from psgdsim.report.fidelity.pairs import compare
 
         found = compare(
-            file, repeat=repeat or 3, emulate=emulate, overrides=overrides or [], hosts=hosts, out=out, announce=_say
+            file,
+            repeat=repeat or 3,
+            emulate=emulate,
+            overrides=overrides or [],
+            hosts=hosts,
+            out=out,
+            announce=output.print_message,
         )
         if as_json:
             print_json(_plain_comparison(found))
         else:
             _print_comparison(found)
-
-
-def _say(line: str) -> None:
-    typer.echo(line, err=True)
 
 
 # --- one scenario ---------------------------------------------------------------------------------------------
@@ -112,13 +115,13 @@ def _print_comparison(found: Comparison) -> None:
 
 
 def _plain_quantity(quantity: Quantity) -> Any:
-    from psgdsim.results.summary import finite
+    from psgdsim.runs.results.summary import finite
 
     return finite(quantity._asdict() | {name: getattr(quantity, name) for name in ("measured", "error", "spread")})
 
 
 def _plain_comparison(found: Comparison) -> dict[str, Any]:
-    from psgdsim.results.summary import finite
+    from psgdsim.runs.results.summary import finite
 
     return {
         "emulation": found.emulation,
@@ -133,10 +136,10 @@ def _plain_comparison(found: Comparison) -> dict[str, Any]:
 
 
 def _suite(emulate: Emulation | None, repeat: int, out: Path | None, *, as_json: bool) -> None:
-    from psgdsim.fidelity import suite
-    from psgdsim.fidelity.calibration import this_machine, today
+    from psgdsim.report.fidelity import suite
+    from psgdsim.report.fidelity.calibration import this_machine, today
 
-    show, how = _say if as_json else typer.echo, emulate or "user"
+    show, how = output.print_message if as_json else typer.echo, emulate or "user"
     show(f"{today()}, {this_machine()}; the median step, the error of the whole time, the area between loss curves")
     show(f"{'strategy, workers, network':32}{'simulated':>11}{'real':>11}    error  spread    time   loss  bytes")
     errors: dict[str, list[float]] = {}
@@ -168,7 +171,7 @@ def _row(cell: Cell, found: Comparison) -> str:
 
 
 def _published(*, as_json: bool) -> None:
-    from psgdsim import fidelity as rows
+    from psgdsim.report import fidelity as rows
 
     outcomes = rows.simulate(rows.published())
     if as_json:

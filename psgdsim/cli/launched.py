@@ -1,30 +1,82 @@
-"""A command that mpirun, srun or torchrun has started several times, or Ray as a job."""
+"""Support for commands launched by mpirun, srun or torchrun, or as a Ray job."""
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 from pathlib import Path
 
 import typer
 
-from psgdsim.errors import ScenarioError
+from psgdsim.base.errors import PsgdsimError, ScenarioError
 
 
 def hosts_of_job() -> Path | None:
-    """Return what stands for the machines of a Ray cluster if this command is one of its jobs."""
-    from psgdsim.real import ray_cluster
+    """Return the `--hosts` value for the Ray cluster if this command runs as a Ray job."""
+    from psgdsim.real.launchers import ray_cluster
 
     return Path(ray_cluster.NAME) if ray_cluster.is_job(os.environ) else None
 
 
+def is_to_resume(out: Path | None) -> bool:
+    """Return whether a restarted job should resume the run in its folder.
+
+    An earlier attempt without a checkpoint is moved aside, so that the run can begin again.
+    """
+    from psgdsim.real.launchers.external import find_group
+    from psgdsim.real.launchers.launch import RESTART_VARIABLE
+
+    counts = ("SLURM_RESTART_COUNT", "TORCHELASTIC_RESTART_COUNT", RESTART_VARIABLE)
+    if out is None or all(os.environ.get(name, "") in ("", "0") for name in counts):
+        return False
+    group = find_group(os.environ)
+    if (group is not None and group.rank > 0) or not _is_unfinished(out):
+        return False
+    if _has_checkpoint(out):
+        return True
+    names = (Path(f"{out.resolve()}.attempt{number}") for number in itertools.count(1))
+    aside = next(name for name in names if not name.exists())
+    try:
+        out.resolve().rename(aside)
+    except OSError as error:
+        raise PsgdsimError(f"{out}: cannot move the earlier attempt to {aside}: {error.strerror}") from None
+    typer.echo(
+        f"{out}: the earlier attempt has no checkpoint; it is now in {aside}, and the run begins again", err=True
+    )
+    return False
+
+
+def _is_unfinished(folder: Path) -> bool:
+    from psgdsim.runs.results import load_run
+    from psgdsim.runs.results.liveness import await_silence
+
+    try:
+        if load_run(folder).summary["status"] == "running":  # on a node that was lost less than a minute ago
+            await_silence(folder / "live" / "status.json")
+        return load_run(folder).summary["status"] not in ("completed", "running")
+    except PsgdsimError:  # killed before it wrote its status; a user's own folder has other files
+        names = {path.name for path in folder.glob("[!.]*")}
+        return "scenario.yaml" in names and all(name.startswith(("scenario.", "live", "log.")) for name in names)
+
+
+def _has_checkpoint(folder: Path) -> bool:
+    from psgdsim.core import run_checkpoints
+    from psgdsim.real import last_steps
+
+    if run_checkpoints.saved_steps(folder):
+        return True
+    return (folder / run_checkpoints.FOLDER).is_dir() and last_steps.gather(folder, None)[0] is not None
+
+
 def join_group(file: Path, changes: list[str], restarts: int, stack: contextlib.ExitStack) -> list[str]:
-    """Take this process's place if it is one of several that a launcher has started; the first goes on.
+    """Join the process group of a launcher, if any. Only the first process returns; the others run as workers.
 
     Returns:
-        What the scenario says then of real mode.
+        The overrides that configure real mode for this group.
     """
-    from psgdsim.real.groups import find_group, first_rank, take_part
+    from psgdsim.real.launchers.external import find_group
+    from psgdsim.real.worker.launched import first_rank, take_part
 
     group = find_group(os.environ)
     if group is None:

@@ -1,32 +1,35 @@
-"""What the commands print, and how an error leaves the program."""
+"""The output and the error reporting of the commands."""
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
+import math
 import os
+import re
 import sys
 import textwrap
-from collections.abc import Iterable, Mapping
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, TextIO
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import typer
 
-from psgdsim.errors import PsgdsimError
-from psgdsim.run_states import saved_steps
-from psgdsim.whole_files import occupy_standard_streams
+from psgdsim.base.io.atomic import occupy_standard_streams
+from psgdsim.core.run_checkpoints import saved_steps
 
 if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-
     from psgdsim.cli.verify.checks import Check
-    from psgdsim.results import RunResult
+    from psgdsim.runs.results import RunResult
     from psgdsim.scenario.catalogue import ParameterRow, PartRow
+
+MAX_SPANS: Final = 4
+"""With more ranges of ranks, the summary only counts the devices."""
 
 
 def complete_streams() -> None:
-    """Let what is printed to a closed standard output or error go nowhere."""
+    """Redirect a closed standard output or standard error to the null device."""
     occupy_standard_streams()
     sys.stdout = sys.stdout or _open_nowhere()
     sys.stderr = sys.stderr or _open_nowhere()
@@ -60,7 +63,7 @@ def print_parts(rows: Iterable[PartRow]) -> None:
 
 
 def print_details(rows: Iterable[PartRow]) -> None:
-    """Print all that is known about some parts."""
+    """Print the full description of each part."""
     indent = " " * 6
     for i, row in enumerate(rows):
         typer.echo("\n" * (i > 0) + f"{row.kind} ({row.family})\n\n{row.summary}\n")
@@ -93,28 +96,35 @@ def _print_table(rows: Iterable[PartRow]) -> None:
 
 
 def print_summary(summary: Mapping[str, Any], folder: object) -> None:
-    """Print the few numbers of a run that one looks at first."""
+    """Print the key numbers of a run."""
     final = summary.get("final") or {}
-    sent = summary.get("bytes") or {}
+    sent, large = summary.get("bytes") or {}, summary.get("timed_as")
     rows = {
         "status": summary.get("status"),
         "mode": summary.get("mode"),
         "engine": summary.get("engine"),
+        "devices": _devices(summary.get("devices") or [], is_by_rank=summary.get("mode") == "real"),
         "time": _seconds(summary.get("time_s")),
         "wall time": _seconds(summary.get("wall_s")),
         "steps": summary.get("steps"),
         "ended by": summary.get("ended_by"),
         "resumed": "; ".join(map(_resumed, summary.get("resumed", ()))) or None,
+        **_membership(summary.get("membership")),
+        "timed as": large and f"{large['parameters']:,} parameters of {large['dtype']}",
+        "results of": large and f"the small model, of {large['small_parameters']:,} parameters",
         "test accuracy": _number(final.get("test_accuracy"), ".4f"),
         "test loss": _number(final.get("test_loss"), ".6g"),
         "train loss": _number(final.get("train_loss"), ".6g"),
         "perplexity": _number(final.get("test_perplexity"), ".4g"),
+        **{name: _number(final.get(name), ".6g") for name in summary.get("metrics", ())},
+        "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
         "bytes sent": _number(sent.get("total"), ",d"),
         "folder": folder,
     }
+    width = max(14, *map(len, rows))
     for name, value in rows.items():
         if value is not None:
-            typer.echo(f"{name:<14} {value}")
+            typer.echo(f"{name:<{width}} {value}")
 
 
 def finish(result: RunResult, *, is_json: bool, is_named: bool = True) -> None:
@@ -137,6 +147,40 @@ def finish(result: RunResult, *, is_json: bool, is_named: bool = True) -> None:
         raise result.error
 
 
+def _devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
+    """Return the devices of a run in one line: with their ranks, or only counted by model if there are many.
+
+    Example:
+        >>> _devices(["cpu", "cpu", "gpu 0 (A100)", "cpu"], is_by_rank=True)
+        'cpu: ranks 0-1, 3; gpu 0 (A100): rank 2'
+        >>> _devices([f"gpu {rank % 8} (A100)" for rank in range(64)], is_by_rank=True)
+        'gpu (A100): 64 ranks'
+    """
+    if len(names) < 2:
+        return names[0] if names else None
+    spans: dict[str, list[str]] = {}
+    for name, group in itertools.groupby(range(len(names)), key=names.__getitem__):
+        first, *others = group
+        spans.setdefault(name, []).append(f"{first}-{others[-1]}" if others else str(first))
+    if is_by_rank and sum(map(len, spans.values())) <= MAX_SPANS:
+        return "; ".join(f"{name}: rank{'s' * (names.count(name) > 1)} {', '.join(spans[name])}" for name in spans)
+    models = Counter(re.sub(r" \S+ \(", " (", name, count=1) for name in names)
+    unit = "rank" if is_by_rank else "device"
+    return "; ".join(f"{model}: {num} {unit}{'s' * (num > 1)}" for model, num in models.items())
+
+
+def _membership(found: Mapping[str, Any] | None) -> dict[str, Any]:
+    if found is None or not found["steps_committed"]:
+        return {}
+    efficiency = _number(found["efficiency"], ".3f")
+    return {
+        "workers": f"{found['mean_workers']:.3g} on average; changes of membership: {len(found['views']) - 1}",
+        "steps repeated": found["steps_repeated"],
+        "time lost": f"{found['detect_s']:.3g} s detecting, {found['recover_s']:.3g} s recovering",
+        "efficiency": efficiency and f"{efficiency} of the samples per second without faults ({found['baseline']})",
+    }
+
+
 def _resumed(loss: Mapping[str, Any]) -> str:
     return f"after step {loss['after_step']} (steps lost: {loss['lost_steps']}, ranks anew: {len(loss['lost_ranks'])})"
 
@@ -145,18 +189,18 @@ def _seconds(value: Any) -> str | None:
     return None if value is None else f"{value:.6g} s"
 
 
-def save_picture(axes: Axes, file: Path) -> None:
-    """Write a picture, in the format that the file's name says.
+def print_message(line: str) -> None:
+    """Print a message to standard error, which keeps standard output for results."""
+    typer.echo(line, err=True)
 
-    Raises:
-        PsgdsimError: it cannot be written, or there is no such format.
-    """
-    figure: Any = axes.figure
-    try:
-        figure.savefig(file, dpi=150)
-    except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or " ".join(str(error).split())
-        raise PsgdsimError(f"{file}: cannot be the picture: {reason}") from None
+
+def check_target(target: float | None, metric: str | None, flag: str) -> None:
+    """Refuse a target that its metric cannot have; without a metric, which `flag` names, it is a test accuracy."""
+    if target is not None and not math.isfinite(target):
+        raise typer.BadParameter(f"expected a finite number; got {target}", param_hint="'--target'")
+    if target is not None and metric in (None, "test_accuracy") and not 0 <= target <= 1:
+        expected = f"expected a test accuracy from 0 to 1, or another metric with {flag}"
+        raise typer.BadParameter(f"{expected}; got {target:g}", param_hint="'--target'")
 
 
 def print_check(check: Check) -> None:
@@ -172,7 +216,7 @@ def _number(value: Any, form: str) -> str | None:
 
 
 def give_up_stdout(error: OSError) -> None:
-    """Say that standard output cannot be written, and forget what is left to write."""
+    """Report that standard output cannot be written, and discard the buffered output."""
     if not isinstance(error, BrokenPipeError):
         typer.echo(f"cannot write: {error.strerror}", err=True)
     with contextlib.suppress(OSError):
@@ -181,6 +225,6 @@ def give_up_stdout(error: OSError) -> None:
 
 
 def print_error(error: Exception) -> None:
-    """Print an error's message, and the notes that were added to it on its way, to standard error."""
+    """Print an error's message and its notes to standard error."""
     notes = [note for note in getattr(error, "__notes__", []) if "JAX_TRACEBACK_FILTERING" not in note]  # jax's own
     typer.echo("\n".join([str(error), *notes]), err=True)

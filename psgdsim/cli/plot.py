@@ -1,4 +1,4 @@
-"""`psgdsim plot`: pictures of runs and sweeps."""
+"""`psgdsim plot`: plot runs and sweeps."""
 
 from __future__ import annotations
 
@@ -14,26 +14,61 @@ def plot(
     kind: Annotated[
         str | None,
         typer.Option(
-            metavar="speedup|accuracy|bytes|loss|loss-bytes|target|throughput|breakdown|staleness|timeline|utilisation",
-            help="What to draw (default: speedup; with --target, target).",
+            metavar="speedup|accuracy|bytes|loss|loss-bytes|target|throughput|breakdown|staleness|timeline|utilisation"
+            "|workers",
+            help="What to draw (default: speedup; with --x, --y or --best-of, a metric; with --target but no --x, "
+            "target).",
         ),
     ] = None,
-    target: Annotated[float | None, typer.Option(min=0, max=1, help="A test accuracy, as in compare.")] = None,
+    target: Annotated[float | None, typer.Option(help="A test accuracy or value of --y, as in compare.")] = None,
+    y: Annotated[
+        str | None,
+        typer.Option("--y", metavar="METRIC", help="A column of evals.csv or steps.csv, instead of the test accuracy."),
+    ] = None,
+    x: Annotated[
+        str | None,
+        typer.Option("--x", metavar="time|steps|samples|bytes", help="The x axis of a metric (default: time)."),
+    ] = None,
+    best_of: Annotated[
+        str | None,
+        typer.Option(metavar="KEY", help="Draw each setting at its best value of a key, as in compare."),
+    ] = None,
+    by: Annotated[str | None, typer.Option(metavar="KEY", help="Draw a panel for each value of a key.")] = None,
+    log: Annotated[str | None, typer.Option(metavar="x|y|xy", help="The logarithmic axes of a metric.")] = None,
+    until: Annotated[str | None, typer.Option(metavar="TIME", help="The end of the time axis, such as 200ms.")] = None,
+    size: Annotated[
+        str | None, typer.Option(metavar="column|page", help="A width and fonts for a paper of two columns.")
+    ] = None,
+    csv: Annotated[Path | None, typer.Option(metavar="FILE", help="Also write the plotted numbers.")] = None,
     over: Annotated[
         str | None,
         typer.Option(metavar="KEY", help="The setting over which target and throughput are drawn, instead of ranks."),
     ] = None,
     out: Annotated[
         Path | None,
-        typer.Option("--out", "-o", metavar="FILE", help="The picture, .svg, .pdf or .png (default: KIND.svg)."),
+        typer.Option("--out", "-o", metavar="FILE", help="The plot, .svg, .pdf or .png (default: KIND.svg)."),
     ] = None,
-    title: Annotated[str | None, typer.Option(help="Title of the picture.")] = None,
+    title: Annotated[str | None, typer.Option(help="Title of the plot.")] = None,
 ) -> None:
     """Plot runs and sweeps."""
-    from psgdsim.cli.output import save_picture
-    from psgdsim.comparisons.pictures import plot as draw
+    from psgdsim.base.log import messages_to
+    from psgdsim.base.units import TIME
+    from psgdsim.cli.output import check_target, print_message
+    from psgdsim.report.plots.dispatch import default_kind
+    from psgdsim.report.plots.dispatch import plot as draw
+    from psgdsim.report.plots.files import save_plot
 
-    kind = kind or ("speedup" if target is None else "target")
-    file = out or Path(f"{kind}.svg")
-    save_picture(draw(*folders, kind=kind, target=target, over=over, title=title), file)
+    check_target(target, y, "--y")
+    try:
+        end = None if until is None else TIME.parse(until)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="'--until'") from None
+    default = default_kind(target, x, y, best_of)
+    file = out or Path(f"{kind or (y if y and default == 'accuracy' else default)}.svg")
+    with messages_to(lambda line: print_message(f"note: {line}")):
+        axes = draw(
+            *folders, kind=kind, target=target, over=over, title=title, y=y, x=x, best_of=best_of, by=by, log=log,
+            until=end, size=size, csv=csv,
+        )  # fmt: skip
+    save_plot(axes, file)
     typer.echo(file)

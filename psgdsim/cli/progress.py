@@ -1,4 +1,4 @@
-"""What a run does and how far it has come: a line that changes on a terminal, one now and then in a file."""
+"""A run's progress display: one updating line on a terminal, or occasional lines in a file."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ if TYPE_CHECKING:
 REFRESH_SECONDS: Final = 0.1
 
 FIRST_SECONDS: Final = 1.0
-"""After so long the first line is written to a file, the next after twice as long, and so on [s]."""
+"""The delay before the first line is written to a file; it doubles after each line [s]."""
 
 LONGEST_SECONDS: Final = 600.0
-"""No later than this after the one before [s]."""
+"""The maximum interval between two lines [s]."""
 
 MAX_TROUBLES: Final = 3
-"""So many ranks that are lost, silent or slow are named; `psgdsim status` names all."""
+"""The maximum number of lost, silent or slow ranks to name; `psgdsim status` names all."""
 
 
 class TerminalProgress:
-    """Say on standard error what a run does and how far it has come.
+    """Show a run's stage and progress on standard error.
 
-    Used as a context manager. On a terminal it is one line, which vanishes at the end; in a file or a pipe, which
-    somebody may read meanwhile, a line is added now and then, ever more rarely.
+    Use it as a context manager. On a terminal it updates one line, which disappears at the end. In a file or a pipe it
+    appends lines at growing intervals.
     """
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class TerminalProgress:
         self._start = clock.monotonic()
         self._shown = -math.inf
         self._stage, self._since = "starting", self._start
-        self._line = ""  # how far the run is, if it has come anywhere in this stage
+        self._line = ""  # empty until this stage reports progress
         self._accuracy: float | None = None
         self._trouble: Mapping[str, str] = {}
         self._has_ended = threading.Event()
@@ -69,12 +69,12 @@ class TerminalProgress:
             self._live = None
 
     def enter(self, stage: str) -> None:
-        """Take note of what the run does now, and show it on a terminal."""
+        """Record the current stage, and show it on a terminal."""
         self._stage, self._since, self._line, self._trouble = stage, clock.monotonic(), "", {}
         self._show()
 
     def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
-        """Show where the run is.
+        """Show the run's progress.
 
         Args:
             time: the run's time, virtual in simulation [s].
@@ -91,11 +91,11 @@ class TerminalProgress:
         self._show()
 
     def note(self, state: Mapping[str, Any]) -> None:
-        """Take note of what the line is to say besides how far the run is."""
+        """Record the accuracy and the rank problems to show next to the progress."""
         self._accuracy, self._trouble = state["final"]["test_accuracy"], state.get("trouble", {})
 
     def _show(self) -> None:
-        """Show on a terminal what there is to say."""
+        """Refresh the line on a terminal."""
         self._shown = now = clock.monotonic()
         if self._live is not None:
             from rich.text import Text
@@ -104,24 +104,24 @@ class TerminalProgress:
             self._live.update(Text(line, no_wrap=True, overflow="ellipsis"), refresh=True)
 
     def _troubles(self) -> list[str]:
-        """Return who is lost, silent or slow."""
+        """Describe the ranks that are lost, silent or slow."""
         return [f"rank {rank} {what}" for rank, what in list(self._trouble.items())[:MAX_TROUBLES]]
 
     def _tick(self) -> None:
-        """Go on showing something while the run says nothing, and write lines to a file."""
+        """Periodically refresh the terminal or append a line to the file, even if the run reports nothing."""
         pause = FIRST_SECONDS
         while not self._has_ended.wait(pause):
             if self._live is not None:
                 self._show()
                 continue
-            with contextlib.suppress(OSError, ValueError):  # nobody reads it any more
+            with contextlib.suppress(OSError, ValueError):  # the reader has gone
                 parts = [f"{clock.monotonic() - self._start:.0f} s", self._line or self._stage, *self._troubles()]
                 print("  ".join(parts), file=self._file, flush=True)
             pause = min(2 * pause, LONGEST_SECONDS)
 
 
 def _has_number(stream: TextIO) -> bool:
-    """Whether a stream is a file or a pipe of the system, not one in this process that is read at the end."""
+    """Whether a stream has a file descriptor, unlike an in-memory stream, which is read only at the end."""
     try:
         return stream.fileno() >= 0
     except (OSError, ValueError):
@@ -138,16 +138,16 @@ def progress_line(
     left: float = math.inf,
     accuracy: float | None = None,
 ) -> str:
-    """Return the line: time of the run, step, loss, accuracy, bytes, and the wall time that is left.
+    """Format the progress line: run time, step, loss, accuracy, bytes and remaining wall time.
 
     Args:
-        time: as in `TerminalProgress`, like the next three.
+        time: the run's time, virtual in simulation [s].
         step: the step that ended last.
         loss: None if it is not known.
         nbytes: bytes that all ranks have sent so far.
         last_step: infinite if it is not known.
         left: wall time that is left [s]; infinite if it is not known.
-        accuracy: of the last evaluation, on test rows; None if there is none.
+        accuracy: the test accuracy of the last evaluation; None if there is none.
     """
     steps = f"step {step}/{int(last_step)}" if math.isfinite(last_step) else f"step {step}"
     parts = [f"time {time:.3f} s", steps]

@@ -1,4 +1,4 @@
-"""`psgdsim replay`: a recorded real run, carried out again."""
+"""`psgdsim replay`: replay a recorded real run."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 
 if TYPE_CHECKING:
-    from psgdsim.replays import Replay
+    from psgdsim.runs.replay import Replay
 
 
 def replay(
@@ -24,9 +24,9 @@ def replay(
 ) -> None:
     """Repeat a recorded real run in one process, bit for bit.
 
-    Fails with the place at which the replay first differs from the run, if it does.
+    If the replay differs from the run, the command fails and reports the first difference.
     """
-    from psgdsim import replays
+    from psgdsim.runs import replay as replays
 
     found = replays.replay(folder, until=until)
     if as_json:
@@ -66,7 +66,7 @@ def _print_processes(found: Replay) -> None:
 
 
 def _plain(found: Replay) -> Any:
-    from psgdsim.results.summary import finite
+    from psgdsim.runs.results.summary import finite
 
     facts = {name: value for name, value in vars(found).items() if name != "models"}
     facts["unread"] = [

@@ -1,4 +1,4 @@
-"""`psgdsim report`: a page to look at and to send."""
+"""`psgdsim report`: write a self-contained HTML report."""
 
 from __future__ import annotations
 
@@ -12,13 +12,25 @@ def report(
     folders: Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")],
     *,
     out: Annotated[Path, typer.Option("--out", "-o", metavar="FILE", help="The HTML file.")] = Path("report.html"),
-    target: Annotated[float | None, typer.Option(min=0, max=1, help="A test accuracy, as in compare.")] = None,
+    target: Annotated[float | None, typer.Option(help="A test accuracy or value of --metric, as in compare.")] = None,
+    metric: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="A column of evals.csv or steps.csv, instead of the test accuracy."),
+    ] = None,
+    best_of: Annotated[
+        str | None, typer.Option(metavar="KEY", help="As in compare (default: a swept learning rate).")
+    ] = None,
+    by: Annotated[
+        str | None, typer.Option(metavar="KEY", help="As in compare (default: swept networks and sizes).")
+    ] = None,
     title: Annotated[str | None, typer.Option(help="Title of the page.")] = None,
 ) -> None:
     """Write a report on runs and sweeps as an HTML page.
 
     The page is one file that also opens offline.
     """
-    from psgdsim.pages import report as write_report
+    from psgdsim.cli.output import check_target
+    from psgdsim.report.html import report as write_report
 
-    typer.echo(write_report(*folders, out=out, target=target, title=title))
+    check_target(target, metric, "--metric")
+    typer.echo(write_report(*folders, out=out, target=target, title=title, metric=metric, best_of=best_of, by=by))

@@ -1,4 +1,4 @@
-"""`psgdsim resume`: a run goes on from its last checkpoint."""
+"""`psgdsim resume`: resume a run from its last checkpoint."""
 
 from __future__ import annotations
 
@@ -28,22 +28,22 @@ def resume(
 ) -> None:
     """Continue a run from its last checkpoint.
 
-    For runs that were killed or stopped, or that are to go on beyond their end. A scenario's `checkpoint` says how
-    often its runs are saved.
+    Use it for runs that were killed or stopped, or to extend completed runs. A scenario's `checkpoint` sets how often
+    its runs are saved.
     """
     from psgdsim.cli.progress import TerminalProgress
 
     with ExitStack() as stack:
         settings = [] if hosts else join_group(folder / "scenario.yaml", [], 0, stack)
         progress = stack.enter_context(TerminalProgress())
-        from psgdsim.resumption import resume as resume_run
+        from psgdsim.runs.resume import resume as resume_run
 
         result = resume_run(
             folder,
             overrides=[*(overrides or []), *settings],
             hosts=hosts,
             progress=progress,
-            announce=lambda line: typer.echo(line, err=True),
+            announce=output.print_message,
             stage=progress.enter,
             check=False,
         )

@@ -1,24 +1,29 @@
-"""`psgdsim init`, `check`, `list` and `schema`: write a scenario, and find out what can be in one."""
+"""`psgdsim init`, `check`, `list` and `schema`: create and validate scenarios, and list their parts."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from psgdsim.base.errors import PsgdsimError, ScenarioError, StrategyError
 from psgdsim.cli import output
-from psgdsim.errors import ScenarioError
+
+if TYPE_CHECKING:
+    from psgdsim.scenario import Scenario
 
 FAMILY_NAMES = (
-    "models", "datasets", "partitions", "strategies", "delay_compensations", "aggregations", "codecs", "optimizers",
-    "schedules", "topologies", "compute", "changes", "faults",
+    "models", "datasets", "partitions", "strategies", "delay_compensations", "aggregations", "client_selections",
+    "codecs", "optimizers", "schedules", "topologies", "compute", "changes", "faults", "attacks", "metrics",
 )  # fmt: skip
-"""What `list` shows; said here so that its help stays light."""
+"""The families that `list` shows; repeated here so that its help needs no heavy imports."""
 
 SCENARIO_HELP = "A scenario file (YAML), or the name of a scenario that `psgdsim list scenarios` shows."
 
+File = Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)]
+Mode = Annotated[Literal["sim", "real"], typer.Option(help="`sim`, simulated; `real`, as processes connected by TCP.")]
 Overrides = Annotated[
     list[str] | None,
     typer.Option(
@@ -48,25 +53,64 @@ def init(
 
 
 def check(
-    files: Annotated[list[Path], typer.Argument(metavar="FILE...", help=SCENARIO_HELP)], overrides: Overrides = None
+    files: Annotated[list[Path], typer.Argument(metavar="FILE...", help=SCENARIO_HELP)],
+    overrides: Overrides = None,
+    faults: Annotated[
+        int,
+        typer.Option(
+            min=0,
+            metavar="N",
+            show_default=False,
+            help="Also simulate it under N random scripts of faults, and print the smallest one that breaks it.",
+        ),
+    ] = 0,
 ) -> None:
-    """Find mistakes in scenarios without running them."""
+    """Find mistakes in scenarios without running them.
+
+    If the scenario file alone cannot be validated, the data is also read and described, and the model is traced on it.
+    """
+    errors, checked = [], {}
+    for file in files:
+        try:
+            checked[file] = _check(file, overrides or [])
+        except PsgdsimError as error:
+            errors.append(str(error))
+    if errors:
+        raise ScenarioError("\n".join(errors))
+    for file, scenario in checked.items() if faults else ():
+        _search_faults(file, scenario, faults)
+
+
+def _search_faults(file: Path, scenario: Scenario, num_scripts: int) -> None:
+    from psgdsim.runs.results.identity import settings_of
+    from psgdsim.testing.faults import search_faults
+
+    errors: list[Exception | None] = []
+    find = search_faults([{"name": scenario.name, **settings_of(scenario)}], num_scripts, on_end=errors.append)
+    if find is not None:
+        raise StrategyError(f"{file}: faults break the run: {find}")
+    typer.echo(f"{file}: no flaw found; the run survived {errors.count(None)} of {len(errors)} scripts of faults")
+    if (error := next(filter(None, errors), None)) is not None:
+        typer.echo(f"the others end with an error such as: {error}")
+
+
+def _check(file: Path, overrides: Sequence[str]) -> Scenario:
+    from psgdsim.data import report
+    from psgdsim.runs import dry_run
     from psgdsim.scenario import load
     from psgdsim.scenario.experiment import read_files
     from psgdsim.scenario.memory import check_memory
+    from psgdsim.scenario.warnings import remarks
 
-    errors = []
-    for file in files:
-        try:
-            scenario = load(file, overrides or [])
-            read_files(scenario)
-            check_memory(scenario)
-        except ScenarioError as error:
-            errors.append(str(error))
-        else:
-            typer.echo(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}")
-    if errors:
-        raise ScenarioError("\n".join(errors))
+    scenario = load(file, overrides)
+    read_files(scenario)
+    check_memory(scenario)
+    if dry_run.is_needed(scenario):
+        experiment = dry_run.dry_run(scenario.model_copy(update={"sweep": None}))
+        for line in [*report.lines(experiment.task.dataset), *experiment.task.model.lines(), *remarks(experiment)]:
+            typer.echo(line, err=True)
+    typer.echo(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}")
+    return scenario
 
 
 def schema(plugins: Plugins = None) -> None:
@@ -82,7 +126,7 @@ def list_parts(
         list[str] | None,
         typer.Argument(
             metavar=f"[scenarios|{'|'.join(FAMILY_NAMES)}|PART]...",
-            help="`scenarios`, a family of parts, or one part such as top_k (default: all parts).",
+            help="`scenarios`, a family such as codecs or data, or one part such as top_k (default: all parts).",
         ),
     ] = None,
     plugins: Plugins = None,
@@ -94,13 +138,13 @@ def list_parts(
     """
     from dataclasses import asdict
 
-    from psgdsim.scenario.catalogue import catalogue
+    from psgdsim.scenario.catalogue import FAMILY_OF_KEY, catalogue
 
     _import(plugins)
     rows = catalogue(names or [])
     if as_json:
         output.print_json([asdict(row) for row in rows])
-    elif names and not set(names) & {"scenarios", *FAMILY_NAMES}:
+    elif names and not set(names) & {"scenarios", *FAMILY_NAMES, *FAMILY_OF_KEY}:
         output.print_details(rows)
     else:
         output.print_parts(rows)

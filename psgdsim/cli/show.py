@@ -1,4 +1,4 @@
-"""`psgdsim show`: pictures of what a scenario describes, without running it."""
+"""`psgdsim show`: draw the network of a scenario without running it."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import SCENARIO_HELP
-from psgdsim.errors import ScenarioError
 
 if TYPE_CHECKING:
-    from psgdsim.report.topology import RouteRow
+    from psgdsim.report.plots.topology import RouteRow
     from psgdsim.topologies.base import Topology
 
 MAX_ROUTES = 64
-"""Routes that are printed unless a rank is named."""
+"""The maximum number of routes to print, unless a rank is given."""
 
 app = typer.Typer(help="Draw the network of a scenario.", no_args_is_help=True)
 
 
 @app.callback()
 def show() -> None:
-    """Keep `topology` a command of its own while it is the only one."""
+    """Keep `topology` a subcommand although it is the only one."""
 
 
 @app.command()
@@ -33,7 +33,7 @@ def topology(
     file: Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)],
     *,
     out: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="The picture, .png, .svg or .pdf (default: NAME-topology.png).")
+        Path | None, typer.Option(metavar="FILE", help="The plot, .png, .svg or .pdf (default: NAME-topology.png).")
     ] = None,
     src: Annotated[int | None, typer.Option("--from", metavar="RANK", help="Print the routes from this rank.")] = None,
     overrides: Annotated[
@@ -43,7 +43,8 @@ def topology(
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON only.")] = False,
 ) -> None:
     """Draw the network of a scenario, and print its routes."""
-    from psgdsim.report.topology import plot_topology, routes
+    from psgdsim.report.plots.files import save_plot
+    from psgdsim.report.plots.topology import plot_topology, routes
     from psgdsim.scenario import load
     from psgdsim.scenario.experiment import network
 
@@ -55,11 +56,11 @@ def topology(
     pairs = permutations(range(ranks), 2) if src is None else ((src, dst) for dst in range(ranks) if dst != src)
     total = ranks * (ranks - 1) if src is None else ranks - 1
     shown = routes(built, (pair for pair, _ in zip(pairs, range(MAX_ROUTES if src is None else total), strict=False)))
-    picture = out or Path(f"{scenario.name}-topology.png")
+    plot_file = out or Path(f"{scenario.name}-topology.png")
     title = f"{scenario.name}: {scenario.topology.kind}, {ranks} ranks"
-    output.save_picture(plot_topology(built, ranks, title=title), picture)
+    save_plot(plot_topology(built, ranks, title=title), plot_file)
     if as_json:
-        output.print_json(_document(scenario.topology.kind, built, shown, picture))
+        output.print_json(_document(scenario.topology.kind, built, shown, plot_file))
         return
     sizes = f"{len(built.hosts)} hosts, {len(built.links)} links"
     typer.echo(f"{scenario.topology.kind}: {ranks} ranks; {sizes}, multicast {built.multicast}")
@@ -67,11 +68,11 @@ def topology(
         typer.echo(f"  {row}")
     if total > len(shown):
         typer.echo(f"  ... {total - len(shown)} more; see those from one rank with --from RANK")
-    typer.echo(f"picture: {picture}")
+    typer.echo(f"plot: {plot_file}")
 
 
-def _document(kind: str, topology: Topology, rows: list[RouteRow], picture: Path) -> dict[str, Any]:
-    """Return the network and the routes as plain data; no limit is null."""
+def _document(kind: str, topology: Topology, rows: list[RouteRow], plot_file: Path) -> dict[str, Any]:
+    """Return the network and the routes as plain data; an unlimited bandwidth becomes null."""
 
     def plain(row: Any) -> dict[str, Any]:
         values = asdict(row)
@@ -84,5 +85,5 @@ def _document(kind: str, topology: Topology, rows: list[RouteRow], picture: Path
         "switches": topology.switches,
         "links": [plain(link) for link in topology.links],
         "routes": [plain(row) for row in rows],
-        "picture": str(picture),
+        "picture": str(plot_file),
     }

@@ -1,4 +1,4 @@
-"""`psgdsim submit`: a real run as a job of Slurm."""
+"""`psgdsim submit`: submit a real run as a Slurm job."""
 
 from __future__ import annotations
 
@@ -28,15 +28,17 @@ def submit(
 ) -> None:
     """Submit a real run to Slurm.
 
-    Writes a batch file with a task for each rank beside the run folder, and prints the number of the job.
+    Writes a batch file with one task per rank next to the run folder, and prints the job id.
     """
-    from psgdsim import entry, scenario
-    from psgdsim.real.slurm import BatchJob
+    from psgdsim import scenario
+    from psgdsim.real.launchers.slurm import BatchJob
+    from psgdsim.runs import preflight
 
     resolved = scenario.load(file, overrides or [])
     named = {"nodes": nodes, "time": time, "partition": partition}
     options = [f"{name}={value}" for name, value in named.items() if value is not None] + (sbatch or [])
-    job = BatchJob(resolved, entry.check_real(resolved, out).resolve(), options)
+    folder, _ = preflight.check(resolved, "real", out)
+    job = BatchJob(resolved, folder.resolve(), options)
     if write_only:
         job.write()
         typer.echo(job.file("sbatch"))

@@ -3,33 +3,31 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated
 
 import typer
 
-from psgdsim.cli.scenarios import SCENARIO_HELP
+from psgdsim.cli import output
+from psgdsim.cli.scenarios import File, Mode
+
+Jobs = Annotated[int | None, typer.Option(min=1, help="Number of runs at the same time (default: one per core).")]
+Executor = Annotated[str, typer.Option(metavar="local|slurm|dask", help="Where to run: on this machine or a cluster.")]
 
 
 def sweep(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)],
+    file: File,
     *,
     overrides: Annotated[
         list[str] | None,
         typer.Option("--set", metavar="KEY=VALUE,...", help="Values to combine, such as world_size=1,2,4 or 2..9."),
     ] = None,
     seeds: Annotated[int | None, typer.Option(min=1, help="Number of seeds per combination.")] = None,
-    mode: Annotated[
-        Literal["sim", "real"], typer.Option(help="`sim`, simulated; `real`, as processes connected by TCP.")
-    ] = "sim",
+    mode: Mode = "sim",
     out: Annotated[
         Path | None, typer.Option(metavar="DIR", help="The sweep's folder; finished runs in it are reused.")
     ] = None,
-    jobs: Annotated[
-        int | None, typer.Option(min=1, help="Number of runs at the same time (default: one per core).")
-    ] = None,
-    executor: Annotated[
-        str, typer.Option(metavar="local|slurm|dask", help="Where to run: on this machine or a cluster.")
-    ] = "local",
+    jobs: Jobs = None,
+    executor: Executor = "local",
     hosts: Annotated[
         Path | None,
         typer.Option(metavar="FILE", help="Real mode: run on the machines in this file, as many runs at once as fit."),
@@ -37,11 +35,11 @@ def sweep(
 ) -> None:
     """Run a scenario with every combination of some settings.
 
-    Runs that the folder has already are kept, so that the same command continues or extends a sweep.
+    Finished runs in the folder are reused, so the same command continues or extends a sweep.
     """
-    from psgdsim.errors import PsgdsimError
-    from psgdsim.scenario.settings import read_assignments
-    from psgdsim.sweeps import sweep as run_sweep
+    from psgdsim.base.errors import PsgdsimError
+    from psgdsim.runs.sweeps import sweep as run_sweep
+    from psgdsim.scenario.sweep import read_assignments
 
     result = run_sweep(
         file,
@@ -52,7 +50,7 @@ def sweep(
         jobs=jobs,
         executor=executor,
         hosts=hosts,
-        announce=lambda line: typer.echo(line, err=True),
+        announce=output.print_message,
     )
     typer.echo(result.folder / "sweep.csv")
     failed = int((result.table["status"] == "failed").sum())

@@ -1,4 +1,4 @@
-"""`psgdsim status` and `psgdsim stop`: runs that are under way in other terminals."""
+"""`psgdsim status` and `psgdsim stop`: inspect and stop runs from another terminal."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
-from psgdsim.errors import PsgdsimError
 
 STOP_SECONDS: Final = 60.0
 """How long `stop` waits for the end of a run [s]."""
@@ -29,9 +29,9 @@ def status(
     *,
     as_json: AsJson = False,
 ) -> None:
-    """Say how far a run is, or all runs in a folder."""
-    from psgdsim.pages import folder as folders
-    from psgdsim.results import load_run
+    """Show the progress of one run or a folder of runs."""
+    from psgdsim.report.html import index as folders
+    from psgdsim.runs.results import load_run
 
     found = folders.find(folder)
     if folder in found.values() and not folders.is_sweep(folder):
@@ -40,7 +40,7 @@ def status(
             output.print_json(summary)
             return
         output.print_summary(summary, folder)
-        for line in _under_way(summary, folders.state(folder).left):
+        for line in _running_lines(summary, folders.state(folder).left):
             typer.echo(line)
         return
     if not found:
@@ -55,7 +55,7 @@ def status(
 
 
 def _details(state: Any) -> Iterator[str]:
-    """Yield what a line of a list says beyond the status."""
+    """Yield the details that follow the status in a list of runs."""
     if state.status != "completed" and state.part is not None:
         yield f"{100 * state.part:.0f} %"
     if state.accuracy is not None:
@@ -66,8 +66,8 @@ def _details(state: Any) -> Iterator[str]:
         yield state.detail.partition("\n")[0]
 
 
-def _under_way(summary: Mapping[str, Any], left: float | None) -> Iterator[str]:
-    """Yield what there is to say only of a run that has not ended."""
+def _running_lines(summary: Mapping[str, Any], left: float | None) -> Iterator[str]:
+    """Yield the lines that apply only to an active run."""
     if summary["status"] != "running":
         return
     yield f"{'now':<14} {summary.get('stage', 'starting')}"
@@ -80,26 +80,26 @@ def _under_way(summary: Mapping[str, Any], left: float | None) -> Iterator[str]:
 
 
 def _duration(seconds: float) -> str:
-    from psgdsim.sweeps.run import duration
+    from psgdsim.runs.sweeps.run import duration
 
     return duration(seconds)
 
 
 def stop(run: Run) -> None:
     """End a run as Ctrl-C does, with all results so far."""
-    from psgdsim.pages import folder as folders
-    from psgdsim.results import load_run
-    from psgdsim.sweeps.run import LOCK
+    from psgdsim.report.html import index as folders
+    from psgdsim.runs.results import load_run
+    from psgdsim.runs.sweeps.run import LOCK
 
     if folders.is_sweep(run):
         if folders.state(run).status == "running":
-            _ask_to_end(run, json.loads((run / LOCK).read_text(encoding="utf-8")))
+            _ask_to_end(run, json.loads((run / LOCK).read_text(encoding="utf-8") or "null"))
             _await_end(run, lambda: folders.state(run).status)
         typer.echo(f"{run}: ended: {folders.state(run).detail or 'all runs'}")
         return
     summary = load_run(run).summary
     if summary["status"] == "running":
-        if summary.get("stage") != "saving":  # then it has ended, and a signal would cost its results
+        if summary.get("stage") != "saving":  # while saving, a signal would lose the results
             _ask_to_end(run, summary.get("process"))
         _await_end(run, lambda: load_run(run).summary["status"])
         summary = load_run(run).summary
@@ -107,9 +107,9 @@ def stop(run: Run) -> None:
 
 
 def _ask_to_end(run: Path, process: Mapping[str, Any] | None) -> None:
-    from psgdsim.results.process import ask_to_end
+    from psgdsim.runs.results.pid import ask_to_end
 
-    if process is None:
+    if process is None or "id" not in process:
         raise PsgdsimError(f"{run}: part of a larger program, which only its own user can end")
     try:
         ask_to_end(process)

@@ -1,4 +1,4 @@
-"""Gradient codecs: what crosses the wire instead of an update. `base` says what a codec is."""
+"""Gradient codecs, which compress updates for transmission. `base` defines the codec interface."""
 
 from psgdsim.codecs.alternating import sgq as sgq
 from psgdsim.codecs.alternating import tqn as tqn

@@ -1,23 +1,21 @@
-"""SGQ and TQN: levels and their scale are fitted to each other in turn."""
+"""SGQ and TQN: quantisers that fit levels and their scale alternately."""
 
 from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 from pydantic import Field
 
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec, leafwise, register_codec, stateless
 from psgdsim.codecs.noise import uniforms
 from psgdsim.codecs.packing import pack_codes, unpack_codes
-from psgdsim.compilation import lazy_jit
-
-if TYPE_CHECKING:
-    import jax
 
 START: Final = 0.7
-"""The scale that fitting begins with."""
+"""The initial scale."""
 
 
 @register_codec("tqn")
@@ -25,7 +23,7 @@ def tqn() -> Codec:
     """Send -1, 0 or 1 for each value, times a scale fitted to each array.
 
     T(x) is the sign of x with probability min(1, |x|), otherwise 0. The scale starts at a = 0.7, and b = T(x / a); then
-    a = <b, x> / (||b||^2 + 1) and b = T(x / (a + 10^-9)). Decoded is a b. Each array is coded separately.
+    a = <b, x> / (||b||^2 + 1) and b = T(x / (a + 10^-9)). The decoded value is a b. Each array is coded separately.
 
     Wire size: 2 D bits in whole bytes, and 32 bits, per array.
 
@@ -43,8 +41,8 @@ def sgq(bits: Annotated[int, Field(ge=2, le=8)] = 4, rounds: Annotated[int, Fiel
 
     With K = 2^(b-1) - 1, the levels are 0 and ±cot(k pi / (4 K)) for k = 1, ..., K. Q rounds at random to a
     neighbouring level, without bias. The scale starts at a = 0.7, and b = Q(x / a); each round sets a = <b, x> /
-    (||b||^2 + 1) and b = Q(x / (a + 10^-9)). Decoded is a b. Each array is coded separately. 2 bits and one round are
-    `tqn`.
+    (||b||^2 + 1) and b = Q(x / (a + 10^-9)). The decoded value is a b. Each array is coded separately. With 2 bits and
+    one round this is `tqn`.
 
     Wire size: b D bits in whole bytes, and 32 bits, per array.
 
@@ -63,7 +61,7 @@ def sgq(bits: Annotated[int, Field(ge=2, le=8)] = 4, rounds: Annotated[int, Fiel
 
 
 def magnitudes(bits: int) -> tuple[float, ...]:
-    """Return the levels of SGQ from 0 on.
+    """Return the non-negative levels of SGQ in ascending order.
 
     Example:
         >>> [round(level, 3) for level in magnitudes(3)]
@@ -77,9 +75,6 @@ def _alternating(bits: int, rounds: int) -> Codec:
     sign_bit, levels = 2 ** (bits - 1), magnitudes(bits)
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        import jax
-        import jax.numpy as jnp
-
         vector = update.reshape(-1).astype(jnp.float32)
         scale: Any = jnp.float32(START)
         places, values = _round(vector / scale, levels, key)
@@ -90,8 +85,6 @@ def _alternating(bits: int, rounds: int) -> Codec:
         return {"scale": scale, "codes": pack_codes(codes, bits)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
-        import jax.numpy as jnp
-
         codes = unpack_codes(payload["codes"], bits, like.size)
         values = payload["scale"] * jnp.asarray(levels, jnp.float32)[codes & (sign_bit - 1)]
         return jnp.where(codes >= sign_bit, -values, values).reshape(like.shape).astype(like.dtype)
@@ -101,13 +94,11 @@ def _alternating(bits: int, rounds: int) -> Codec:
 
 @partial(lazy_jit, static=("levels",))
 def _round(values: jax.Array, levels: tuple[float, ...], key: jax.Array) -> tuple[jax.Array, jax.Array]:
-    """Round magnitudes at random to the level below or above; return which of the levels, and the levels."""
-    import jax.numpy as jnp
-
+    """Round magnitudes stochastically to a neighbouring level; return the level indices and the level values."""
     clipped = jnp.minimum(jnp.abs(values), jnp.float32(levels[-1]))
     place = jnp.zeros(values.shape, jnp.uint32)
     below, above = jnp.zeros_like(clipped), jnp.full_like(clipped, levels[1])
-    for i, level in enumerate(levels[1:-1], start=1):  # many times as fast as a search
+    for i, level in enumerate(levels[1:-1], start=1):  # much faster than a search
         is_above = clipped >= level
         place = jnp.where(is_above, i, place)
         below = jnp.where(is_above, jnp.float32(level), below)

@@ -1,22 +1,22 @@
-"""What a codec is.
+"""The codec interface.
 
-A codec is three pure, jit-able functions in the manner of optax's gradient transformations:
+A codec consists of three pure, jittable functions, like optax's gradient transformations:
 
-    init(like) -> state                                  the state of one end of one direction
+    init(like) -> state                                  the state of one encoder or decoder
     encode(update, state, key) -> (payload, state)       at the sender; the payload is what crosses the wire
     decode(payload, state, like) -> (update, state)      at the receiver
 
-`update`, `like` and what `decode` returns are pytrees of float arrays of the same shapes and dtypes. A payload is a
+`update`, `like` and the result of `decode` are pytrees of float arrays with the same shapes and dtypes. A payload is a
 pytree of arrays whose shapes and dtypes depend only on those of `like`, so its size is known before it is computed.
-Both ends may hold state, each its own, started with `init`. `key` is a jax random key that differs for every call.
+Encoder and decoder each keep their own state, created by `init`. `key` is a jax random key that differs in every call.
 
-Two things are optional:
+Packing and reduction are optional:
 
-    pack(payload, like) -> payload                       on the host, in plain numpy: to arrays of any size
-    unpack(payload, like) -> payload                     and back, which checks what it is given
-    reduction                                            how the sum of many updates is coded in rounds (`Reduction`)
+    pack(payload, like) -> payload                       on the host, in numpy; array sizes may vary
+    unpack(payload, like) -> payload                     the inverse of `pack`; validates its input
+    reduction                                            how an all-reduce sums encoded updates (`Reduction`)
 
-A codec only codes: who sends what to whom, and who waits, is the strategy's business.
+A codec only encodes and decodes. The strategy decides which ranks send, receive and wait.
 """
 
 from __future__ import annotations
@@ -24,32 +24,30 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import flatten_util, jax, np
+from psgdsim.base.registry import Family
+from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.empty import passing_empty
-from psgdsim.errors import CodecError
-from psgdsim.registry import Family
 
-if TYPE_CHECKING:
-    import jax
-
-PyTree = Any
 State = Any
-Payload = Any
 
 
 @dataclass(frozen=True)
 class Reduction:
-    """How a codec rides an all-reduce: in rounds, each of which adds up one payload of every rank.
+    """A codec's protocol for all-reduce: one or more rounds, each of which sums one payload from every rank.
 
     Args:
-        rounds: `(update, state, totals, key) -> payload`, one per round: what a rank adds, given the sums of the rounds
-            before; a pytree of float arrays whose shapes depend only on those of `update`.
+        rounds: one function `(update, state, totals, key) -> payload` per round. It returns the rank's contribution,
+            given the sums of the earlier rounds: a pytree of float arrays whose shapes depend only on those of
+            `update`.
         finish: `(update, state, totals, world_size) -> (sum of the updates as decoded, state)`, given the sums of all
             rounds.
-        largest: the rounds, from 0, that find the largest of each value over all ranks instead of the sum; every rank
-            sends these to all others.
-        max_ranks: of how many ranks at most the sums are right; None for any number.
+        largest: the 0-based rounds that compute the elementwise maximum over all ranks instead of the sum; every rank
+            sends these payloads to all others.
+        max_ranks: the maximum number of ranks for which the sums are correct; None for no limit.
     """
 
     rounds: tuple[Callable[[PyTree, State, tuple[Payload, ...], jax.Array], Payload], ...]
@@ -102,7 +100,7 @@ def stateless(
     pack: Callable[[Payload, PyTree], Payload] | None = None,
     unpack: Callable[[Payload, PyTree], Payload] | None = None,
 ) -> Codec:
-    """Make a codec of two functions that need no memory.
+    """Create a stateless codec from an encode and a decode function.
 
     Args:
         encode: `(update, key) -> payload`.
@@ -141,20 +139,14 @@ def leafwise(codec: Codec) -> Codec:
     codec = passing_empty(codec)
 
     def init(like: PyTree) -> State:
-        import jax
-
         return [codec.init(leaf) for leaf in jax.tree.leaves(like)]
 
     def encode(update: PyTree, state: State, key: jax.Array) -> tuple[Payload, State]:
-        import jax
-
         leaves = jax.tree.leaves(update)
         coded = [codec.encode(leaf, state[i], jax.random.fold_in(key, i)) for i, leaf in enumerate(leaves)]
         return [payload for payload, _ in coded], [after for _, after in coded]
 
     def decode(payload: Payload, state: State, like: PyTree) -> tuple[PyTree, State]:
-        import jax
-
         leaves, structure = jax.tree.flatten(like)
         decoded = [codec.decode(payload[i], state[i], leaf) for i, leaf in enumerate(leaves)]
         return jax.tree.unflatten(structure, [leaf for leaf, _ in decoded]), [after for _, after in decoded]
@@ -178,8 +170,6 @@ def _each_leaf(function: Callable[[Payload, PyTree], Payload] | None) -> Callabl
         return None
 
     def each_leaf(payload: Payload, like: PyTree) -> Payload:
-        import jax
-
         leaves = jax.tree.leaves(like)
         if not isinstance(payload, list | tuple) or len(payload) != len(leaves):
             raise CodecError(f"payload: expected a list of {len(leaves)}, one per array of the update; got {payload!r}")
@@ -191,8 +181,6 @@ def _each_leaf(function: Callable[[Payload, PyTree], Payload] | None) -> Callabl
 def _leafwise_reduction(reduction: Reduction) -> Reduction:
     def each_leaf(start: Callable[..., Payload]) -> Callable[..., Payload]:
         def payloads(update: PyTree, state: State, totals: tuple[Payload, ...], key: jax.Array) -> Payload:
-            import jax
-
             return [
                 start(leaf, state[i], tuple(total[i] for total in totals), jax.random.fold_in(key, i))
                 for i, leaf in enumerate(jax.tree.leaves(update))
@@ -201,8 +189,6 @@ def _leafwise_reduction(reduction: Reduction) -> Reduction:
         return payloads
 
     def finish(update: PyTree, state: State, totals: tuple[Payload, ...], world_size: Any) -> tuple[PyTree, State]:
-        import jax
-
         leaves, structure = jax.tree.flatten(update)
         ends = [
             reduction.finish(leaf, state[i], tuple(total[i] for total in totals), world_size)
@@ -230,19 +216,13 @@ def flat(codec: Codec) -> Codec:
     codec = passing_empty(codec)
 
     def init(like: PyTree) -> State:
-        from jax.flatten_util import ravel_pytree
-
-        return codec.init(ravel_pytree(like)[0])
+        return codec.init(flatten_util.ravel_pytree(like)[0])
 
     def encode(update: PyTree, state: State, key: jax.Array) -> tuple[Payload, State]:
-        from jax.flatten_util import ravel_pytree
-
-        return codec.encode(ravel_pytree(update)[0], state, key)
+        return codec.encode(flatten_util.ravel_pytree(update)[0], state, key)
 
     def decode(payload: Payload, state: State, like: PyTree) -> tuple[PyTree, State]:
-        from jax.flatten_util import ravel_pytree
-
-        vector, unravel = ravel_pytree(like)
+        vector, unravel = flatten_util.ravel_pytree(like)
         decoded, state = codec.decode(payload, state, vector)
         return unravel(decoded), state
 
@@ -259,16 +239,13 @@ def flat(codec: Codec) -> Codec:
 
 
 def _as_vector(function: Callable[[Payload, PyTree], Payload] | None) -> Callable[[Payload, PyTree], Payload] | None:
-    """Return `pack` or `unpack` that is told of one vector instead of a tree."""
+    """Wrap `pack` or `unpack` so that it receives one vector as `like` instead of a tree."""
     if function is None:
         return None
 
     def as_vector(payload: Payload, like: PyTree) -> Payload:
-        import jax
-        import numpy as np
-
         leaves = jax.tree.leaves(like)
-        # A view of one zero: only shape and dtype are looked at.
+        # A broadcast view of one zero: only its shape and dtype are used.
         vector = np.broadcast_to(np.zeros((), leaves[0].dtype), (sum(math.prod(leaf.shape) for leaf in leaves),))
         return function(payload, vector)
 
@@ -278,16 +255,12 @@ def _as_vector(function: Callable[[Payload, PyTree], Payload] | None) -> Callabl
 def _flat_reduction(reduction: Reduction) -> Reduction:
     def as_vector(start: Callable[..., Payload]) -> Callable[..., Payload]:
         def payload(update: PyTree, state: State, totals: tuple[Payload, ...], key: jax.Array) -> Payload:
-            from jax.flatten_util import ravel_pytree
-
-            return start(ravel_pytree(update)[0], state, totals, key)
+            return start(flatten_util.ravel_pytree(update)[0], state, totals, key)
 
         return payload
 
     def finish(update: PyTree, state: State, totals: tuple[Payload, ...], world_size: Any) -> tuple[PyTree, State]:
-        from jax.flatten_util import ravel_pytree
-
-        vector, unravel = ravel_pytree(update)
+        vector, unravel = flatten_util.ravel_pytree(update)
         total, state = reduction.finish(vector, state, totals, world_size)
         return unravel(total), state
 

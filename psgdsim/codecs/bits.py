@@ -1,6 +1,6 @@
-"""Bit strings on the host: many bits, or many fields of bits, are written and read in a few calls of numpy.
+"""Bit strings on the host, written and read with a few vectorized numpy calls.
 
-Bits fill each byte from the lowest on.
+Bits fill each byte starting from the least significant bit.
 """
 
 from __future__ import annotations
@@ -8,31 +8,30 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from psgdsim.errors import CodecError
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import np
 
 if TYPE_CHECKING:
-    import numpy as np
-
     Integers = np.ndarray[Any, np.dtype[Any]]
 
 MAX_BITS: Final = 48
-"""Fields are of at most so many bits."""
+"""The maximum width of a field [bit]."""
 
 CHUNK: Final = 2**13
-"""So many numbers are coded at a time: what is computed on the way stays in the processor's cache."""
+"""The number of values coded at a time, chosen so that intermediate arrays stay in the CPU cache."""
 
 
 def chunks(values: Integers) -> Iterator[Integers]:
-    """Yield a vector in pieces of `CHUNK`."""
+    """Yield a vector in chunks of `CHUNK` elements."""
     for start in range(0, len(values), CHUNK):
         yield values[start : start + CHUNK]
 
 
 class BitWriter:
-    """Collect bits, many at a time.
+    """A buffer to which bits are appended in bulk.
 
     Attributes:
-        num_bits: how many have been written.
+        num_bits: the number of bits written.
     """
 
     def __init__(self) -> None:
@@ -41,16 +40,12 @@ class BitWriter:
 
     def write_bits(self, bits: Any) -> None:
         """Append one bit for each element of a vector of booleans."""
-        import numpy as np
-
         ahead = self.num_bits % 8
         padded = np.concatenate([np.zeros(ahead, bool), np.asarray(bits, bool)])
         self._append(np.packbits(padded, bitorder="little"), len(padded) - ahead)
 
     def write_unary(self, counts: Any) -> None:
-        """Append so many zeros and a one, for each element."""
-        import numpy as np
-
+        """Append each count n in unary: n zeros followed by a one."""
         ends = np.cumsum(np.asarray(counts, np.int64) + 1)
         bits = np.zeros(int(ends[-1]) if len(ends) else 0, bool)
         bits[ends - 1] = True
@@ -60,19 +55,15 @@ class BitWriter:
         """Append the lowest bits of each value.
 
         Args:
-            values: integers of at least 0 and less than 2**width.
-            widths: how many bits of each, at most `MAX_BITS`; one number for all, or one for each.
+            values: non-negative integers below 2**width.
+            widths: the field widths in bits, at most `MAX_BITS`; a scalar, or one per value.
         """
-        import numpy as np
-
         values = np.asarray(values)
         widths = np.broadcast_to(np.asarray(widths), values.shape)
         for some_values, some_widths in zip(chunks(values), chunks(widths), strict=True):
             self._write_fields(some_values.astype(np.uint64), some_widths.astype(np.int64))
 
     def _write_fields(self, values: Integers, widths: Integers) -> None:
-        import numpy as np
-
         ends = np.cumsum(widths)
         total = int(ends[-1]) if len(ends) else 0
         ahead = self.num_bits % 8
@@ -82,9 +73,7 @@ class BitWriter:
         self._append(words.astype("<u8", copy=False).view(np.uint8)[: -(-(ahead + total) // 8)], total)
 
     def write_all(self, other: BitWriter) -> None:
-        """Append what another writer has collected."""
-        import numpy as np
-
+        """Append the contents of another writer."""
         ahead = self.num_bits % 8
         data = np.append(other.finish(), np.uint8(0))
         shifted = data << np.uint8(ahead)
@@ -93,9 +82,7 @@ class BitWriter:
         self._append(shifted[: -(-(ahead + other.num_bits) // 8)], other.num_bits)
 
     def finish(self) -> Integers:
-        """Return the bytes, zeros in what is left of the last."""
-        import numpy as np
-
+        """Return the bytes, with the last one padded with zeros."""
         data = np.zeros(-(-self.num_bits // 8), np.uint8)
         for start, piece in self._pieces:
             data[start : start + len(piece)] |= piece
@@ -107,9 +94,7 @@ class BitWriter:
 
 
 def _deposit(words: Integers, starts: Integers, values: Integers, widths: Integers) -> None:
-    """Set bits of 64-bit words from each start on; starts ascend and nothing overlaps."""
-    import numpy as np
-
+    """Write fields into 64-bit words at the bit offsets `starts`, which ascend; fields do not overlap."""
     is_some = widths > 0
     if not is_some.all():
         starts, values, widths = starts[is_some], values[is_some], widths[is_some]
@@ -118,47 +103,41 @@ def _deposit(words: Integers, starts: Integers, values: Integers, widths: Intege
     places, shifts = starts >> 6, (starts & 63).astype(np.uint64)
     firsts = np.append(0, 1 + np.flatnonzero(places[1:] != places[:-1]))
     words[places[firsts]] |= np.bitwise_or.reduceat(values << shifts, firsts)
-    lasts = np.append(firsts[1:], len(places)) - 1  # of each word: only these may go on in the next
+    lasts = np.append(firsts[1:], len(places)) - 1  # only a word's last field can spill into the next word
     over = lasts[(starts[lasts] & 63) + widths[lasts] > 64]
     words[places[over] + 1] |= values[over] >> (np.uint64(64) - shifts[over])
 
 
 class BitReader:
-    """Read what a `BitWriter` has written, in the same order; every call checks that the bits are there.
+    """A reader for the output of a `BitWriter`, in the order of writing. Every read checks that enough bits remain.
 
     Args:
-        data: bytes.
-        name: what messages call them.
+        data: a vector of bytes.
+        name: the name of the data in error messages.
     """
 
     def __init__(self, data: Integers, name: str) -> None:
-        import numpy as np
-
         if getattr(data, "dtype", None) != np.uint8 or data.ndim != 1:
             raise CodecError(f"{name}: expected a vector of bytes; got {data!r:.60}")
         self._data, self._name, self._place = data, name, 0
 
     def read_bits(self, count: int) -> Integers:
-        """Return so many booleans.
+        """Read `count` bits as booleans.
 
         Raises:
-            CodecError: so many bits are not left.
+            CodecError: fewer than `count` bits remain.
         """
-        import numpy as np
-
         start = self._take(count)
         first = start // 8
         bits = np.unpackbits(self._data[first : -(-self._place // 8)], bitorder="little")
         return bits[start - 8 * first : self._place - 8 * first].view(bool)
 
     def read_unary(self, count: int) -> Integers:
-        """Return how many zeros stand before each of so many ones.
+        """Read `count` unary numbers, each the number of zeros before a one.
 
         Raises:
-            CodecError: so many ones are not left.
+            CodecError: fewer than `count` ones remain.
         """
-        import numpy as np
-
         first = self._place // 8
         bits = np.unpackbits(self._data[first:], bitorder="little")[self._place - 8 * first :]
         ones = np.flatnonzero(bits)[:count]
@@ -172,14 +151,12 @@ class BitReader:
         """Return one integer for each width.
 
         Args:
-            widths: how many bits each has, at most `MAX_BITS`; one for each, or one number for all `count`.
-            count: how many integers, if all have one width.
+            widths: the field widths in bits, at most `MAX_BITS`; one per field, or a scalar for all `count` fields.
+            count: the number of fields, if `widths` is a scalar.
 
         Raises:
-            CodecError: so many bits are not left.
+            CodecError: too few bits remain.
         """
-        import numpy as np
-
         widths = np.asarray(widths)
         widths = widths if count is None else np.broadcast_to(widths, (count,))
         values = np.empty(len(widths), np.uint64)
@@ -188,8 +165,6 @@ class BitReader:
         return values
 
     def _read_fields(self, widths: Integers) -> Integers:
-        import numpy as np
-
         ends = np.cumsum(widths)
         start = self._take(int(ends[-1]) if len(ends) else 0)
         first = start // 8
@@ -199,27 +174,27 @@ class BitReader:
         starts = ends - widths + (start - 8 * first)
         places, shifts = starts >> 6, (starts & 63).astype(np.uint64)
         low = words[places] >> shifts
-        # Twice, for a shift by all 64 bits is undefined.
+        # Shift in two steps, because a shift by 64 bits is undefined.
         high = (words[places + 1] << (np.uint64(63) - shifts)) << np.uint64(1)
         values: Integers = (low | high) & ((np.uint64(1) << widths.astype(np.uint64)) - np.uint64(1))
         return values
 
     def finish(self) -> None:
-        """Check that nothing is left but the zeros that fill the last byte.
+        """Check that only the zero padding of the last byte remains.
 
         Raises:
-            CodecError: something is.
+            CodecError: other bits remain.
         """
         left = 8 * len(self._data) - self._place
         if left >= 8 or (left and self._data[-1] >> (8 - left)):
             raise CodecError(f"{self._name}: damaged: {left} bits are left over after the last number")
 
     def fail(self, why: str) -> CodecError:
-        """Return the error that says why these bytes cannot be read."""
+        """Return an error that reports the data as damaged for the given reason."""
         return CodecError(f"{self._name}: damaged: {why}")
 
     def _take(self, count: int) -> int:
-        """Move on by so many bits; return where they begin."""
+        """Advance by `count` bits and return the previous position."""
         left = 8 * len(self._data) - self._place
         if count > left:
             raise CodecError(f"{self._name}: truncated or damaged: expected {count} more bits; got {left}")

@@ -1,27 +1,25 @@
-"""Casts to a shorter float."""
+"""Casts to lower-precision floats."""
 
 from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec, leafwise, register_codec, stateless
 from psgdsim.codecs.levels import nonzero
 from psgdsim.codecs.noise import random_bits, round_at_random
-from psgdsim.compilation import lazy_jit
-
-if TYPE_CHECKING:
-    import jax
 
 
 class _Float(NamedTuple):
-    """A format of floats.
+    """A floating-point format.
 
     Attributes:
-        mantissa: its bits.
+        mantissa: the number of mantissa bits.
         least: the exponent of its smallest normal number.
-        most: its largest number, if values are scaled to it.
+        most: its largest number if values are scaled to it, otherwise infinity.
     """
 
     mantissa: int
@@ -37,7 +35,7 @@ FORMATS: Final = {
 }
 _MANTISSA: Final = 23
 _LEAST: Final = -126
-"""Of float32."""
+"""The mantissa bits and the smallest normal exponent of float32."""
 
 
 @register_codec("cast")
@@ -51,9 +49,9 @@ def cast(
     becomes the format's largest number (448 for float8_e4m3fn, 57344 for float8_e5m2); magnitudes below about 2^-18 or
     2^-31 times the largest become 0.
 
-    Payloads of 16 bits can be summed on their way, as in a ring all-reduce, and each sum is rounded to the nearest.
-    Payloads of 8 bits cannot, because each has its own scale; nor can `stochastic` ones, because rounding the sums
-    would bias them.
+    16-bit payloads can be summed in transit, as in a ring all-reduce, and each sum is rounded to the nearest. 8-bit
+    payloads cannot, because each has its own scale; nor can `stochastic` ones, because rounding the sums would bias
+    them.
 
     Wire size: 16 bits per value; or 8 bits per value and 32 bits per array.
 
@@ -74,17 +72,13 @@ def cast(
         return rounded.astype(dtype)
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        import jax.numpy as jnp
-
         values = update.astype(jnp.float32)
-        # A product, for compilers make one of a division by a constant, and that rounds otherwise.
+        # Multiply explicitly: compilers turn division by a constant into a product, which rounds differently.
         scale = jnp.max(jnp.abs(values)) * jnp.float32(1 / form.most)
         scaled = jnp.clip(values / nonzero(scale), -form.most, form.most)
         return {"scale": scale, "values": shorten(scaled, key)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
-        import jax.numpy as jnp
-
         values: jax.Array = payload["values"].astype(jnp.float32) * payload["scale"]
         return values.astype(like.dtype)
 
@@ -97,10 +91,7 @@ def cast(
 
 @partial(lazy_jit, static=("form",))
 def _round(values: jax.Array, form: _Float, key: jax.Array) -> jax.Array:
-    """Round each value to one of the two next to it in a format, so that its mean is the value; infinite ones stay."""
-    import jax
-    import jax.numpy as jnp
-
+    """Round each value stochastically, without bias, to a neighbouring number of a format; infinities are kept."""
     values = values.astype(jnp.float32)
     magnitudes = jnp.abs(values)
     dropped = jnp.uint32(2 ** (_MANTISSA - form.mantissa) - 1)

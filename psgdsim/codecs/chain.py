@@ -1,31 +1,29 @@
-"""One codec after another: what the first leaves in floats, the next codes."""
+"""Composition of codecs: each encodes the floats in the payload of the previous one."""
 
 from __future__ import annotations
 
 import functools
 import math
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
 from psgdsim.codecs.shapes import payload_shapes
-from psgdsim.errors import CodecError
-
-if TYPE_CHECKING:
-    import jax
 
 
 @register_codec("chain")
 def chain(codecs: Annotated[list[Codec], Field(min_length=1)]) -> Codec:
     """Encode with one codec, then encode the floats of its payload with the next, and so on.
 
-    `{kind: chain, codecs: [{kind: top_k}, {kind: qsgd}]}` sends the indices as they are and the values quantised.
-    Payloads can be summed on their way if those of all codecs can. If two unbiased codecs have variances of at most a
-    ||x||^2 and b ||x||^2, their chain has one of at most (ab + a + b) ||x||^2.
+    `{kind: chain, codecs: [{kind: top_k}, {kind: qsgd}]}` sends the indices unchanged and the values quantised.
+    Payloads can be summed in transit if those of all codecs can. If two unbiased codecs have variances of at most a
+    ||x||^2 and b ||x||^2, their chain has a variance of at most (ab + a + b) ||x||^2.
 
-    Wire size: that of the last codec for the floats it gets, plus whatever is not a float in the payloads of the
-    others.
+    Wire size: that of the last codec for the floats it receives, plus the non-float parts of the other payloads.
 
     Source: Horváth et al., "Natural Compression for Distributed Deep Learning", arXiv 1905.10988 (compositions).
 
@@ -43,58 +41,47 @@ def chain(codecs: Annotated[list[Codec], Field(min_length=1)]) -> Codec:
     return functools.reduce(lambda after, before: _pair(before, after), reversed(codecs))
 
 
-def _is_float(leaf: Any) -> bool:
-    import jax.numpy as jnp
-
+def _is_float(leaf: Array) -> bool:
     return bool(jnp.issubdtype(leaf.dtype, jnp.floating))
 
 
-def _split(payload: Any) -> tuple[list[Any], Any]:
-    """Return a payload's float arrays, and the payload with None in their places."""
-    import jax
-
+def _split(payload: Payload) -> tuple[list[Any], Any]:
+    """Return a payload's float arrays, and the payload with those arrays replaced by None."""
     floats = [leaf for leaf in jax.tree.leaves(payload) if _is_float(leaf)]
     return floats, jax.tree.map(lambda leaf: None if _is_float(leaf) else leaf, payload)
 
 
 def _join(floats: list[Any], rest: Any) -> Any:
-    """Return the payload that `_split` has taken apart."""
-    import jax
-
+    """Reassemble a payload; the inverse of `_split`."""
     given = iter(floats)
     return jax.tree.map(lambda leaf: next(given) if leaf is None else leaf, rest, is_leaf=lambda leaf: leaf is None)
 
 
-def _floats_of(codec: Codec, like: Any) -> list[Any]:
+def _floats_of(codec: Codec, like: PyTree) -> list[Any]:
     """Return zeros of the shapes and dtypes of the floats in a codec's payloads."""
-    import numpy as np
-
     return [np.zeros(leaf.shape, leaf.dtype) for leaf in _split(payload_shapes(codec, like))[0]]
 
 
 def _pair(first: Codec, second: Codec) -> Codec:
     """Return the chain of two codecs.
 
-    Payloads are dicts: `rest` is the first's payload with None instead of floats, `coded` the second's.
+    Payloads are dicts: `rest` is the first codec's payload with None instead of floats, and `coded` is the second
+    codec's payload.
     """
 
-    def init(like: Any) -> tuple[Any, Any]:
-        import jax
-
+    def init(like: PyTree) -> tuple[Any, Any]:
         floats = _floats_of(first, like)
         if not floats and any(math.prod(leaf.shape) for leaf in jax.tree.leaves(like)):
             raise CodecError("chain: the payload of a codec has no floats that the next could code; expected some")
         return first.init(like), second.init(floats)
 
-    def encode(update: Any, state: tuple[Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any]]:
-        import jax
-
+    def encode(update: PyTree, state: tuple[Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any]]:
         payload, before = first.encode(update, state[0], jax.random.fold_in(key, 0))
         floats, rest = _split(payload)
         coded, after = second.encode(floats, state[1], jax.random.fold_in(key, 1))
         return {"rest": rest, "coded": coded}, (before, after)
 
-    def decode(payload: Any, state: tuple[Any, Any], like: Any) -> tuple[Any, tuple[Any, Any]]:
+    def decode(payload: Payload, state: tuple[Any, Any], like: PyTree) -> tuple[Any, tuple[Any, Any]]:
         floats, after = second.decode(payload["coded"], state[1], _floats_of(first, like))
         update, before = first.decode(_join(floats, payload["rest"]), state[0], like)
         return update, (before, after)
@@ -113,13 +100,11 @@ def _pair(first: Codec, second: Codec) -> Codec:
 
 
 def _stand_ins(floats: list[Any]) -> list[Any]:
-    """Return arrays in the places of floats that have been coded; ones, for zeros might be left out."""
-    import numpy as np
-
+    """Return placeholders for floats that the next codec encodes. They are ones, because zeros might be dropped."""
     return [np.ones_like(leaf) for leaf in floats]
 
 
-def _pack(first: Codec, second: Codec, payload: Any, like: Any) -> Any:
+def _pack(first: Codec, second: Codec, payload: Payload, like: PyTree) -> Any:
     floats = _floats_of(first, like)
     rest, coded = payload["rest"], payload["coded"]
     if first.pack is not None:
@@ -127,9 +112,7 @@ def _pack(first: Codec, second: Codec, payload: Any, like: Any) -> Any:
     return {"rest": rest, "coded": coded if second.pack is None else second.pack(coded, floats)}
 
 
-def _unpack(first: Codec, second: Codec, payload: Any, like: Any) -> Any:
-    import jax
-
+def _unpack(first: Codec, second: Codec, payload: Payload, like: PyTree) -> Any:
     if not isinstance(payload, dict) or set(payload) != {"rest", "coded"}:
         raise CodecError(f"payload: expected a dict of rest and coded; got {payload!r:.80}")
     floats = _floats_of(first, like)

@@ -1,4 +1,4 @@
-"""A lossless back end: what a codec sends, compressed by a library."""
+"""Lossless compression of another codec's payload."""
 
 from __future__ import annotations
 
@@ -9,22 +9,24 @@ from typing import Annotated, Any, Final
 
 from pydantic import Field
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
 from psgdsim.codecs.shapes import payload_shapes
-from psgdsim.errors import CodecError
 
 _GROWTH: Final = 4
-"""A packed payload takes at most so many times the bytes that it has unpacked ..."""
+"""A packed payload is at most `_GROWTH` times its unpacked size, plus `_ROOM`."""
 
 _ROOM: Final = 4096
-"""... and so many [byte]."""
+"""The constant term of that bound [byte]."""
 
 
 @register_codec("compressed")
 def compressed(codec: Codec, level: Annotated[int, Field(ge=1, le=22)] = 3) -> Codec:
     """Compress the payload of another codec with Zstandard, losslessly.
 
-    Needs the package `zstandard`: `pip install 'psgdsim[zstd]'`.
+    Needs the package `zstandard`: `pip install -e ".[zstd]"`.
 
     Wire size: one Zstandard frame for all arrays of the payload; it differs from message to message.
 
@@ -35,24 +37,19 @@ def compressed(codec: Codec, level: Annotated[int, Field(ge=1, le=22)] = 3) -> C
         level: Zstandard's compression level; higher is slower and smaller.
     """
     if importlib.util.find_spec("zstandard") is None:
-        raise ValueError("the package zstandard is missing; `pip install 'psgdsim[zstd]'`")
+        raise ValueError('the package zstandard is missing: pip install -e ".[zstd]"')
 
-    def pack(payload: Any, like: Any) -> dict[str, Any]:
-        import jax
-        import numpy as np
+    def pack(payload: Payload, like: PyTree) -> dict[str, Any]:
         import zstandard
 
         packed = jax.tree.map(np.asarray, payload if codec.pack is None else codec.pack(payload, like))
         data = b"".join(np.ascontiguousarray(leaf).tobytes() for leaf in jax.tree.leaves(packed))
         frame = zstandard.ZstdCompressor(level=level).compress(data)
-        # An empty array of each shape tells the receiver how to cut the bytes.
+        # An empty array of each shape tells the receiver how to split the bytes.
         shapes = jax.tree.map(lambda leaf: np.zeros((0, *leaf.shape), leaf.dtype), packed)
         return {"frame": np.frombuffer(frame, np.uint8), "shapes": shapes}
 
-    def unpack(payload: Any, like: Any) -> Any:
-        import jax
-        import numpy as np
-
+    def unpack(payload: Payload, like: PyTree) -> Any:
         shapes, frame = _checked(payload)
         sizes = [math.prod(leaf.shape[1:]) * leaf.dtype.itemsize for leaf in jax.tree.leaves(shapes)]
         bound = _ROOM + _GROWTH * sum(map(_nbytes, jax.tree.leaves(payload_shapes(codec, like))))
@@ -70,16 +67,13 @@ def compressed(codec: Codec, level: Annotated[int, Field(ge=1, le=22)] = 3) -> C
     )
 
 
-def _nbytes(leaf: Any) -> int:
+def _nbytes(leaf: Array) -> int:
     nbytes: int = math.prod(leaf.shape) * leaf.dtype.itemsize
     return nbytes
 
 
-def _checked(payload: Any) -> tuple[Any, Any]:
+def _checked(payload: Payload) -> tuple[Any, Any]:
     """Return the shapes and the frame of a payload."""
-    import jax
-    import numpy as np
-
     if not isinstance(payload, dict) or set(payload) != {"frame", "shapes"}:
         raise CodecError(f"payload: expected a dict of frame and shapes; got {payload!r:.80}")
     frame, shapes = payload["frame"], payload["shapes"]
@@ -92,11 +86,11 @@ def _checked(payload: Any) -> tuple[Any, Any]:
 
 
 def _decompress(frame: Any, size: int, bound: int) -> bytes:
-    """Return so many bytes; nothing is allocated before their number is known to be right."""
+    """Decompress a frame of `size` bytes; the size is validated before any memory is allocated."""
     import zstandard
 
     if size > bound:
-        raise CodecError(f"shapes: damaged: they stand for {size} bytes; expected at most {bound}")
+        raise CodecError(f"shapes: damaged: they describe {size} bytes; expected at most {bound}")
     data = frame.tobytes()
     try:
         told = zstandard.frame_content_size(data)

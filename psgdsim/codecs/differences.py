@@ -1,26 +1,25 @@
-"""Codecs of differences: what is sent is how an update differs from what both ends remember."""
+"""Difference codecs: they send the difference between an update and a state that sender and receiver both keep."""
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
-
-if TYPE_CHECKING:
-    import jax
 
 
 @register_codec("ef21")
 def ef21(codec: Codec) -> Codec:
     """Send the difference between an update and the receiver's copy of the last one: EF21.
 
-    Both ends keep a copy g. The message is `c = C(x - g)`; then `g <- g + c` at both ends, and g is what is decoded. If
-    the inner codec is a contraction, g converges where x does; so training on full gradients converges, while error
-    feedback at a constant learning rate stays at a distance. Payloads are not summed on their way (unless the inner
-    codec is `identity`), because rounding would let the two copies drift apart.
+    Both ends keep a copy g. The message is `c = C(x - g)`; then `g <- g + c` at both ends, and the decoded value is g.
+    If the inner codec is a contraction, g converges when x does. Training on full gradients therefore converges,
+    whereas error feedback at a constant learning rate only reaches a neighbourhood of the optimum. Payloads are not
+    summed in transit (unless the inner codec is `identity`), because rounding would let the two copies drift apart.
 
     Wire size: that of the inner codec.
 
@@ -37,10 +36,10 @@ def ef21(codec: Codec) -> Codec:
 def diana(codec: Codec, alpha: Annotated[float, Field(gt=0, le=1)] = 0.1) -> Codec:
     """Send the difference between an update and a slowly moving average of earlier updates.
 
-    Both ends keep a memory h. The message is `m = C(x - h)`; the receiver decodes `h + m`; then `h <- h + alpha m` at
+    Both ends keep a state h. The message is `m = C(x - h)`; the receiver decodes `h + m`; then `h <- h + alpha m` at
     both ends. With an unbiased inner codec of variance at most omega ||x||^2 and alpha <= 1 / (1 + omega), the result
-    is unbiased, and its variance goes to zero where updates converge. With alpha = 1 this is `ef21`. Payloads can be
-    summed on their way only where those of `ef21` can.
+    is unbiased, and its variance goes to zero as updates converge. With alpha = 1 this is `ef21`. As with `ef21`,
+    payloads can be summed in transit only if the inner codec is `identity`.
 
     Wire size: that of the inner codec.
 
@@ -49,41 +48,33 @@ def diana(codec: Codec, alpha: Annotated[float, Field(gt=0, le=1)] = 0.1) -> Cod
 
     Args:
         codec: an unbiased codec for the difference, such as `qsgd`.
-        alpha: how fast the memory follows.
+        alpha: the step size with which the state follows the updates.
     """
     return _differences(codec, alpha)
 
 
 def _differences(codec: Codec, alpha: float) -> Codec:
-    """Return a codec of differences.
+    """Return a difference codec.
 
-    Memories begin at zero, so payloads would add up where the inner codec's do; but a sum that is rounded on its way is
-    not what the senders remember, and memories would drift apart. So they add up only where nothing is coded.
+    States start at zero, so payloads would be summable whenever the inner codec's are. However, a sum that is rounded
+    in transit differs from the senders' states, and the states would drift apart. Payloads are therefore summable only
+    if the inner codec is the identity.
     """
 
-    def init(like: Any) -> tuple[Any, Any, Any]:
-        import jax
-        import jax.numpy as jnp
-
+    def init(like: PyTree) -> tuple[Any, Any, Any]:
         return jax.tree.map(jnp.zeros_like, like), codec.init(like), codec.init(like)
 
     def learn(memory: Any, received: Any) -> Any:
-        import jax
-
         return jax.tree.map(lambda h, m: h + (m if alpha == 1 else alpha * m), memory, received)
 
-    def encode(update: Any, state: tuple[Any, Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any, Any]]:
-        import jax
-
+    def encode(update: PyTree, state: tuple[Any, Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any, Any]]:
         memory, encoder, echo = state
         difference = jax.tree.map(lambda x, h: x - h, update, memory)
         payload, encoder = codec.encode(difference, encoder, key)
         received, echo = codec.decode(payload, echo, update)
         return payload, (learn(memory, received), encoder, echo)
 
-    def decode(payload: Any, state: tuple[Any, Any, Any], like: Any) -> tuple[Any, tuple[Any, Any, Any]]:
-        import jax
-
+    def decode(payload: Payload, state: tuple[Any, Any, Any], like: PyTree) -> tuple[Any, tuple[Any, Any, Any]]:
         memory, encoder, decoder = state
         received, decoder = codec.decode(payload, decoder, like)
         update = jax.tree.map(lambda h, m: h + m, memory, received)

@@ -1,15 +1,17 @@
-"""QSGD's short messages: Elias omega codes of what is not zero, on the host."""
+"""QSGD's variable-length messages: Elias omega codes of the non-zero levels, computed on the host."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import np
+from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.bits import BitReader, BitWriter
 from psgdsim.codecs.entropy import read_omega, write_omega
 from psgdsim.codecs.levels import level_bits, num_blocks
 from psgdsim.codecs.packing import pack_on_host, unpack_on_host
-from psgdsim.errors import CodecError
 
 if TYPE_CHECKING:
     from psgdsim.codecs.bits import Integers
@@ -17,10 +19,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class EliasLevels:
-    """The codes of `levels.to_levels` as numbers of variable length.
+    """A variable-length encoding of the codes of `levels.to_levels`.
 
-    After one count for each bucket, how many levels are above 0, plus one, come the distances to the last such (to the
-    place before the bucket, at first), then all signs, then all levels; counts, distances and levels in omega code.
+    The bit string holds, in order: for each bucket, the number of non-zero levels plus one; the distance of each
+    non-zero level from the previous one (for a bucket's first, from the position before the bucket); all signs; all
+    levels. Counts, distances and levels are in omega code.
 
     Args:
         levels: the highest level.
@@ -30,10 +33,8 @@ class EliasLevels:
     levels: int
     bucket_size: int | None
 
-    def pack(self, payload: Any, like: Any) -> dict[str, Any]:
-        """Return `{"norms": ..., "bits": ...}` for what QSGD encodes."""
-        import numpy as np
-
+    def pack(self, payload: Payload, like: PyTree) -> dict[str, Any]:
+        """Pack a QSGD payload into `{"norms": ..., "bits": ...}`."""
         bits = level_bits(self.levels)
         codes = unpack_on_host(np.asarray(payload["codes"]), bits, like.size)
         places = np.flatnonzero(codes)
@@ -47,14 +48,12 @@ class EliasLevels:
         write_omega(writer, signed & (2 ** (bits - 1) - 1))
         return {"norms": np.asarray(payload["norms"]), "bits": writer.finish()}
 
-    def unpack(self, packed: Any, like: Any) -> dict[str, Any]:
-        """Return what QSGD encoded.
+    def unpack(self, packed: Any, like: PyTree) -> dict[str, Any]:
+        """Return the QSGD payload; the inverse of `pack`.
 
         Raises:
-            CodecError: this is nothing that `pack` makes for such a vector.
+            CodecError: `packed` is not a valid output of `pack` for a vector of this size.
         """
-        import numpy as np
-
         if not isinstance(packed, dict) or packed.keys() != {"norms", "bits"}:
             raise CodecError(f"a payload is damaged: expected norms and bits; got {packed!r:.60}")
         norms, num_norms = packed["norms"], num_blocks(like.size, self.bucket_size)
@@ -73,9 +72,7 @@ class EliasLevels:
         return {"norms": norms, "codes": pack_on_host(codes, bits)}
 
     def _read_places(self, reader: BitReader, size: int) -> Integers:
-        """Return where levels above 0 are."""
-        import numpy as np
-
+        """Read the indices of the non-zero levels."""
         columns = self._columns(size)
         counts = read_omega(reader, num_blocks(size, self.bucket_size)) - 1
         lengths = np.minimum(columns, size - columns * np.arange(len(counts)))

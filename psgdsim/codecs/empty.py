@@ -1,4 +1,4 @@
-"""Arrays without values: whatever the codec, nothing is sent of them, and they come back as they are."""
+"""Empty arrays: with any codec, nothing is sent for them and they decode unchanged."""
 
 from __future__ import annotations
 
@@ -7,27 +7,30 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from psgdsim.base.lazy import jnp
+from psgdsim.base.types import Key, Payload, PyTree
+
 if TYPE_CHECKING:
     from psgdsim.codecs.base import Codec, Reduction
 
 
 def passing_empty(codec: Codec) -> Codec:
-    """Return a codec that need not know of arrays of size 0: a largest value or a mean of none is an error.
+    """Wrap a codec so that it never sees an array of size 0, whose maximum or mean would be an error.
 
     Args:
         codec: a codec that takes single arrays.
 
     Returns:
-        The same for all other arrays; payload and state of one without values are empty tuples.
+        A codec that treats other arrays as before. The payload and state of an empty array are empty tuples.
     """
 
-    def init(like: Any) -> Any:
+    def init(like: PyTree) -> Any:
         return () if _is_empty(like) else codec.init(like)
 
-    def encode(update: Any, state: Any, key: Any) -> tuple[Any, Any]:
+    def encode(update: PyTree, state: Any, key: Key) -> tuple[Any, Any]:
         return ((), state) if _is_empty(update) else codec.encode(update, state, key)
 
-    def decode(payload: Any, state: Any, like: Any) -> tuple[Any, Any]:
+    def decode(payload: Payload, state: Any, like: PyTree) -> tuple[Any, Any]:
         return (_blank(like), state) if _is_empty(like) else codec.decode(payload, state, like)
 
     return replace(
@@ -42,7 +45,7 @@ def passing_empty(codec: Codec) -> Codec:
 
 
 def _passing(function: Callable[[Any, Any], Any] | None) -> Callable[[Any, Any], Any] | None:
-    """Return `pack` or `unpack` for arrays of any size."""
+    """Wrap `pack` or `unpack` so that it accepts empty arrays."""
     return None if function is None else lambda payload, like: () if _is_empty(like) else function(payload, like)
 
 
@@ -50,7 +53,7 @@ def _reduction(reduction: Reduction) -> Reduction:
     def of_any_size(start: Callable[..., Any]) -> Callable[..., Any]:
         return lambda update, *others: () if _is_empty(update) else start(update, *others)
 
-    def finish(update: Any, state: Any, totals: Any, world_size: Any) -> tuple[Any, Any]:
+    def finish(update: PyTree, state: Any, totals: Any, world_size: Any) -> tuple[Any, Any]:
         return (_blank(update), state) if _is_empty(update) else reduction.finish(update, state, totals, world_size)
 
     return replace(reduction, rounds=tuple(map(of_any_size, reduction.rounds)), finish=finish)
@@ -60,7 +63,5 @@ def _is_empty(array: Any) -> bool:
     return bool(math.prod(array.shape) == 0)
 
 
-def _blank(like: Any) -> Any:
-    import jax.numpy as jnp
-
+def _blank(like: PyTree) -> Any:
     return jnp.zeros(like.shape, like.dtype)

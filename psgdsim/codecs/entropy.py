@@ -1,8 +1,8 @@
-"""Codes of variable length for positive integers, on the host: Elias omega, and Rice.
+"""Variable-length codes for positive integers, computed on the host: Elias omega and Rice.
 
-The bits of one number do not lie together: first come the first bits of all numbers, then the next of those that have
-more, and so on. So all numbers are written and read at the same time, in a few calls of numpy, and are as long as the
-codes one after the other, to the bit. Numbers are of 1 to 2**48 - 1.
+The codes are interleaved: the first bits of all numbers come first, then the next bits of the numbers that have more,
+and so on. All numbers can therefore be written and read with a few vectorized numpy calls, and the total length is
+exactly that of the concatenated codes. Numbers range from 1 to 2**48 - 1.
 
 Source: Elias, "Universal codeword sets and representations of the integers", IEEE Trans. Inf. Theory 21(2), 1975;
 Rice and Plaunt, "Adaptive variable-length coding", IEEE Trans. Commun. 19(6), 1971.
@@ -14,34 +14,29 @@ import math
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from psgdsim.base.lazy import np
 from psgdsim.codecs.bits import MAX_BITS, BitReader, BitWriter, chunks
 
 if TYPE_CHECKING:
-    import numpy as np
-
     Integers = np.ndarray[Any, np.dtype[Any]]
 
 
 TABLE_SIZE: Final = 2**12
-"""The codes of smaller numbers are looked up."""
+"""The codes of numbers below this limit come from a lookup table."""
 
 
 def bit_lengths(values: Any) -> Integers:
-    """Return how many binary digits each integer of 0 to 2**48 - 1 has.
+    """Return the bit length of each integer, for integers from 0 to 2**48 - 1.
 
     Example:
         >>> bit_lengths([0, 1, 2, 255, 256]).tolist()
         [0, 1, 2, 8, 9]
     """
-    import numpy as np
-
     lengths: Integers = np.frexp(np.asarray(values, np.float64))[1].astype(np.int64)
     return lengths
 
 
 def _checked(numbers: Any) -> Integers:
-    import numpy as np
-
     values: Integers = np.asarray(numbers, np.int64)
     if values.size and (values.min() < 1 or values.max() >> MAX_BITS):
         raise ValueError(f"expected integers of 1 to 2**{MAX_BITS} - 1; got {values.min()} to {values.max()}")
@@ -55,8 +50,6 @@ def omega_lengths(values: Any) -> Integers:
         >>> omega_lengths([1, 2, 4, 8, 16, 100]).tolist()
         [1, 3, 6, 7, 11, 13]
     """
-    import numpy as np
-
     left = _checked(values)
     lengths = np.ones(left.shape, np.int64)
     while (left > 1).any():
@@ -67,9 +60,7 @@ def omega_lengths(values: Any) -> Integers:
 
 
 def _read_tails(reader: BitReader, widths: Integers) -> Integers:
-    """Read all digits but the first of each integer."""
-    import numpy as np
-
+    """Read integers whose leading one is implicit; `widths` gives the number of remaining digits."""
     if len(widths) and widths.max() >= MAX_BITS:
         raise reader.fail(f"expected numbers of at most {MAX_BITS} digits; got {widths.max() + 1}")
     tails: Integers = (1 << widths) + reader.read_fields(widths).astype(np.int64)
@@ -79,11 +70,9 @@ def _read_tails(reader: BitReader, widths: Integers) -> Integers:
 def write_omega(writer: BitWriter, values: Any) -> None:
     """Write positive integers in Elias omega code.
 
-    Each is groups of digits that begin with a one, the value of one being the number of further digits of the next,
-    and a zero at the end.
+    A code consists of groups of binary digits and a final zero. Each group begins with a one, and its value is the
+    number of digits that follow the leading one of the next group.
     """
-    import numpy as np
-
     planes: list[tuple[BitWriter, BitWriter]] = []
     for some in chunks(np.asarray(values)):
         _write_planes(planes, _checked(some))
@@ -93,9 +82,7 @@ def write_omega(writer: BitWriter, values: Any) -> None:
 
 
 def _write_planes(planes: list[tuple[BitWriter, BitWriter]], values: Integers) -> None:
-    """Write the n-th groups of all numbers to the n-th plane: whether there is one, and its digits but the first."""
-    import numpy as np
-
+    """Write each number's n-th group to the n-th plane: a presence bit, and the digits after the leading one."""
     if values.max() < TABLE_SIZE:
         active, groups = values, _table()
     else:
@@ -107,19 +94,19 @@ def _write_planes(planes: list[tuple[BitWriter, BitWriter]], values: Integers) -
         active = active[np.flatnonzero(has_more)]
         if not len(active):
             return
-        if written == 0:  # two digits each
+        if written == 0:  # the first group always has two digits
             digits.write_bits(groups.digits[0][active])
         else:
             digits.write_fields(groups.digits[written][active], groups.widths[written][active])
 
 
 class _Groups(NamedTuple):
-    """The groups of digits of some numbers in omega code.
+    """The digit groups of the omega codes of a vector of numbers.
 
     Attributes:
-        counts: how many groups each number has.
-        digits: of the n-th group of each, all digits but the first; 0 where there is no such group.
-        widths: how many digits these are.
+        counts: the number of groups of each number.
+        digits: the n-th group of each number without its leading one; 0 if there is no such group.
+        widths: the bit width of each entry of `digits`.
     """
 
     counts: Integers
@@ -128,8 +115,6 @@ class _Groups(NamedTuple):
 
 
 def _groups(values: Integers) -> _Groups:
-    import numpy as np
-
     levels = [values]
     while (levels[-1] > 1).any():
         levels.append(np.where(levels[-1] > 1, bit_lengths(levels[-1]) - 1, 1))
@@ -143,21 +128,17 @@ def _groups(values: Integers) -> _Groups:
 
 @cache
 def _table() -> _Groups:
-    """Return the groups of all small numbers; those of 0 mean nothing."""
-    import numpy as np
-
+    """Return the groups of all numbers below `TABLE_SIZE`; the entry for 0 is meaningless."""
     groups = _groups(np.maximum(1, np.arange(TABLE_SIZE)))
     return _Groups(*(each.astype(np.uint16) for each in groups))
 
 
 def read_omega(reader: BitReader, count: int) -> Integers:
-    """Read so many integers in Elias omega code.
+    """Read `count` integers in Elias omega code.
 
     Raises:
-        CodecError: there are none.
+        CodecError: the data is truncated or damaged.
     """
-    import numpy as np
-
     values = np.ones(count, np.int64)
     active = np.flatnonzero(reader.read_bits(count))
     groups = 2 + reader.read_bits(len(active))
@@ -170,10 +151,10 @@ def read_omega(reader: BitReader, count: int) -> Integers:
 
 
 def rice_parameter(density: float) -> int:
-    """Return the best number of low bits for gaps between elements of which so many are there: round(lg(0.69 / f)).
+    """Return the optimal Rice parameter for the gaps between selected elements: round(lg(0.69 / f)) low bits.
 
     Args:
-        density: the share f of the elements, 0 < f <= 1.
+        density: the fraction f of elements that are selected, 0 < f <= 1.
 
     Example:
         >>> rice_parameter(0.01), rice_parameter(0.001), rice_parameter(0.9)
@@ -183,9 +164,7 @@ def rice_parameter(density: float) -> int:
 
 
 def rice_num_bits(values: Any, low_bits: int) -> int:
-    """Return the length of positive integers in Rice code, all together [bit]: of each, (n - 1) >> b, 1 and b."""
-    import numpy as np
-
+    """Return the total length of the Rice codes of positive integers [bit]; n takes ((n - 1) >> b) + 1 + b bits."""
     values = np.asarray(values, np.int64)
     return int(np.sum((values - 1) >> low_bits)) + len(values) * (1 + low_bits)
 
@@ -198,9 +177,7 @@ def write_rice(writer: BitWriter, values: Any, low_bits: int) -> None:
 
 
 def read_rice(reader: BitReader, count: int, low_bits: int) -> Integers:
-    """Read so many integers in Rice code (see `read_omega`)."""
-    import numpy as np
-
+    """Read `count` integers in Rice code (see `read_omega`)."""
     high = reader.read_unary(count)
     values: Integers = (high << low_bits) + reader.read_fields(low_bits, count).astype(np.int64) + 1
     return values

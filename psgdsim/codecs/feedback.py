@@ -1,24 +1,23 @@
-"""Memories around a codec that bring back what it dropped."""
+"""Error feedback: a codec wrapper that adds the compression error to later updates."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, register_codec
-
-if TYPE_CHECKING:
-    import jax
 
 
 @register_codec("error_feedback")
 def error_feedback(codec: Codec) -> Codec:
-    """Add the error of the last message to the next update, so that nothing is lost for good.
+    """Add the compression error of the last message to the next update, so that it is sent eventually.
 
-    For each update g: `p = e + g`, send `C(p)`, keep the residual `e = p - decode(C(p))`. All that was decoded plus the
-    residual equals the sum of all updates. Where ranks sum payloads in rounds (`power_sgd`), e = p - sum / N, with the
-    sum that all N ranks decode.
+    For each update g: `p = e + g`, send `C(p)`, keep the residual `e = p - decode(C(p))`. The decoded updates plus the
+    residual equal the sum of all updates. If ranks sum payloads in rounds (`power_sgd`), then e = p - sum / N, where
+    sum is the total that all N ranks decode.
 
     Wire size: that of the inner codec.
 
@@ -32,22 +31,17 @@ def error_feedback(codec: Codec) -> Codec:
         codec: the lossy codec.
     """
 
-    def init(like: Any) -> tuple[Any, Any, Any]:
-        import jax
-        import jax.numpy as jnp
-
+    def init(like: PyTree) -> tuple[Any, Any, Any]:
         return jax.tree.map(jnp.zeros_like, like), codec.init(like), codec.init(like)
 
-    def encode(update: Any, state: tuple[Any, Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any, Any]]:
-        import jax
-
+    def encode(update: PyTree, state: tuple[Any, Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any, Any]]:
         residual, encoder, echo = state
         compensated = jax.tree.map(lambda e, g: e + g, residual, update)
         payload, encoder = codec.encode(compensated, encoder, key)
         sent, echo = codec.decode(payload, echo, compensated)
         return payload, (jax.tree.map(lambda p, s: p - s, compensated, sent), encoder, echo)
 
-    def decode(payload: Any, state: tuple[Any, Any, Any], like: Any) -> tuple[Any, tuple[Any, Any, Any]]:
+    def decode(payload: Payload, state: tuple[Any, Any, Any], like: PyTree) -> tuple[Any, tuple[Any, Any, Any]]:
         residual, decoder, echo = state
         update, decoder = codec.decode(payload, decoder, like)
         return update, (residual, decoder, echo)
@@ -63,22 +57,20 @@ def error_feedback(codec: Codec) -> Codec:
 
 
 def _compensated(reduction: Reduction) -> Reduction:
-    """Return a reduction of what a rank has left over plus its update."""
+    """Wrap a reduction so that each rank contributes its residual plus its update."""
 
-    def compensate(update: Any, state: tuple[Any, Any, Any]) -> Any:
-        import jax
-
+    def compensate(update: PyTree, state: tuple[Any, Any, Any]) -> Any:
         return jax.tree.map(lambda e, g: e + g, state[0], update)
 
     def of_compensated(start: Callable[..., Any]) -> Callable[..., Any]:
-        def payload(update: Any, state: tuple[Any, Any, Any], totals: tuple[Any, ...], key: jax.Array) -> Any:
+        def payload(update: PyTree, state: tuple[Any, Any, Any], totals: tuple[Any, ...], key: jax.Array) -> Any:
             return start(compensate(update, state), state[1], totals, key)
 
         return payload
 
-    def finish(update: Any, state: tuple[Any, Any, Any], totals: tuple[Any, ...], world_size: Any) -> tuple[Any, Any]:
-        import jax
-
+    def finish(
+        update: PyTree, state: tuple[Any, Any, Any], totals: tuple[Any, ...], world_size: Any
+    ) -> tuple[Any, Any]:
         compensated = compensate(update, state)
         total, encoder = reduction.finish(compensated, state[1], totals, world_size)
         residual = jax.tree.map(lambda p, s: p - s / world_size, compensated, total)

@@ -1,28 +1,26 @@
-"""The grid of LAQ: equally spaced points from the largest magnitude below 0 to that above."""
+"""The grid of LAQ: equally spaced points from -R to R, where R is the largest magnitude."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.lazy import jax, jnp
 from psgdsim.codecs.base import Codec, flat, register_codec, stateless
 from psgdsim.codecs.packing import pack_codes, unpack_codes
-
-if TYPE_CHECKING:
-    import jax
 
 
 @register_codec("laq_grid")
 def laq_grid(bits: Annotated[int, Field(ge=1, le=16)] = 4) -> Codec:
     """Round each value to the nearest of 2^b points between -R and R, with R the largest magnitude.
 
-    All arrays are one vector of D values. This is the quantiser of LAQ, which applies it to the change since the last
-    message; so does the strategy `laq`.
+    All arrays are concatenated to one vector of D values. This is the quantiser of LAQ. The paper and the strategy
+    `laq` apply it to the change since the last message.
 
     Wire size: 32 + 8 ceil(b D / 8) bits.
 
-    Error: at most R / (2^b - 1) per value. 0 is not one of the points: it is off by exactly that.
+    Error: at most R / (2^b - 1) per value. 0 is not a grid point, and has exactly that error.
 
     Source: Sun, Chen, Giannakis and Yang, "Communication-Efficient Distributed Learning via Lazily Aggregated Quantized
     Gradients", NeurIPS 2019, arXiv 1909.07588.
@@ -40,28 +38,26 @@ def to_grid(vector: jax.Array, bits: int) -> dict[str, Any]:
 
     Args:
         vector: any values.
-        bits: per value; 1 to 16.
+        bits: bits per value, 1 to 16.
 
     Returns:
         `points`, ceil(bits size / 8) bytes, and `radius`, a number.
     """
-    import jax.numpy as jnp
-
     radius = jnp.max(jnp.abs(vector))
     last = 2**bits - 1
     shares = jnp.where(radius > 0, (vector + radius) / (2 * radius), 0)
-    # The minimum keeps the compiler from fusing product and sum, whose result would not be that of plain calls.
+    # The minimum prevents a fused multiply-add, whose result would differ from that of uncompiled calls.
     places = jnp.floor(jnp.minimum(shares * last, last) + 0.5)
     points = jnp.clip(places, 0, last).astype(jnp.uint32)
     return {"points": pack_codes(points, bits), "radius": radius}
 
 
 def from_grid(payload: dict[str, Any], bits: int, like: jax.Array) -> jax.Array:
-    """Return the points of a grid as numbers.
+    """Return the values of the grid points in a payload.
 
     Args:
-        payload: what `to_grid` made.
-        bits: per value.
+        payload: the output of `to_grid`.
+        bits: bits per value.
         like: a vector.
     """
     points = unpack_codes(payload["points"], bits, like.size).astype(like.dtype)

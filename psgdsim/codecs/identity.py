@@ -1,4 +1,4 @@
-"""No coding at all: the baseline that every codec is compared with."""
+"""The identity codec: the uncompressed baseline for all other codecs."""
 
 from __future__ import annotations
 

@@ -1,22 +1,21 @@
-"""How the places of a few values among many cross the wire: raw, as a bitmap, or by their gaps. On the host."""
+"""Encodings of the indices of a sparse vector, computed on the host: raw, as a bitmap, or as gaps."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, Literal
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import np
 from psgdsim.codecs.bits import BitReader, BitWriter
 from psgdsim.codecs.entropy import read_rice, rice_num_bits, rice_parameter, write_rice
-from psgdsim.errors import CodecError
 
 if TYPE_CHECKING:
-    import numpy as np
-
     Integers = np.ndarray[Any, np.dtype[Any]]
 
 Coding = Literal["raw", "bitmap", "rice", "delta", "auto"]
 
 _MARKS: Final[tuple[Coding, ...]] = ("raw", "bitmap", "rice", "delta")
-"""A coding's place here is its mark on the wire."""
+"""A coding's position in this tuple is its identifier on the wire."""
 
 _NAME: Final = "indices"
 _DIGIT_BITS: Final = 7
@@ -24,28 +23,26 @@ _MAX_DIGITS: Final = 5
 
 
 def pack_indices(indices: Integers, size: int, coding: Coding) -> Integers:
-    """Code some places among many.
+    """Encode the indices of a sparse vector.
 
-    A byte that names the coding comes first. With k of D places, the rest is
+    The first byte identifies the coding. For k indices into D values, the rest is
 
     - `raw`: 32k bits;
     - `bitmap`: D bits;
     - `rice`: for each gap g of at least 1, ((g - 1) >> b) + 1 + b bits with b = round(lg(0.69 D / k));
-    - `delta`: for each gap, g - 1 to the base 128, a byte per digit, the lowest first;
-    - `auto`: whichever of these is the shortest for these places;
+    - `delta`: for each gap, g - 1 in base 128, one byte per digit, least significant first;
+    - `auto`: whichever of these is the shortest for these indices;
 
-    filled up with zero bits to whole bytes.
+    padded with zero bits to whole bytes.
 
     Args:
-        indices: `(k,)`, ascending and different, of 0 to `size` - 1.
-        size: how many places there are, D.
-        coding: how.
+        indices: `(k,)`, strictly ascending, from 0 to `size` - 1.
+        size: the length of the dense vector, D.
+        coding: the coding to use.
 
     Returns:
         A vector of uint8.
     """
-    import numpy as np
-
     indices = np.asarray(indices, np.int64)
     gaps = np.diff(indices, prepend=-1)
     if coding == "auto":
@@ -55,9 +52,7 @@ def pack_indices(indices: Integers, size: int, coding: Coding) -> Integers:
 
 
 def _lengths(gaps: Integers, size: int) -> dict[str, int]:
-    """Return how long each coding is [byte]."""
-    import numpy as np
-
+    """Return the length of each coding [byte]."""
     count = len(gaps)
     rice_bits = rice_num_bits(gaps, rice_parameter(count / size)) if count else 0
     num_digits = sum(int(np.count_nonzero(gaps - 1 >= 1 << _DIGIT_BITS * digit)) for digit in range(1, _MAX_DIGITS))
@@ -65,8 +60,6 @@ def _lengths(gaps: Integers, size: int) -> dict[str, int]:
 
 
 def _code(indices: Integers, gaps: Integers, size: int, coding: str) -> Integers:
-    import numpy as np
-
     if coding == "raw":
         return indices.astype("<i4").view(np.uint8)
     if coding == "bitmap":
@@ -82,9 +75,7 @@ def _code(indices: Integers, gaps: Integers, size: int, coding: str) -> Integers
 
 
 def _to_digits(numbers: Integers) -> Integers:
-    """Return numbers to the base 128, the lowest digit first; all digits but the last have the highest bit set."""
-    import numpy as np
-
+    """Encode numbers in base 128, least significant digit first; all digits but the last have the top bit set."""
     shifts = _DIGIT_BITS * np.arange(_MAX_DIGITS)
     left = numbers[:, None] >> shifts
     is_last = left < 1 << _DIGIT_BITS
@@ -95,8 +86,6 @@ def _to_digits(numbers: Integers) -> Integers:
 
 
 def _from_digits(data: Integers, count: int) -> Integers:
-    import numpy as np
-
     ends = np.flatnonzero(data < 128) + 1
     if len(ends) != count or (count and ends[-1] != len(data)) or (not count and len(data)):
         raise CodecError(f"{_NAME}: truncated or damaged: expected {count} numbers of bytes; got {len(ends)}")
@@ -110,22 +99,20 @@ def _from_digits(data: Integers, count: int) -> Integers:
 
 
 def unpack_indices(data: Any, count: int, size: int, coding: Coding) -> Integers:
-    """Return the places that `pack_indices` has coded.
+    """Decode the output of `pack_indices`.
 
     Args:
-        data: what it returned.
-        count: how many places, k.
-        size: of how many, D.
-        coding: as it was told; with `auto`, any of them.
+        data: the encoded indices.
+        count: the number of indices, k.
+        size: the length of the dense vector, D.
+        coding: the coding passed to `pack_indices`; `auto` accepts any coding.
 
     Returns:
-        `(k,)` int32, ascending and different, of 0 to `size` - 1.
+        `(k,)` int32, strictly ascending, from 0 to `size` - 1.
 
     Raises:
-        CodecError: the data is truncated, damaged, or does not stand for so many places.
+        CodecError: the data is truncated or damaged, or does not hold `count` indices.
     """
-    import numpy as np
-
     if getattr(data, "dtype", None) != np.uint8 or data.ndim != 1 or not len(data):
         raise CodecError(f"{_NAME}: expected a vector of bytes that begins with the coding; got {data!r:.80}")
     valid = _MARKS if coding == "auto" else (coding,)
@@ -141,14 +128,12 @@ def unpack_indices(data: Any, count: int, size: int, coding: Coding) -> Integers
 
 
 def _decode(data: Integers, count: int, size: int, coding: str) -> Integers:
-    import numpy as np
-
     if coding in {"raw", "bitmap"}:
         expected = 4 * count if coding == "raw" else -(-size // 8)
         if len(data) != expected:
             raise CodecError(f"{_NAME}: truncated or damaged: expected {expected} bytes; got {len(data)}")
         if coding == "raw":
-            return np.frombuffer(data.tobytes(), "<i4").astype(np.int64)  # whose differences fit
+            return np.frombuffer(data.tobytes(), "<i4").astype(np.int64)  # so that differences cannot overflow
         return np.flatnonzero(np.unpackbits(data, bitorder="little"))
     if coding == "delta":
         ends: Integers = np.cumsum(_from_digits(data, count) + 1)

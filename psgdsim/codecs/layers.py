@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import fnmatch
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 from pydantic import Field
 
-from psgdsim import trees
-from psgdsim.codecs.base import Codec, Payload, register_codec
-from psgdsim.errors import CodecError
-
-if TYPE_CHECKING:
-    import jax
+from psgdsim.base import trees
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Payload, PyTree
+from psgdsim.codecs.base import Codec, register_codec
 
 DEFAULT: Final = "default"
-"""The pattern of all arrays that no other matches."""
+"""The pattern for arrays that match no other pattern."""
 
 
 @register_codec("layers")
@@ -37,7 +36,7 @@ def layers(layers: Annotated[dict[str, Codec], Field(min_length=1)]) -> Codec:
     if DEFAULT in layers:
         patterns[DEFAULT] = layers[DEFAULT]
 
-    def init(like: Any) -> dict[str, Any]:
+    def init(like: PyTree) -> dict[str, Any]:
         parts = _split(like, patterns)
         idle = [pattern for pattern in patterns if pattern not in parts and pattern != DEFAULT]
         if idle:
@@ -45,18 +44,14 @@ def layers(layers: Annotated[dict[str, Codec], Field(min_length=1)]) -> Codec:
             raise CodecError(f"codec layers: no array is left for the pattern {idle[0]!r}; there are {names}")
         return {pattern: patterns[pattern].init(part) for pattern, part in parts.items()}
 
-    def encode(update: Any, state: dict[str, Any], key: jax.Array) -> tuple[dict[str, Any], dict[str, Any]]:
-        import jax
-
+    def encode(update: PyTree, state: dict[str, Any], key: jax.Array) -> tuple[dict[str, Any], dict[str, Any]]:
         coded = {
             pattern: patterns[pattern].encode(part, state[pattern], jax.random.fold_in(key, i))
             for i, (pattern, part) in enumerate(_split(update, patterns).items())
         }
         return _firsts(coded), _seconds(coded)
 
-    def decode(payload: dict[str, Any], state: dict[str, Any], like: Any) -> tuple[Any, dict[str, Any]]:
-        import jax
-
+    def decode(payload: dict[str, Any], state: dict[str, Any], like: PyTree) -> tuple[Any, dict[str, Any]]:
         decoded = {
             pattern: patterns[pattern].decode(payload[pattern], state[pattern], part)
             for pattern, part in _split(like, patterns).items()
@@ -73,7 +68,7 @@ def layers(layers: Annotated[dict[str, Codec], Field(min_length=1)]) -> Codec:
     return Codec(init, encode, decode, is_summable, pack=pack, unpack=unpack, is_structured=True, is_ragged=is_ragged)
 
 
-def _split(tree: Any, patterns: dict[str, Codec]) -> dict[str, list[Any]]:
+def _split(tree: PyTree, patterns: dict[str, Codec]) -> dict[str, list[Any]]:
     """Return the leaves of each pattern."""
     parts: dict[str, list[Any]] = {}
     for name, leaf in trees.named_leaves(tree):
@@ -84,11 +79,11 @@ def _split(tree: Any, patterns: dict[str, Codec]) -> dict[str, list[Any]]:
 def _each_part(
     functions: dict[str, Callable[[Payload, Any], Payload] | None], patterns: dict[str, Codec]
 ) -> Callable[[Payload, Any], Payload] | None:
-    """Return `pack` or `unpack` of all patterns together, or None if no codec has any."""
+    """Combine the `pack` or `unpack` functions of all patterns; return None if no codec has one."""
     if not any(functions.values()):
         return None
 
-    def each_part(payload: Any, like: Any) -> dict[str, Any]:
+    def each_part(payload: Payload, like: PyTree) -> dict[str, Any]:
         parts = _split(like, patterns)
         if not isinstance(payload, dict) or set(payload) != set(parts):
             raise CodecError(f"payload: expected a dict of {', '.join(map(repr, parts))}; got {payload!r:.80}")
@@ -109,7 +104,7 @@ def _pattern_of(name: str, patterns: dict[str, Codec]) -> str:
     )
 
 
-def _as_it_is(payload: Any, _like: Any) -> Any:
+def _as_it_is(payload: Payload, _like: PyTree) -> Any:
     return payload
 
 

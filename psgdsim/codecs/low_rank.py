@@ -3,26 +3,25 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 from pydantic import Field
 
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, leafwise, register_codec
 
-if TYPE_CHECKING:
-    import jax
-
 _SMALL: Final = 1e-5
-"""A column of which no more than this is left beside the columns before it depends on them."""
+"""A column counts as linearly dependent if orthogonalisation leaves at most this fraction of its norm."""
 
 
 @register_codec("power_sgd")
 def power_sgd(rank: Annotated[int, Field(ge=1)] = 2) -> Codec:
     """Send each matrix as the product of two thin ones, found by one step of the power method: PowerSGD.
 
-    Arrays of two or more dimensions are matrices M of n x m, with all dimensions but the last taken together. From the
-    last step's Q (random at first, the same on all ranks): `P = M Q`, orthonormalise P, `Q <- M^T P`; decoded is P Q^T.
-    Arrays of one dimension, and matrices that would not become smaller, are sent unchanged.
+    An array of two or more dimensions is reshaped to an n x m matrix M by merging all dimensions but the last. From the
+    previous step's Q (initially random, the same on all ranks): `P = M Q`, orthonormalise P, `Q <- M^T P`; the decoded
+    value is P Q^T. One-dimensional arrays, and matrices that would not become smaller, are sent unchanged.
 
     In an all-reduce, ranks first sum P and the unchanged arrays, then Q: the result approximates the sum of the
     gradients.
@@ -43,9 +42,6 @@ def power_sgd(rank: Annotated[int, Field(ge=1)] = 2) -> Codec:
     """
 
     def init(like: jax.Array) -> Any:
-        import jax
-        import jax.numpy as jnp
-
         num_columns = _num_columns(like, rank)
         if num_columns == 0:
             return ()
@@ -60,7 +56,7 @@ def power_sgd(rank: Annotated[int, Field(ge=1)] = 2) -> Codec:
         right = matrix.T @ left
         return {"left": left, "right": right}, right
 
-    def decode(payload: Any, state: Any, like: jax.Array) -> tuple[jax.Array, Any]:
+    def decode(payload: Payload, state: Any, like: jax.Array) -> tuple[jax.Array, Any]:
         if _num_columns(like, rank) == 0:
             return payload, state
         return (payload["left"] @ payload["right"].T).reshape(like.shape), state
@@ -68,13 +64,13 @@ def power_sgd(rank: Annotated[int, Field(ge=1)] = 2) -> Codec:
     return leafwise(Codec(init, encode, decode, reduction=_reduction(rank), is_structured=True))
 
 
-def _matrix_shape(like: Any) -> tuple[int, int]:
+def _matrix_shape(like: PyTree) -> tuple[int, int]:
     *rows, columns = like.shape
     return math.prod(rows), columns
 
 
-def _num_columns(like: Any, rank: int) -> int:
-    """Return how many columns the factors of an array have; 0 if it is sent as it is."""
+def _num_columns(like: PyTree, rank: int) -> int:
+    """Return the number of columns of an array's factors; 0 if the array is sent unchanged."""
     if len(like.shape) < 2:
         return 0
     rows, columns = _matrix_shape(like)
@@ -101,23 +97,20 @@ def _reduction(rank: int) -> Reduction:
 
 
 def orthonormal(matrix: jax.Array) -> jax.Array:
-    """Return orthonormal columns that span those of a matrix, by the method of Gram and Schmidt, twice over.
+    """Return orthonormal columns that span those of a matrix, by Gram-Schmidt with reorthogonalisation.
 
     A column that depends on those before it is replaced by a fixed direction orthogonal to them.
 
     Args:
-        matrix: `(n, r)`, r of at most n.
+        matrix: `(n, r)` with r <= n.
 
     Returns:
         `(n, r)`.
     """
-    import jax
-    import jax.numpy as jnp
-
     spare = jax.random.normal(jax.random.key(1), matrix.shape, jnp.float32).astype(matrix.dtype)
 
     def beside(column: jax.Array, found: jax.Array) -> tuple[jax.Array, jax.Array]:
-        """Return the direction of what is left of a column, and whether anything is."""
+        """Orthogonalise a column against `found`; return its direction and whether it is linearly independent."""
         largest = jnp.max(jnp.abs(column))
         column = column / jnp.where(largest > 0, largest, 1)
         whole = jnp.linalg.norm(column)

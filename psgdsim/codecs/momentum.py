@@ -1,36 +1,35 @@
-"""Momentum at the sender, before a codec drops anything: plain, corrected, and Deep Gradient Compression."""
+"""Sender-side momentum, applied before compression: plain, corrected, and Deep Gradient Compression."""
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 from pydantic import Field
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, flat, register_codec
 from psgdsim.codecs.indices import Coding
 from psgdsim.codecs.selection import largest_of
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
 from psgdsim.codecs.sparsify import Ratio, place_values, top_k
-from psgdsim.errors import CodecError
-
-if TYPE_CHECKING:
-    import jax
 
 Momentum = Annotated[float, Field(ge=0, lt=1)]
 
 WARMUP_RATIOS: Final = (0.25, 0.0625, 0.015625, 0.004)
-"""The shares of the values that the stages of a warm-up send."""
+"""The fraction of the values sent in each warm-up stage."""
 
 
 class Memory(NamedTuple):
-    """What a sender remembers.
+    """The sender's state.
 
     Attributes:
         velocity: u, the momentum.
-        waiting: v, what has not been sent.
-        encoder: the inner codec's memory.
-        echo: that of the receiver, followed here.
+        waiting: v, the accumulated values that have not been sent yet.
+        encoder: the state of the inner codec.
+        echo: the sender's copy of the receiver's decoder state.
     """
 
     velocity: Any
@@ -56,19 +55,15 @@ def worker_momentum(codec: Codec, momentum: Momentum = 0.9) -> Codec:
         momentum: share of the running mean that is kept per gradient, m.
     """
 
-    def init(like: Any) -> tuple[Any, Any]:
-        import jax
-
+    def init(like: PyTree) -> tuple[Any, Any]:
         return jax.tree.map(jax.numpy.zeros_like, like), codec.init(like)
 
-    def encode(update: Any, state: tuple[Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any]]:
-        import jax
-
+    def encode(update: PyTree, state: tuple[Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any]]:
         mean = jax.tree.map(lambda u, g: momentum * u + (1 - momentum) * g, state[0], update)
         payload, encoder = codec.encode(mean, state[1], key)
         return payload, (mean, encoder)
 
-    def decode(payload: Any, state: tuple[Any, Any], like: Any) -> tuple[Any, tuple[Any, Any]]:
+    def decode(payload: Payload, state: tuple[Any, Any], like: PyTree) -> tuple[Any, tuple[Any, Any]]:
         update, decoder = codec.decode(payload, state[1], like)
         return update, (state[0], decoder)
 
@@ -82,11 +77,11 @@ def momentum_correction(
     masking: bool = False,  # noqa: FBT001 - parameters of parts are given by name
     nesterov: bool = False,  # noqa: FBT001
 ) -> Codec:
-    """Accumulate momentum at the sender, and keep what was not sent for later.
+    """Accumulate momentum at the sender, and carry unsent values over to later steps.
 
     For each gradient g: `u <- m u + g` (momentum), `v <- v + u`, send `C(v)`, then `v <- v - decode(C(v))`. With
-    `nesterov`: u <- m (u + g) and v <- v + u + g. With `masking`, u is set to 0 wherever a value was sent. All that was
-    decoded plus v equals the sum of all u. Use an optimizer without momentum of its own. With `momentum: 0` this is
+    `nesterov`: u <- m (u + g) and v <- v + u + g. With `masking`, u is set to 0 wherever a value was sent. The decoded
+    updates plus v equal the sum of all u. Use an optimizer without momentum of its own. With `momentum: 0` this is
     `error_feedback`.
 
     Wire size: that of the inner codec.
@@ -103,17 +98,11 @@ def momentum_correction(
         nesterov: whether to use Nesterov's momentum.
     """
 
-    def init(like: Any) -> Memory:
-        import jax
-        import jax.numpy as jnp
-
+    def init(like: PyTree) -> Memory:
         zeros = jax.tree.map(jnp.zeros_like, like)
         return Memory(zeros, zeros, codec.init(like), codec.init(like))
 
-    def encode(update: Any, state: Memory, key: jax.Array) -> tuple[Any, Memory]:
-        import jax
-        import jax.numpy as jnp
-
+    def encode(update: PyTree, state: Memory, key: jax.Array) -> tuple[Any, Memory]:
         if nesterov:
             velocity = jax.tree.map(lambda u, g: momentum * (u + g), state.velocity, update)
             waiting = jax.tree.map(lambda v, u, g: v + (u + g), state.waiting, velocity, update)
@@ -126,7 +115,7 @@ def momentum_correction(
             velocity = jax.tree.map(lambda u, s: jnp.where(s == 0, u, 0), velocity, sent)
         return payload, Memory(velocity, jax.tree.map(lambda v, s: v - s, waiting, sent), encoder, echo)
 
-    def decode(payload: Any, state: Memory, like: Any) -> tuple[Any, Memory]:
+    def decode(payload: Payload, state: Memory, like: PyTree) -> tuple[Any, Memory]:
         update, decoder = codec.decode(payload, state.encoder, like)
         return update, state._replace(encoder=decoder)
 
@@ -182,41 +171,32 @@ def dgc(
     inner = _warmed_up_top_k(ratio, warmup_steps, index_coding) if warmup_steps else top_k(ratio, index_coding)
     codec = momentum_correction(inner, momentum, masking, nesterov)
 
-    def encode(update: Any, state: Memory, key: jax.Array) -> tuple[Any, Memory]:
+    def encode(update: PyTree, state: Memory, key: jax.Array) -> tuple[Any, Memory]:
         return codec.encode(update if clip is None else _clipped(update, clip), state, key)
 
     return replace(codec, encode=encode)
 
 
-def _clipped(update: Any, bound: float) -> Any:
-    """Return an update of at most a norm."""
-    import jax
-    import jax.numpy as jnp
-
+def _clipped(update: PyTree, bound: float) -> Any:
+    """Clip an update to a global norm of at most `bound`."""
     norm = jnp.sqrt(sum(jnp.sum(leaf * leaf) for leaf in jax.tree.leaves(update)))
     factor = jnp.minimum(1, bound / jnp.maximum(norm, bound))
     return jax.tree.map(lambda leaf: leaf * factor, update)
 
 
 def _warmed_up_top_k(ratio: float, warmup_steps: int, coding: Coding) -> Codec:
-    """Return a `top_k` whose first messages have more values; payloads have room for the largest of them."""
+    """Return a `top_k` that sends more values during warm-up; payloads are sized for the largest message."""
     ratios = [*(max(each, ratio) for each in WARMUP_RATIOS), ratio]
     starts = [-(-stage * warmup_steps // len(WARMUP_RATIOS)) for stage in range(1, len(ratios))]
 
     def count_at(step: jax.Array, size: int) -> Any:
-        import jax.numpy as jnp
-
         counts = jnp.asarray([num_kept(each, size) for each in ratios], jnp.int32)
         return counts[jnp.sum(step >= jnp.asarray(starts, jnp.int32))]
 
     def init(_like: jax.Array) -> Any:
-        import jax.numpy as jnp
-
         return jnp.int32(0)
 
     def encode(update: jax.Array, step: jax.Array, _key: jax.Array) -> tuple[dict[str, Any], jax.Array]:
-        import jax.numpy as jnp
-
         indices = largest_of(update, count_at(step, update.size), num_kept(ratios[0], update.size))
         values = jnp.where(indices < update.size, update[indices], 0)
         return {"indices": indices, "values": values}, jnp.minimum(step + 1, warmup_steps)
@@ -224,9 +204,7 @@ def _warmed_up_top_k(ratio: float, warmup_steps: int, coding: Coding) -> Codec:
     def decode(payload: dict[str, Any], step: jax.Array, like: jax.Array) -> tuple[jax.Array, jax.Array]:
         return place_values(payload, like), step
 
-    def unpack(payload: Any, like: Any) -> dict[str, Any]:
-        import numpy as np
-
+    def unpack(payload: Payload, like: PyTree) -> dict[str, Any]:
         sparse, room = sparse_unpack(coding)(payload, like), num_kept(ratios[0], like.size)
         missing = room - len(sparse["values"])
         if missing < 0:

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec, flat, leafwise, register_codec, stateless
 from psgdsim.codecs.levels import Norm, from_blocks, in_blocks, nonzero, row_norm
 from psgdsim.codecs.noise import random_bits, uniforms
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 from psgdsim.codecs.quantize import BlockSize, check_scales
-from psgdsim.compilation import lazy_jit
-
-if TYPE_CHECKING:
-    import jax
 
 _MANTISSA = 23
-"""Bits of a float32 below its exponent."""
+"""The number of mantissa bits of a float32."""
 
 
 @register_codec("natural")
@@ -41,15 +39,11 @@ def natural() -> Codec:
     """
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        import jax.numpy as jnp
-
         vector = update.reshape(-1).astype(jnp.float32)
         exponents = _round_exponents(vector, random_bits(key, vector.size))
         return {"exponents": exponents.astype(jnp.uint8), "signs": pack_codes(vector < 0, 1)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
-        import jax.numpy as jnp
-
         exponents = unpack_codes(payload["exponents"], 8, like.size)
         magnitudes = _powers(exponents.astype(jnp.uint32))
         is_negative = unpack_codes(payload["signs"], 1, like.size) == 1
@@ -60,10 +54,7 @@ def natural() -> Codec:
 
 @lazy_jit
 def _round_exponents(values: jax.Array, noise: jax.Array) -> jax.Array:
-    """Return float32 values' exponents, as their bits have them, one more as often as their mantissas say."""
-    import jax
-    import jax.numpy as jnp
-
+    """Return the biased exponents of float32 values, rounded up with a probability equal to the mantissa's fraction."""
     mask = jnp.uint32(2**_MANTISSA - 1)
     bits = jax.lax.bitcast_convert_type(values, jnp.uint32) & jnp.uint32(0x7FFFFFFF)
     finite = jnp.minimum(bits + (noise & mask) >> _MANTISSA, 254)
@@ -71,10 +62,7 @@ def _round_exponents(values: jax.Array, noise: jax.Array) -> jax.Array:
 
 
 def _powers(exponents: jax.Array) -> jax.Array:
-    """Return the powers of two that have these exponents, 0 for 0."""
-    import jax
-    import jax.numpy as jnp
-
+    """Return the powers of two with these biased exponents; exponent 0 gives 0."""
     return jax.lax.bitcast_convert_type(exponents << _MANTISSA, jnp.float32)
 
 
@@ -84,9 +72,9 @@ def natural_dithering(
 ) -> Codec:
     """Round each value at random to a power of two times the norm of its bucket: natural dithering.
 
-    All arrays are one vector of D values, cut into buckets v of d values. |x| / ||v|| is rounded at random, without
-    bias, to a neighbour among 1, 1/2, ..., 2^(1-s) and 0. The norm is sent once per bucket, the sign and the level per
-    value. With many levels this is natural compression of x / ||v||.
+    All arrays are concatenated to one vector of D values and split into buckets v of d values. |x| / ||v|| is rounded
+    at random, without bias, to a neighbour among 1, 1/2, ..., 2^(1-s) and 0. The norm is sent once per bucket, the sign
+    and the level per value. With many levels this is natural compression of x / ||v||.
 
     Wire size: 32 ceil(D / d) + 8 ceil(D b / 8) bits with b = 1 + ceil(lg(s + 1)).
 
@@ -102,8 +90,6 @@ def natural_dithering(
     bits = 1 + levels.bit_length()
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        import jax.numpy as jnp
-
         rows = in_blocks(update, bucket_size)
         norms = row_norm(rows, norm)
         shares = jnp.minimum(jnp.abs(rows) / nonzero(norms)[:, None], 1)
@@ -113,13 +99,11 @@ def natural_dithering(
         return {"norms": norms, "codes": pack_codes(codes, bits)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
-        import jax.numpy as jnp
-
         codes = unpack_codes(payload["codes"], bits, like.size)
         norms = check_scales(payload["norms"], like, bucket_size)
         columns = like.size if bucket_size is None else min(bucket_size, like.size)
         rows = jnp.pad(codes, (0, norms.size * columns - like.size)).reshape(-1, columns).astype(jnp.uint32)
-        places = jnp.minimum(rows & (2 ** (bits - 1) - 1), levels)  # a damaged code may have more
+        places = jnp.minimum(rows & (2 ** (bits - 1) - 1), levels)  # a damaged code may hold a higher level
         magnitudes = _powers(jnp.where(places > 0, places + (127 - levels), 0)) * norms[:, None]
         return from_blocks(jnp.where(rows >> (bits - 1) == 1, -magnitudes, magnitudes), like)
 
@@ -128,10 +112,7 @@ def natural_dithering(
 
 @partial(lazy_jit, static=("levels",))
 def _to_powers(shares: jax.Array, levels: int, key: jax.Array) -> jax.Array:
-    """Round numbers of 0 to 1 to 0 or a power of two, which is p for 2^(p - levels)."""
-    import jax
-    import jax.numpy as jnp
-
+    """Round numbers in [0, 1] stochastically to 0 or a power of two; the result p > 0 stands for 2^(p - levels)."""
     noise = random_bits(key, shares.size).reshape(shares.shape)
     places = _round_exponents(shares, noise).astype(jnp.int32) - (127 - levels)
     lowest = 2.0 ** (1 - levels)

@@ -1,25 +1,23 @@
-"""Random numbers for rounding: a hash of a counter, many times as fast on a processor as jax's own generators.
+"""Random numbers for stochastic rounding: a hashed counter, many times as fast on a CPU as jax's own generators.
 
-The n-th number is a function of n and of the key alone, so that it is the same wherever it is computed. Two words k and
-k' are hashed from the key; with 32-bit arithmetic, golden ratio g = 0x9E3779B9 and the mixing function
-m(v) = f(f(f(v) a) b) of xor-shifts f and odd factors (the finaliser of MurmurHash3, Appleby 2011), the number is
-m(m(g n + k) ^ k'). It is good enough to round with, and no more: nothing here is secret.
+The n-th number depends only on n and the key, so it is the same wherever it is computed. Two words k and k' are hashed
+from the key. With 32-bit arithmetic, the golden ratio g = 0x9E3779B9 and the mixing function m(v) = f(f(f(v) a) b) of
+xor-shifts f and odd factors (the finaliser of MurmurHash3, Appleby 2011), the number is m(m(g n + k) ^ k'). The
+generator is good enough for rounding, but not cryptographically secure.
 """
 
 from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from psgdsim.compilation import lazy_jit
-
-if TYPE_CHECKING:
-    import jax
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.xla.jit import lazy_jit
 
 _GOLDEN: Final = 0x9E3779B9
 _SALTS: Final = (0x243F6A88, 0x85A308D3)
-"""What tells the two words of a key apart: digits of pi."""
+"""The salts that make the two words of a key differ (digits of pi)."""
 
 
 @partial(lazy_jit, static=("size",))
@@ -28,14 +26,11 @@ def random_bits(key: jax.Array, size: int) -> jax.Array:
 
     Args:
         key: a jax random key, of any kind.
-        size: how many, at most 2**32.
+        size: the number of words, at most 2**32.
 
     Returns:
         uint32, `(size,)`; the first words do not depend on `size`.
     """
-    import jax
-    import jax.numpy as jnp
-
     first, second = _words(key)
     counter = jax.lax.iota(jnp.uint32, size) * jnp.uint32(_GOLDEN)
     words: jax.Array = mixed(mixed(counter + first) ^ second)
@@ -48,13 +43,11 @@ def uniforms(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
 
     Args:
         key: a jax random key.
-        shape: of the result.
+        shape: the shape of the result.
 
     Returns:
         float32.
     """
-    import jax.numpy as jnp
-
     words = random_bits(key, math.prod(shape)).reshape(shape)
     numbers: jax.Array = (words >> 8).astype(jnp.float32) * jnp.float32(2**-24)
     return numbers
@@ -62,7 +55,7 @@ def uniforms(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
 
 @lazy_jit
 def round_at_random(values: jax.Array, key: jax.Array) -> jax.Array:
-    """Round each value to the integer below or above, so that its mean is the value.
+    """Round each value stochastically, without bias, to the integer below or above.
 
     Args:
         values: float32, of any shape.
@@ -71,17 +64,12 @@ def round_at_random(values: jax.Array, key: jax.Array) -> jax.Array:
     Returns:
         Integers as float32.
     """
-    import jax.numpy as jnp
-
     below = jnp.floor(values)
     rounded: jax.Array = below + (uniforms(key, values.shape) < values - below)
     return rounded
 
 
 def _words(key: jax.Array) -> list[Any]:
-    import jax
-    import jax.numpy as jnp
-
     words = jax.random.key_data(key).reshape(-1)
     hashed = []
     for salt in _SALTS:
@@ -93,9 +81,7 @@ def _words(key: jax.Array) -> list[Any]:
 
 
 def mixed(value: Any) -> Any:
-    """Return a 32-bit word in which each bit depends on all of the given word's."""
-    import jax.numpy as jnp
-
+    """Hash a 32-bit word so that each output bit depends on every input bit."""
     value ^= value >> 16
     value *= jnp.uint32(0x85EBCA6B)
     value ^= value >> 13

@@ -1,7 +1,7 @@
-"""Codes of few bits as bytes, in jax: value i of b bits takes the bits b i to b i + b - 1, lowest first.
+"""Bit packing in jax: code i of width b occupies bits b i to b i + b - 1, least significant first.
 
-Compiled, each direction runs through some 10^9 bytes of float32 values per second and core. `bits` is the same on the
-host, for codes of unlike widths.
+When compiled, packing and unpacking each process about 10^9 bytes of float32 values per second and core. The module
+`bits` does the same on the host, for codes of different widths.
 """
 
 from __future__ import annotations
@@ -11,24 +11,23 @@ from collections.abc import Callable, Iterator
 from functools import partial, reduce
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.bits import BitReader, BitWriter
-from psgdsim.compilation import lazy_jit
-from psgdsim.errors import CodecError
 
 if TYPE_CHECKING:
-    import jax
-
     from psgdsim.codecs.bits import Integers
 
 MAX_CODE_BITS: Final = 16
-"""Codes are of 1 to so many bits."""
+"""The maximum width of a code [bit]."""
 
 TRITS: Final = 5
-"""Digits of base 3 in a byte: 3**5 = 243."""
+"""The number of base-3 digits per byte: 3**5 = 243."""
 
 
 def packed_nbytes(size: int, bits: int) -> int:
-    """Return the bytes that so many codes take, ceil(size bits / 8).
+    """Return the number of bytes needed for `size` codes, ceil(size bits / 8).
 
     Example:
         >>> packed_nbytes(3, 3)
@@ -38,25 +37,21 @@ def packed_nbytes(size: int, bits: int) -> int:
 
 
 def code_type(bits: int) -> Any:
-    """Return the smallest type of integers for codes of so many bits."""
-    import jax.numpy as jnp
-
+    """Return the smallest unsigned integer type that holds codes of `bits` bits."""
     return jnp.uint8 if bits <= 8 else jnp.uint16
 
 
 @partial(lazy_jit, static=("bits",))
 def pack_codes(codes: jax.Array, bits: int) -> jax.Array:
-    """Return codes as a vector of bytes.
+    """Pack codes into a vector of bytes.
 
     Args:
         codes: a vector of unsigned integers below 2**bits, of any type.
-        bits: per code, 1 to 16.
+        bits: bits per code, 1 to 16.
 
     Returns:
-        uint8, `packed_nbytes` of them; zeros in what is left of the last.
+        A uint8 vector of length `packed_nbytes`, with the last byte padded with zeros.
     """
-    import jax.numpy as jnp
-
     num_codes, num_bytes = _group(bits)
 
     def pack(grouped: jax.Array) -> jax.Array:
@@ -75,21 +70,19 @@ def pack_codes(codes: jax.Array, bits: int) -> jax.Array:
 
 @partial(lazy_jit, static=("bits", "size"))
 def unpack_codes(data: jax.Array, bits: int, size: int) -> jax.Array:
-    """Return the codes in a vector of bytes.
+    """Unpack codes from a vector of bytes.
 
     Args:
-        data: what `pack_codes` made.
-        bits: per code, 1 to 16.
-        size: how many codes.
+        data: the output of `pack_codes`.
+        bits: bits per code, 1 to 16.
+        size: the number of codes.
 
     Returns:
         uint8, or uint16 for more than 8 bits.
 
     Raises:
-        CodecError: so many codes take another number of bytes.
+        CodecError: the length of `data` does not match `size`.
     """
-    import jax.numpy as jnp
-
     _check(data, packed_nbytes(size, bits), f"{size} codes of {bits} bits")
     num_codes, num_bytes = _group(bits)
     kind, mask = code_type(bits), 2**bits - 1
@@ -106,9 +99,7 @@ def unpack_codes(data: jax.Array, bits: int, size: int) -> jax.Array:
 
 
 def pack_on_host(codes: Integers, bits: int) -> Integers:
-    """Do what `pack_codes` does, in numpy."""
-    import numpy as np
-
+    """Pack codes like `pack_codes`, in numpy."""
     num_codes, num_bytes = _group(bits)
     if num_bytes > 1:
         writer = BitWriter()
@@ -122,9 +113,7 @@ def pack_on_host(codes: Integers, bits: int) -> Integers:
 
 
 def unpack_on_host(data: Integers, bits: int, size: int) -> Integers:
-    """Do what `unpack_codes` does, in numpy."""
-    import numpy as np
-
+    """Unpack codes like `unpack_codes`, in numpy."""
     _check(data, packed_nbytes(size, bits), f"{size} codes of {bits} bits")
     num_codes, num_bytes = _group(bits)
     if num_bytes > 1:
@@ -139,13 +128,11 @@ def unpack_on_host(data: Integers, bits: int, size: int) -> Integers:
 
 @lazy_jit
 def pack_trits(trits: jax.Array) -> jax.Array:
-    """Return digits of base 3 as bytes, five in each, the lowest first: ceil(size / 5) bytes.
+    """Pack base-3 digits into ceil(size / 5) bytes, five per byte, least significant first.
 
     Args:
         trits: a vector of 0, 1 and 2.
     """
-    import jax.numpy as jnp
-
     weights = 3 ** jnp.arange(TRITS, dtype=jnp.uint8)
     return _pack_groups(
         trits.astype(jnp.uint8), TRITS, lambda grouped: jnp.sum(grouped * weights, axis=1, dtype=jnp.uint8)
@@ -154,19 +141,17 @@ def pack_trits(trits: jax.Array) -> jax.Array:
 
 @partial(lazy_jit, static=("size",))
 def unpack_trits(data: jax.Array, size: int) -> jax.Array:
-    """Return the digits of base 3 in a vector of bytes.
+    """Unpack base-3 digits from a vector of bytes.
 
     Args:
-        data: what `pack_trits` made; bytes above 242, which it never makes, count as 242.
-        size: how many digits.
+        data: the output of `pack_trits`; bytes above 242, which it never produces, are clipped to 242.
+        size: the number of digits.
 
     Raises:
-        CodecError: so many digits take another number of bytes.
+        CodecError: the length of `data` does not match `size`.
     """
-    import jax.numpy as jnp
-
     _check(data, -(-size // TRITS), f"{size} digits of base 3")
-    # ceil(2**16 / 3**j) finds the quotient of any byte by 3**j exactly, and quicker than a division.
+    # Multiplying by ceil(2**16 / 3**j) and shifting divides any byte by 3**j exactly, and is faster than a division.
     reciprocals = jnp.asarray([-(-(2**16) // 3**place) for place in range(TRITS)], jnp.uint32)
     valid = jnp.minimum(data, 3**TRITS - 1)
     quotients = valid[:, None].astype(jnp.uint32) * reciprocals >> 16
@@ -174,7 +159,7 @@ def unpack_trits(data: jax.Array, size: int) -> jax.Array:
 
 
 def _group(bits: int) -> tuple[int, int]:
-    """Return the least number of codes that fill whole bytes, and how many bytes."""
+    """Return the smallest number of codes that fills whole bytes, and that number of bytes."""
     if not 1 <= bits <= MAX_CODE_BITS:
         raise ValueError(f"expected codes of 1 to {MAX_CODE_BITS} bits; got {bits}")
     num_codes = 8 // math.gcd(bits, 8)
@@ -182,15 +167,11 @@ def _group(bits: int) -> tuple[int, int]:
 
 
 def _in_groups(vector: jax.Array, size: int) -> jax.Array:
-    import jax.numpy as jnp
-
     return jnp.pad(vector, (0, -vector.size % size)).reshape(-1, size)
 
 
 def _pack_groups(codes: jax.Array, size: int, pack: Callable[[jax.Array], jax.Array]) -> jax.Array:
-    """Pack whole groups, and then what is left: what fills up the last group must not slow down all others."""
-    import jax.numpy as jnp
-
+    """Pack the full groups and the remainder separately, so that padding the last group does not slow down the rest."""
     num_whole = codes.size // size * size
     whole = pack(codes[:num_whole].reshape(-1, size))
     if num_whole == codes.size:
@@ -199,7 +180,7 @@ def _pack_groups(codes: jax.Array, size: int, pack: Callable[[jax.Array], jax.Ar
 
 
 def _overlaps(bits: int, byte: int) -> Iterator[tuple[int, int]]:
-    """Yield the codes of a group that have bits in one of its bytes, each with the place of its lowest bit there."""
+    """Yield the index of each code of a group that overlaps the given byte, and its bit offset from that byte."""
     for code in range(_group(bits)[0]):
         start = bits * code - 8 * byte
         if -bits < start < 8:
@@ -207,7 +188,7 @@ def _overlaps(bits: int, byte: int) -> Iterator[tuple[int, int]]:
 
 
 def _shift(values: jax.Array, places: int) -> jax.Array:
-    """Return integers shifted up, or down if `places` is negative."""
+    """Shift integers left, or right if `places` is negative."""
     return values << places if places >= 0 else values >> -places
 
 

@@ -5,18 +5,16 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import jax, jnp
 from psgdsim.codecs import elias_levels
 from psgdsim.codecs.base import Codec, Reduction, flat, leafwise, register_codec, stateless
 from psgdsim.codecs.levels import Norm, from_levels, in_blocks, level_bits, num_blocks, row_max, row_norm, to_levels
 from psgdsim.codecs.packing import pack_codes, pack_trits, unpack_codes, unpack_trits
-from psgdsim.errors import CodecError
-
-if TYPE_CHECKING:
-    import jax
 
 Levels = Annotated[int, Field(ge=1, le=32767)]
 BlockSize = Annotated[int, Field(ge=1)]
@@ -31,8 +29,9 @@ def qsgd(
 ) -> Codec:
     """Round each value at random to one of s levels between 0 and the norm of its bucket: QSGD.
 
-    All arrays are one vector of D values, cut into buckets v of d values. s |v_i| / ||v|| is rounded to the integer
-    below or above, without bias. The norm is sent once per bucket, the sign and the level per value.
+    All arrays are concatenated to one vector of D values and split into buckets v of d values. s |v_i| / ||v|| is
+    rounded to the integer below or above, without bias. The norm is sent once per bucket, the sign and the level per
+    value.
 
     Wire size: with `coding: fixed`, 32 ceil(D / d) + 8 ceil(D b / 8) bits, where b = 1 + ceil(lg(s + 1)). With
     `coding: elias`, 32 bits per bucket and Elias omega codes: the number of levels above 0 plus one, then for each of
@@ -74,10 +73,10 @@ def qsgd(
 
 
 def check_scales(scales: jax.Array, like: jax.Array, block_size: int | None) -> jax.Array:
-    """Return the scales of blocks.
+    """Return `scales` after checking that there is one per block.
 
     Raises:
-        CodecError: so many values have another number of blocks.
+        CodecError: the number of scales does not match the size of `like`.
     """
     expected = num_blocks(like.size, block_size)
     if scales.shape != (expected,):
@@ -102,7 +101,7 @@ def block_quantize(bits: Literal[8, 4, 2] = 8, block_size: BlockSize = 2048, *, 
     2110.02861.
 
     Note:
-        The paper spaces the values that its integers stand for dynamically; here they are equally spaced.
+        The paper uses dynamically spaced quantisation levels; here they are equally spaced.
 
     Args:
         bits: bits per value, b.
@@ -153,8 +152,6 @@ def terngrad(clip: Annotated[float, Field(gt=0)] | None = 2.5, packing: Literal[
     """
 
     def scaled(update: jax.Array) -> tuple[jax.Array, jax.Array]:
-        import jax.numpy as jnp
-
         rows = in_blocks(update.reshape(-1), None)
         scale = row_max(rows)
         if clip is not None:
@@ -172,7 +169,7 @@ def terngrad(clip: Annotated[float, Field(gt=0)] | None = 2.5, packing: Literal[
             codes = unpack_codes(payload["codes"], 2, like.size)
         else:
             trits = unpack_trits(payload["codes"], like.size)
-            codes = trits + (trits >> 1)  # 0, 1, 2 were the codes 0, 1, 3
+            codes = trits + (trits >> 1)  # the digits 0, 1, 2 stand for the codes 0, 1, 3
         vector: jax.Array = from_levels(codes, payload["scale"].reshape(1), 1, like.reshape(-1), None)
         return vector.reshape(like.shape)
 
@@ -180,14 +177,15 @@ def terngrad(clip: Annotated[float, Field(gt=0)] | None = 2.5, packing: Literal[
 
 
 def _shared_scale(scaled: Callable[[jax.Array], tuple[jax.Array, jax.Array]]) -> Reduction:
-    """Return the sum of signs times a scale that all ranks share; `scaled(update)` -> values in rows, own scale."""
+    """Return a reduction that sums signs under a scale shared by all ranks.
+
+    `scaled(update)` returns the values as rows, and the rank's own scale.
+    """
 
     def scale(update: jax.Array, _state: Any, _totals: Any, _key: jax.Array) -> jax.Array:
         return scaled(update)[1]
 
     def signs(update: jax.Array, _state: Any, totals: Any, key: jax.Array) -> jax.Array:
-        import jax.numpy as jnp
-
         rows, own = scaled(update)
         clipped = jnp.clip(rows, -own[:, None], own[:, None])
         codes = to_levels(clipped, totals[0], 1, key)

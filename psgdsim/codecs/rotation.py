@@ -4,25 +4,22 @@ from __future__ import annotations
 
 import functools
 import math
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 from pydantic import Field
 
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec, flat, register_codec, stateless
 from psgdsim.codecs.levels import from_blocks, nonzero, row_max
 from psgdsim.codecs.noise import random_bits
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 from psgdsim.codecs.quantize import BlockSize, check_scales
-from psgdsim.compilation import lazy_jit
-
-if TYPE_CHECKING:
-    import jax
-    import numpy as np
 
 Rotations = Annotated[int, Field(ge=1, le=8)]
 
 _RADIX: Final = 32
-"""The transform is made of products with Hadamard matrices of at most this size."""
+"""The transform is computed as products with Hadamard matrices of at most this size."""
 
 
 @register_codec("eden")
@@ -35,10 +32,10 @@ def eden(
 ) -> Codec:
     """Rotate at random, and round to the levels that are best for Gaussian values: EDEN.
 
-    All arrays are one vector of D values, cut into blocks x of d values; the last is filled up with zeros. A block is
-    rotated, y = R x, by random signs and a Hadamard transform. Each value of sqrt(d) y / ||y|| is rounded to the
-    nearest of 2^b Lloyd-Max levels, which gives q. The receiver gets q, the seed of R and the scale
-    S = ||x||^2 / <y, q>, and decodes S R^-1 q.
+    All arrays are concatenated to one vector of D values and split into blocks x of d values; the last block is padded
+    with zeros. A block is rotated, y = R x, by random signs and a Hadamard transform. Each value of sqrt(d) y / ||y||
+    is rounded to the nearest of 2^b Lloyd-Max levels, which gives q. The receiver gets q, the seed of R and the scale S
+    = ||x||^2 / <y, q>, and decodes S R^-1 q.
 
     Wire size: 32 + 32 n + 8 ceil(n d b / 8) bits for n = ceil(D / d) blocks.
 
@@ -49,34 +46,31 @@ def eden(
     Learning", ICML 2022, arXiv 2108.08842.
 
     Note:
-        Only a uniformly random rotation has no bias at all. One Hadamard transform, as in the authors' code, leaves
-        some where a few values dominate a block; `rotations: 3` comes nearer. The paper also has fractions of bits.
+        Only a uniformly random rotation is exactly unbiased. One Hadamard transform, as in the authors' code, leaves
+        some bias if a few values dominate a block; `rotations: 3` reduces it. The paper also covers fractional bit
+        widths.
 
     Args:
         bits: bits per value, b.
         block_size: values per block, d, a power of two; null for one block, as in the authors' code. A shorter vector
-            is filled up to the next power of two.
+            is padded to the next power of two.
         rotations: how often random signs and the transform are applied.
-        unbiased: if false, S = <y, q> / ||q||^2, the scale of the least error; use that with `error_feedback`.
+        unbiased: if false, S = <y, q> / ||q||^2, the scale that minimises the error; use that with `error_feedback`.
     """
     if block_size is not None and block_size.bit_count() != 1:
         raise ValueError(f"block_size: expected a power of two, such as {_power_of_two(block_size)}; got {block_size}")
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        import jax.numpy as jnp
-
         shape, seed = _blocks(update.size, block_size), random_bits(key, 1)[0]
         rows = jnp.pad(update.astype(jnp.float32), (0, math.prod(shape) - update.size)).reshape(shape)
         largest = row_max(rows)
-        rows /= nonzero(largest)[:, None]  # so that squares neither overflow nor vanish
+        rows /= nonzero(largest)[:, None]  # so that squares neither overflow nor underflow
         for signs in random_signs(seed, shape, rotations):
             rows = hadamard(rows * signs)
         codes, scales = _quantised(rows, bits, unbiased=unbiased)
         return {"seed": seed, "scales": scales * largest, "codes": pack_codes(codes.reshape(-1), bits)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
-        import jax.numpy as jnp
-
         shape = _blocks(like.size, block_size)
         rows = jnp.asarray(lloyd_max(bits))[unpack_codes(payload["codes"], bits, math.prod(shape))].reshape(shape)
         for signs in reversed(random_signs(payload["seed"], shape, rotations)):
@@ -102,7 +96,7 @@ def drive(block_size: BlockSize | None = 1024, rotations: Rotations = 1, *, unbi
     Args:
         block_size: values per block, d, as in `eden`.
         rotations: as in `eden`.
-        unbiased: if false, S = ||R x||_1 / d, the scale of the least error; use that with `error_feedback`.
+        unbiased: if false, S = ||R x||_1 / d, the scale that minimises the error; use that with `error_feedback`.
     """
     return eden(1, block_size, rotations, unbiased=unbiased)
 
@@ -112,20 +106,18 @@ def _power_of_two(size: int) -> int:
 
 
 def _blocks(size: int, block_size: int | None) -> tuple[int, int]:
-    """Return how many blocks a vector has, and how long they are."""
+    """Return the number of blocks of a vector, and their length."""
     length = _power_of_two(min(size, block_size or size))
     return -(-size // length), length
 
 
 def _quantised(rows: jax.Array, bits: int, *, unbiased: bool) -> tuple[jax.Array, jax.Array]:
-    """Return the number of the level of each value, and the scale of each row."""
-    import jax.numpy as jnp
-
+    """Return the level index of each value, and the scale of each row."""
     levels = jnp.asarray(lloyd_max(bits))
     squares = jnp.sum(rows * rows, axis=1)
     standard = rows / nonzero(jnp.sqrt(squares / rows.shape[1]))[:, None]
     edges = (lloyd_max(bits)[1:] + lloyd_max(bits)[:-1]) / 2
-    # Few comparisons are quicker than a search.
+    # A few comparisons are faster than a search.
     codes: Any = sum(standard > edge for edge in edges) if bits <= 5 else jnp.searchsorted(edges, standard)
     rounded = levels[codes]
     products = jnp.sum(rows * rounded, axis=1)
@@ -134,17 +126,13 @@ def _quantised(rows: jax.Array, bits: int, *, unbiased: bool) -> tuple[jax.Array
 
 
 def random_signs(seed: jax.Array, shape: tuple[int, int], num: int) -> list[jax.Array]:
-    """Return so many arrays of 1 and -1, float32, the same for the same seed."""
-    import jax
-    import jax.numpy as jnp
-
+    """Return `num` float32 arrays of 1 and -1, determined by the seed."""
     words = random_bits(jax.random.key(seed), math.prod(shape)).reshape(shape)
     return [1 - 2 * (words >> bit & 1).astype(jnp.float32) for bit in range(num)]
 
 
 def hadamard(rows: jax.Array) -> jax.Array:
     """Return the Walsh-Hadamard transform of each row, whose length is a power of two; it is its own inverse."""
-    import jax.numpy as jnp
     from scipy import linalg
 
     num, length = rows.shape
@@ -158,22 +146,21 @@ def hadamard(rows: jax.Array) -> jax.Array:
 
 @functools.cache
 def lloyd_max(bits: int) -> np.ndarray:
-    """Return the 2^bits levels that round standard normal values with the least squared error, ascending, float32.
+    """Return the 2^bits levels that minimise the squared error on standard normal values, ascending, float32.
 
-    Each is the mean of the values that are nearest to it.
+    Each level is the mean of the values that are nearest to it.
 
     Example:
         >>> [round(float(level), 3) for level in lloyd_max(2)]
         [-1.51, -0.453, 0.453, 1.51]
     """
-    import numpy as np
     from scipy import optimize, special
 
     def off_centre(levels: np.ndarray) -> Any:
         edges = np.concatenate([[0], (levels[1:] + levels[:-1]) / 2, [np.inf]])
         return levels - np.diff(np.exp(-(edges**2) / 2)) / math.sqrt(2 * math.pi) / np.diff(special.ndtr(-edges))
 
-    # Many levels lie as the quantiles of a normal distribution of variance 3 do.
+    # Asymptotically, the levels are the quantiles of a normal distribution with variance 3.
     guess = math.sqrt(3) * special.ndtri(0.5 + (np.arange(2 ** (bits - 1)) + 0.5) / 2**bits)
     positive = optimize.root(off_centre, guess, tol=1e-13).x
     return np.concatenate([-positive[::-1], positive], dtype=np.float32)

@@ -1,4 +1,4 @@
-"""What a codec's functions return, known before anything is encoded."""
+"""Shapes and dtypes of a codec's outputs, found by tracing without encoding anything."""
 
 from __future__ import annotations
 
@@ -6,84 +6,79 @@ import functools
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from psgdsim import trees
+from psgdsim.base import trees
+from psgdsim.base.errors import CodecError, place
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec
-from psgdsim.errors import CodecError, place
 
 
-def payload_shapes(codec: Codec, like: Any) -> Any:
-    """Return a codec's payload before any `pack`, with shapes and dtypes in the places of arrays.
+def payload_shapes(codec: Codec, like: PyTree) -> Any:
+    """Return the shapes and dtypes of a codec's payload before `pack`, as a pytree.
 
     Args:
-        codec: makes the payloads.
+        codec: the codec.
         like: a pytree of arrays of the shapes and dtypes of the updates.
     """
-    import jax
-
     leaves, structure = jax.tree.flatten(like)
-    # Two types may be one to jax, and which depends on its settings.
+    # jax may treat two dtypes as one, depending on its configuration.
     kinds = tuple((leaf.shape, jax.dtypes.canonicalize_dtype(leaf.dtype)) for leaf in leaves)
     return _payload_shapes(codec, structure, kinds)
 
 
 @functools.lru_cache(maxsize=64)
 def _payload_shapes(codec: Codec, structure: Any, kinds: tuple[tuple[Any, Any], ...]) -> Any:
-    """Trace the encoder, once for all messages of one kind."""
-    import jax
+    """Trace the encoder; the result is cached per codec, tree structure, shapes and dtypes."""
 
-    def encode(update: Any) -> Any:
+    def encode(update: PyTree) -> Any:
         return codec.encode(update, codec.init(update), jax.random.key(0))[0]
 
     like = structure.unflatten(jax.ShapeDtypeStruct(*kind) for kind in kinds)  # type: ignore[no-untyped-call]
     return jax.eval_shape(encode, like)
 
 
-def has_floats_alone(codec: Codec, like: Any) -> bool:
-    """Return whether a codec's payloads for such updates consist of floats."""
-    import jax
-
+def has_floats_alone(codec: Codec, like: PyTree) -> bool:
+    """Return whether a codec's payloads for updates shaped as `like` contain only floats."""
     return all(
         jax.numpy.issubdtype(leaf.dtype, jax.numpy.inexact) for leaf in jax.tree.leaves(payload_shapes(codec, like))
     )
 
 
 class Returned(NamedTuple):
-    """What a codec's functions return for an update, with shapes and dtypes in the places of arrays."""
+    """The shapes and dtypes that a codec's functions return for an update."""
 
     state: Any
-    payload: Any
+    payload: Payload
     encoder: Any
-    update: Any
+    update: PyTree
     decoder: Any
 
 
-def returned(codec: Codec, like: Any) -> Returned:
-    """Trace a codec's functions as they follow each other.
+def returned(codec: Codec, like: PyTree) -> Returned:
+    """Trace a codec's `init`, `encode` and `decode` in sequence.
 
     Args:
         codec: the codec.
         like: a pytree of the shapes and dtypes of the updates.
 
     Raises:
-        CodecError: one of them fails, or does not return a pair where it should; the message says which.
+        CodecError: a function fails, or does not return a pair where it should; the message names it.
     """
-    import jax
-
-    key = jax.eval_shape(lambda: jax.random.key(0))  # a real one would start jax's backend
+    key = jax.eval_shape(lambda: jax.random.key(0))  # a concrete key would initialise jax's backend
     state = _traced("init", codec.init, like)
     payload, encoder = _pair("encode", "(payload, state)", codec.encode, like, state, key)
     return Returned(state, payload, encoder, *_pair("decode", "(update, state)", codec.decode, payload, state, like))
 
 
-def check_functions(codec: Codec, like: Any) -> None:
-    """Raise unless a codec can code such updates; nothing is computed.
+def check_functions(codec: Codec, like: PyTree) -> None:
+    """Check by tracing, without computing anything, that a codec supports updates shaped as `like`.
 
     Args:
         codec: the codec.
         like: a pytree of the shapes and dtypes of the updates.
 
     Raises:
-        CodecError: one of its functions fails, or returns something else than it should; the message says which.
+        CodecError: a function fails or returns the wrong structure; the message names it.
     """
     found = returned(codec, like)
     ends = ("encode returns a state of", found.encoder), ("decode returns a state of", found.decoder)
@@ -101,12 +96,10 @@ def _pair(name: str, expected: str, function: Callable[..., Any], *arguments: An
 
 
 def _traced(name: str, function: Callable[..., Any], *arguments: Any) -> Any:
-    import jax
-
     try:
         return jax.eval_shape(function, *arguments)
     except CodecError:
         raise
-    except Exception as error:  # whatever the user's own code raises
+    except Exception as error:  # user code may raise anything
         message = f"{type(error).__name__}: {error}".splitlines()[0]
         raise CodecError(f"{name} fails: {message}{place(error)}") from None

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from psgdsim.base.lazy import jax, jnp
 from psgdsim.codecs.base import Codec, leafwise, register_codec, stateless
 from psgdsim.codecs.packing import pack_codes, unpack_codes
-
-if TYPE_CHECKING:
-    import jax
 
 
 @register_codec("sign")
 def sign() -> Codec:
     """Send only the sign of each value: signSGD.
 
-    Decoded is 1 for values of at least 0, otherwise -1 (also for NaN). The sign of the sum over all ranks is their
-    majority vote; the optimizer `signum` steps by it.
+    The decoded value is 1 for values of at least 0, otherwise -1 (also for NaN). The sign of the sum over all ranks is
+    their majority vote, which the optimizer `signum` uses as its step.
 
     Wire size: D bits in whole bytes per array.
 
@@ -34,7 +32,7 @@ def sign() -> Codec:
 def scaled_sign() -> Codec:
     """Send the sign of each value, and the mean magnitude of each array.
 
-    Decoded is ||x||_1 / D sign(x), with sign(0) = 1. Each array is coded separately.
+    The decoded value is ||x||_1 / D sign(x), with sign(0) = 1. Each array is coded separately.
 
     Wire size: D bits in whole bytes, and 32 bits, per array.
 
@@ -46,8 +44,6 @@ def scaled_sign() -> Codec:
     """
 
     def encode(update: jax.Array, _key: jax.Array) -> dict[str, Any]:
-        import jax.numpy as jnp
-
         scale = jnp.mean(jnp.abs(update.reshape(-1).astype(jnp.float32)))
         return {"scale": scale, "signs": _to_signs(update)}
 
@@ -74,8 +70,6 @@ def one_bit() -> Codec:
     """
 
     def encode(update: jax.Array, _key: jax.Array) -> dict[str, Any]:
-        import jax.numpy as jnp
-
         columns = _columns(update.astype(jnp.float32))
         is_positive = columns >= 0
         counts = jnp.sum(is_positive, axis=0, dtype=jnp.float32)
@@ -84,8 +78,6 @@ def one_bit() -> Codec:
         return {"means": sides[0] / jnp.maximum(sides[1], 1), "signs": _to_signs(update)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
-        import jax.numpy as jnp
-
         is_positive = _columns(unpack_codes(payload["signs"], 1, like.size).reshape(like.shape)) == 1
         means = payload["means"]
         return jnp.where(is_positive, means[1], means[0]).reshape(like.shape).astype(like.dtype)
@@ -94,7 +86,7 @@ def one_bit() -> Codec:
 
 
 def _columns(array: jax.Array) -> jax.Array:
-    """Return a matrix by its columns, or another array as one column."""
+    """Reshape an array to a matrix whose columns lie along the last axis; a vector or scalar becomes one column."""
     return array.reshape(-1, array.shape[-1]) if array.ndim > 1 else array.reshape(-1, 1)
 
 
@@ -104,7 +96,5 @@ def _to_signs(update: jax.Array) -> jax.Array:
 
 
 def _from_signs(data: jax.Array, scale: Any, like: jax.Array) -> jax.Array:
-    import jax.numpy as jnp
-
     is_positive = unpack_codes(data, 1, like.size) == 1
     return jnp.where(is_positive, scale, -scale).reshape(like.shape).astype(like.dtype)

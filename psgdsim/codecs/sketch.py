@@ -1,19 +1,17 @@
-"""Linear sketches: sums of values that fall into the same bucket, of which the large ones can be found again."""
+"""Linear sketches: values are summed into hashed buckets, from which the large values can be recovered."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from pydantic import Field
 
+from psgdsim.base.lazy import jax, jnp
 from psgdsim.codecs.base import Codec, Reduction, flat, register_codec
 from psgdsim.codecs.noise import mixed
 from psgdsim.codecs.selection import largest
 from psgdsim.codecs.sparse_packing import num_kept
 from psgdsim.codecs.sparsify import Ratio
-
-if TYPE_CHECKING:
-    import jax
 
 Rows = Annotated[int, Field(ge=1, le=64)]
 Columns = Annotated[int, Field(ge=1, le=2**26)]
@@ -21,13 +19,13 @@ Seed = Annotated[int, Field(ge=0, lt=2**32)]
 
 
 class Sketch(NamedTuple):
-    """How vectors become sketches.
+    """The parameters and operations of a count sketch.
 
     Attributes:
         rows: r, independent estimates of each value.
         columns: c, buckets per row.
-        ratio: the share of the values that is taken out of a sketch.
-        seed: of the hash functions.
+        ratio: the fraction of the values that is recovered from a sketch.
+        seed: the seed of the hash functions.
     """
 
     rows: int
@@ -36,8 +34,7 @@ class Sketch(NamedTuple):
     seed: int
 
     def of(self, vector: jax.Array) -> jax.Array:
-        """Return the sketch of a vector: `(r, c)`, each value times a random sign in a random bucket of each row."""
-        import jax
+        """Return the `(r, c)` sketch of a vector: each row adds each value, with a random sign, to a random bucket."""
 
         def row(place: jax.Array) -> jax.Array:
             buckets, signs = self._hash(place, vector)
@@ -47,9 +44,7 @@ class Sketch(NamedTuple):
         return sums
 
     def estimates(self, sketch: jax.Array, like: jax.Array) -> jax.Array:
-        """Return what a sketch says of each value: the median of what the rows say."""
-        import jax
-        import jax.numpy as jnp
+        """Estimate each value from a sketch, as the median of the rows' estimates."""
 
         def row(given: tuple[jax.Array, jax.Array]) -> jax.Array:
             buckets, signs = self._hash(given[0], like)
@@ -60,9 +55,7 @@ class Sketch(NamedTuple):
         return medians
 
     def largest(self, sketch: jax.Array, like: jax.Array) -> jax.Array:
-        """Return the k largest of the estimates where they belong, and zeros."""
-        import jax.numpy as jnp
-
+        """Return a vector with the k largest estimates at their indices and zeros elsewhere."""
         estimates = self.estimates(sketch, like)
         places = largest(estimates, num_kept(self.ratio, like.size))
         found: jax.Array = jnp.zeros_like(like).at[places].set(estimates[places], indices_are_sorted=True)
@@ -70,8 +63,6 @@ class Sketch(NamedTuple):
 
     def _hash(self, row: jax.Array, like: jax.Array) -> tuple[Any, Any]:
         """Return the bucket of each value in one row, and its sign."""
-        import jax.numpy as jnp
-
         start = mixed(jnp.asarray(self.seed, jnp.uint32) + jnp.uint32(0x9E3779B9) * (row + 1))
         words = mixed(mixed(jnp.arange(like.size, dtype=jnp.uint32) ^ start) + start)
         buckets = mixed(words) % self.columns
@@ -79,8 +70,6 @@ class Sketch(NamedTuple):
 
 
 def _row_numbers(rows: int) -> Any:
-    import jax.numpy as jnp
-
     return jnp.arange(rows, dtype=jnp.uint32)
 
 
@@ -136,7 +125,7 @@ def fetch_sgd(
     With T the sum of all ranks' sketches (see `count_sketch`):
     - `U <- m U + T` (momentum), `E <- E + U` (error)
     - decode d, the k largest values in E
-    - set all buckets of U and E that a value of d falls into to 0.
+    - set to 0 all buckets of U and E that a value of d hashes to.
 
     In an all-reduce every rank does what the paper's server does. A parameter server decodes each worker's sketch
     separately and keeps U and E for each. Use an optimizer without momentum of its own.
@@ -147,9 +136,9 @@ def fetch_sgd(
     2007.07682.
 
     Note:
-        The paper subtracts the sketch of d from E and leaves U. That diverges where d contains noise; the authors' code
-        empties buckets, as this does. Where everything is decoded, no momentum is left. E is kept in units of
-        gradients, so it is exact at a constant learning rate.
+        The paper subtracts the sketch of d from E and leaves U unchanged. That diverges if d contains noise, so this
+        codec zeroes the buckets, as the authors' code does. If all values are decoded, no momentum remains. E is kept
+        in units of gradients, so it is exact at a constant learning rate.
 
     Args:
         rows: estimates per value, r.
@@ -161,8 +150,6 @@ def fetch_sgd(
     sketch = Sketch(rows, columns, ratio, seed)
 
     def init(like: jax.Array) -> tuple[Any, Any]:
-        import jax.numpy as jnp
-
         zeros = jnp.zeros((rows, columns), like.dtype)
         return zeros, zeros
 
@@ -170,8 +157,6 @@ def fetch_sgd(
         return sketch.of(update), state
 
     def decode(payload: jax.Array, state: tuple[Any, Any], like: jax.Array) -> tuple[jax.Array, tuple[Any, Any]]:
-        import jax.numpy as jnp
-
         velocity = momentum * state[0] + payload
         error = state[1] + velocity
         found = sketch.largest(error, like)

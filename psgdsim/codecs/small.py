@@ -1,4 +1,4 @@
-"""Arrays that are too small to gain from a codec: its scales, seeds or tables would outweigh them."""
+"""Arrays that are too small to benefit from a codec, because its scales, seeds or tables would outweigh them."""
 
 from __future__ import annotations
 
@@ -7,17 +7,19 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Key, Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, leafwise, register_codec
 from psgdsim.codecs.shapes import payload_shapes
-from psgdsim.errors import CodecError
 
 
 @register_codec("unless_larger")
 def unless_larger(codec: Codec) -> Codec:
-    """Apply a codec to each array separately, but send those as they are that it would enlarge.
+    """Apply a codec to each array separately, but send arrays that it would enlarge unchanged.
 
-    Both ends know from the shapes which arrays these are, so no flag is sent. Of a codec whose size depends on the
-    values, the size before entropy coding counts.
+    Both ends can tell from the shapes which arrays these are, so no flag is sent. If a codec's size depends on the
+    values, its size before entropy coding is used.
 
     Wire size: for each array the smaller of its own size and the codec's.
 
@@ -26,7 +28,7 @@ def unless_larger(codec: Codec) -> Codec:
     """
 
     def either(coded: Callable[..., Any] | None, plain: Callable[..., Any], place: int) -> Any:
-        """Return a function that calls one of two, by the size of the array at this place of its arguments."""
+        """Return a function that calls `plain` or `coded`, depending on the size of its argument at index `place`."""
 
         def call(*arguments: Any) -> Any:
             like = arguments[place]
@@ -49,23 +51,21 @@ def unless_larger(codec: Codec) -> Codec:
 
 
 def _reduction(reduction: Reduction, either: Callable[..., Any]) -> Reduction:
-    """Let small arrays ride in the first round that sums."""
+    """Return a reduction that sends small arrays unchanged in its first summing round."""
     first = min(set(range(len(reduction.rounds))) - reduction.largest)
 
-    def addend(update: Any, _state: Any, totals: tuple[Any, ...], _key: Any) -> Any:
+    def addend(update: PyTree, _state: Any, totals: tuple[Any, ...], _key: Key) -> Any:
         return update if len(totals) == first else update.reshape(-1)[:0]
 
     finish = either(reduction.finish, lambda _update, state, totals, _world_size: (totals[first], state), 0)
     return replace(reduction, rounds=tuple(either(each, addend, 0) for each in reduction.rounds), finish=finish)
 
 
-def _checked(payload: Any, like: Any) -> Any:
+def _checked(payload: Payload, like: PyTree) -> Any:
     if getattr(payload, "shape", None) != like.shape:
         raise CodecError(f"a payload is truncated or damaged: expected shape {list(like.shape)}; got {payload!r:.60}")
     return payload
 
 
-def _nbytes(tree: Any) -> int:
-    import jax
-
+def _nbytes(tree: PyTree) -> int:
     return sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree))

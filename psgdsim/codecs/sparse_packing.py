@@ -6,26 +6,28 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import np
+from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.indices import Coding, pack_indices, unpack_indices
-from psgdsim.errors import CodecError
 
 
 def num_kept(ratio: float, size: int) -> int:
-    """Return how many of `size` values a ratio, as it is written in decimals, keeps: at least one, rounded down.
+    """Return floor(ratio * size), at least 1; the ratio is taken as the decimal number that was written.
 
     Example:
         >>> num_kept(0.01, 250), num_kept(0.01, 5), num_kept(0.29, 100)
         (2, 1, 29)
     """
-    return max(1, int(Decimal(str(ratio)) * size))
+    below = int(Decimal(str(ratio)) * size)
+    is_quotient = size > 0 and (below + 1) / size == ratio  # the float nearest to k / size may be just below it
+    return max(1, below + is_quotient)
 
 
 def sparse_pack(coding: Coding) -> Callable[[Any, Any], dict[str, Any]]:
-    """Return a codec's `pack`: indices are coded, with `raw` as plain int32; those beyond the end are left out."""
+    """Return a `pack` function that encodes the indices (`raw`: plain int32) and drops those out of range."""
 
-    def pack(payload: Any, like: Any) -> dict[str, Any]:
-        import numpy as np
-
+    def pack(payload: Payload, like: PyTree) -> dict[str, Any]:
         indices, values = np.asarray(payload["indices"]), np.asarray(payload["values"])
         is_kept = indices < like.size
         indices, values = indices[is_kept], values[is_kept]
@@ -39,11 +41,11 @@ def sparse_unpack(coding: Coding, count_of: Callable[[Any], int] | None = None) 
     """Return the inverse of `sparse_pack`.
 
     Args:
-        coding: as it was told.
-        count_of: `(like) -> number of values`; None if any number up to that of `like` may come.
+        coding: the coding passed to `sparse_pack`.
+        count_of: `(like) -> number of values`; None accepts any number up to the size of `like`.
     """
 
-    def unpack(payload: Any, like: Any) -> dict[str, Any]:
+    def unpack(payload: Payload, like: PyTree) -> dict[str, Any]:
         values = _checked_values(payload, like, None if count_of is None else count_of(like))
         coded = payload["indices"]
         indices = _checked_raw(coded, len(values), like.size) if coding == "raw" else None
@@ -55,7 +57,7 @@ def sparse_unpack(coding: Coding, count_of: Callable[[Any], int] | None = None) 
     return unpack
 
 
-def _checked_values(payload: Any, like: Any, count: int | None) -> Any:
+def _checked_values(payload: Payload, like: PyTree, count: int | None) -> Any:
     if not isinstance(payload, dict) or set(payload) != {"indices", "values"}:
         raise CodecError(f"payload: expected a dict of indices and values; got {payload!r:.80}")
     values = payload["values"]
@@ -69,8 +71,6 @@ def _checked_values(payload: Any, like: Any, count: int | None) -> Any:
 
 
 def _checked_raw(indices: Any, count: int, size: int) -> Any:
-    import numpy as np
-
     if getattr(indices, "dtype", None) != np.int32 or indices.shape != (count,):
         raise CodecError(f"indices: truncated or damaged: expected {count} of int32; got {indices!r:.80}")
     if count and (indices[0] < 0 or indices[-1] >= size or (np.diff(indices.astype(np.int64)) <= 0).any()):

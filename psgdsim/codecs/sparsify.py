@@ -1,29 +1,32 @@
-"""Sparsifiers: send few of the values."""
+"""Sparsifiers: codecs that send a small subset of the values."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any, Final
 
 from pydantic import Field
 
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, flat, register_codec, stateless
 from psgdsim.codecs.indices import Coding
 from psgdsim.codecs.selection import largest, random_places
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
 
-if TYPE_CHECKING:
-    import jax
-
 Ratio = Annotated[float, Field(gt=0, le=1)]
+Count = Annotated[int, Field(ge=1)]
+
+RATIO: Final = 0.01
+"""The default share of the values that is sent."""
 
 
 @register_codec("top_k")
-def top_k(ratio: Ratio = 0.01, index_coding: Coding = "raw") -> Codec:
+def top_k(ratio: Ratio = RATIO, index_coding: Coding = "raw", k: Count | None = None) -> Codec:
     """Send the k values of largest magnitude and their indices.
 
-    All arrays are one vector of D values; k = max(1, floor(ratio D)). Of equal magnitudes, the lowest indices are sent.
+    All arrays are concatenated to one vector of D values; k = max(1, floor(ratio D)). Ties go to the lowest indices.
 
     Wire size: 64 k bits, a float32 value and an int32 index each. With `index_coding: auto` about 40 k at a ratio of
     1 % and 43.5 k at 0.1 %.
@@ -34,38 +37,40 @@ def top_k(ratio: Ratio = 0.01, index_coding: Coding = "raw") -> Codec:
     Stich et al., "Sparsified SGD with Memory", NeurIPS 2018, arXiv 1809.07599.
 
     Note:
-        Damaged messages are detected by their indices, except with `raw`: there, values at indices that do not exist
-        are dropped, and of several values at one index one is used.
+        Damaged messages are detected by their indices, except with `raw`: then values at out-of-range indices are
+        dropped, and only one value of a duplicate index is used.
 
     Args:
         ratio: share of the values that is sent, k/D.
         index_coding: how indices are sent: `raw`, 32 bits each; `bitmap`, D bits in all; `rice`, Rice codes of the
             gaps; `delta`, gaps in whole bytes; `auto`, the shortest of these for each message.
+        k: number of values that is sent, instead of `ratio`; all of them if D is smaller.
     """
+    count = _counter(ratio, k)
 
     def encode(update: jax.Array, _key: jax.Array) -> dict[str, Any]:
-        indices = largest(update, num_kept(ratio, update.size))
+        indices = largest(update, count(update.size))
         return {"indices": indices, "values": update[indices]}
 
     if index_coding == "raw":
         return flat(stateless(encode, place_values))
-    count = _count_of(ratio)
-    pack, unpack = sparse_pack(index_coding), sparse_unpack(index_coding, count)
+    pack, unpack = sparse_pack(index_coding), sparse_unpack(index_coding, lambda like: count(like.size))
     return flat(stateless(encode, place_values, pack=pack, unpack=unpack))
 
 
-def _count_of(ratio: float) -> Callable[[Any], int]:
-    return lambda like: num_kept(ratio, like.size)
+def _counter(ratio: float, k: int | None) -> Callable[[int], int]:
+    """Return the function from the size of a vector to the number of its values that is sent."""
+    if k is not None and ratio != RATIO:
+        raise ValueError(f"k: expected either k or ratio; got both, {k} and {ratio}")
+    return lambda size: num_kept(ratio, size) if k is None else max(1, min(k, size))
 
 
 def place_values(payload: dict[str, Any], like: jax.Array) -> jax.Array:
     """Return zeros of the shape of `like` with the payload's values at its indices.
 
-    Nothing is promised of the indices, which may come from a damaged message: values at negative ones and at those
-    beyond the end are dropped, and of several at one place a single one counts, on a CPU the last.
+    The indices may come from a damaged message. Values at negative or out-of-range indices are dropped. For a duplicate
+    index only one value is used (on a CPU, the last).
     """
-    import jax.numpy as jnp
-
     indices = payload["indices"]
     # A negative index would count from the end.
     placed: jax.Array = (
@@ -76,15 +81,16 @@ def place_values(payload: dict[str, Any], like: jax.Array) -> jax.Array:
 
 @register_codec("random_k")
 def random_k(
-    ratio: Ratio = 0.01,
+    ratio: Ratio = RATIO,
     scaled: bool = False,  # noqa: FBT001 - parameters of parts are given by name
     shared: bool = True,  # noqa: FBT001
     seed: Annotated[int, Field(ge=0, lt=2**32)] = 0,
+    k: Count | None = None,
 ) -> Codec:
-    """Send the values at k random places.
+    """Send the values at k random indices.
 
-    All arrays are one vector of D values; k = max(1, floor(ratio D)). With `shared`, all ranks draw the same places for
-    their n-th message, so payloads can be summed on their way.
+    All arrays are concatenated to one vector of D values; k = max(1, floor(ratio D)). With `shared`, all ranks draw the
+    same indices for their n-th message, so payloads can be summed in transit.
 
     Wire size: 32 k bits with `shared`; otherwise 32 k + 64 bits, because each message contains its seed.
 
@@ -96,16 +102,18 @@ def random_k(
     Args:
         ratio: share of the values that is sent, k/D.
         scaled: whether to multiply the values by D/k, which makes the codec unbiased.
-        shared: whether all ranks send the values at the same places.
-        seed: seed of the places with `shared`.
+        shared: whether all ranks send the values at the same indices.
+        seed: seed of the indices with `shared`.
+        k: number of values that is sent, instead of `ratio`; all of them if D is smaller.
     """
+    count = _counter(ratio, k)
 
     def sent(update: jax.Array, indices: jax.Array) -> Any:
         values = update[indices]
         return values * (update.size / indices.size) if scaled else values
 
     def places(key: jax.Array, size: int) -> jax.Array:
-        return random_places(key, size, num_kept(ratio, size))
+        return random_places(key, size, count(size))
 
     return flat(_shared_places(sent, places, seed) if shared else _own_places(sent, places))
 
@@ -118,13 +126,9 @@ def _shared_places(sent: Sent, places: Places, seed: int) -> Codec:
     """Return a codec whose state is the number of messages so far."""
 
     def now(count: jax.Array, size: int) -> Any:
-        import jax
-
         return places(jax.random.fold_in(jax.random.key(seed), count), size)
 
     def init(_like: jax.Array) -> Any:
-        import jax.numpy as jnp
-
         return jnp.uint32(0)
 
     def encode(update: jax.Array, count: jax.Array, _key: jax.Array) -> tuple[dict[str, Any], jax.Array]:
@@ -138,14 +142,9 @@ def _shared_places(sent: Sent, places: Places, seed: int) -> Codec:
 
 def _own_places(sent: Sent, places: Places) -> Codec:
     def seeded(seed: jax.Array, size: int) -> Any:
-        import jax
-
         return places(jax.random.wrap_key_data(seed, impl="threefry2x32"), size)
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        import jax
-        import jax.numpy as jnp
-
         seed = jax.random.bits(key, (2,), jnp.uint32)
         return {"seed": seed, "values": sent(update, seeded(seed, update.size))}
 
@@ -159,7 +158,7 @@ def _own_places(sent: Sent, places: Places) -> Codec:
 def threshold(value: Annotated[float, Field(ge=0)] = 0.001, index_coding: Coding = "raw") -> Codec:
     """Send the values whose magnitude exceeds a threshold, and their indices.
 
-    All arrays are one vector. The number n of values that are sent differs from message to message.
+    All arrays are concatenated to one vector. The number n of values that are sent differs from message to message.
 
     Wire size: 64 n bits; fewer with another `index_coding`.
 
@@ -176,8 +175,6 @@ def threshold(value: Annotated[float, Field(ge=0)] = 0.001, index_coding: Coding
     """
 
     def encode(update: jax.Array, _key: jax.Array) -> dict[str, Any]:
-        import jax.numpy as jnp
-
         # Written so that NaN is sent.
         return {"values": jnp.where(jnp.abs(update) <= value, 0, update)}
 
@@ -185,16 +182,12 @@ def threshold(value: Annotated[float, Field(ge=0)] = 0.001, index_coding: Coding
         values: jax.Array = payload["values"].astype(like.dtype)
         return values
 
-    def pack(payload: dict[str, Any], like: Any) -> dict[str, Any]:
-        import numpy as np
-
+    def pack(payload: dict[str, Any], like: PyTree) -> dict[str, Any]:
         values = np.asarray(payload["values"])
         indices = np.flatnonzero(values)
         return sparse_pack(index_coding)({"indices": indices, "values": values[indices]}, like)
 
-    def unpack(payload: Any, like: Any) -> dict[str, Any]:
-        import numpy as np
-
+    def unpack(payload: Payload, like: PyTree) -> dict[str, Any]:
         sparse = sparse_unpack(index_coding)(payload, like)
         values = np.zeros(like.shape, like.dtype)
         values[sparse["indices"]] = sparse["values"]

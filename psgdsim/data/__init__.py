@@ -1,4 +1,4 @@
-"""Data: rows to train on, how they are dealt out, and in which order. `base` says what a data set is."""
+"""Data sets, their partition into blocks, and the order of samples. `base` defines a data set."""
 
 from psgdsim.data.assignment import Assignment as Assignment
 from psgdsim.data.assignment import AssignmentName as AssignmentName
@@ -10,6 +10,7 @@ from psgdsim.data.base import datasets as datasets
 from psgdsim.data.base import partitions as partitions
 from psgdsim.data.base import register_dataset as register_dataset
 from psgdsim.data.base import register_partition as register_partition
+from psgdsim.data.cifar import cifar10 as cifar10
 from psgdsim.data.digits import digits as digits
 from psgdsim.data.images import images as images
 from psgdsim.data.mnist import fashion_mnist as fashion_mnist
@@ -19,8 +20,11 @@ from psgdsim.data.order import split_rows as split_rows
 from psgdsim.data.partition import by_group as by_group
 from psgdsim.data.partition import contiguous as contiguous
 from psgdsim.data.partition import dirichlet as dirichlet
+from psgdsim.data.partition import dirichlet_per_class as dirichlet_per_class
 from psgdsim.data.partition import iid as iid
 from psgdsim.data.partition import label_shards as label_shards
+from psgdsim.data.partition import power_law as power_law
+from psgdsim.data.partition import repeated as repeated
 from psgdsim.data.quantity import quantity_skew as quantity_skew
 from psgdsim.data.streams import some_rows as some_rows
 from psgdsim.data.synthetic import none as none
@@ -28,3 +32,4 @@ from psgdsim.data.synthetic import synthetic_classification as synthetic_classif
 from psgdsim.data.synthetic import synthetic_linear as synthetic_linear
 from psgdsim.data.table import table as table
 from psgdsim.data.text import text as text
+from psgdsim.data.torch_datasets import from_torch as from_torch

@@ -9,21 +9,21 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final, Literal, get_args
 
-from psgdsim.errors import nearest
-from psgdsim.per_rank import Parted, PerRank, per_rank, pick
+from psgdsim.base.errors import nearest
+from psgdsim.base.per_rank import Parted, PerRank, per_rank, pick
 
 AssignmentName = Literal["subsets", "duplicate", "cyclic"]
 
 MAX_BLOCKS: Final = 100_000
-"""Most blocks of an assignment."""
+"""The maximum number of blocks in an assignment."""
 
 MAX_HOLDINGS: Final = 2_000_000
-"""Most pairs of a block and a rank that holds it."""
+"""The maximum number of pairs of a block and a rank that holds it."""
 
 
 @dataclass(frozen=True)
 class Assignment:
-    """Who holds each block.
+    """The ranks that hold each block.
 
     Args:
         holders: for each block the ranks that hold it, ascending.

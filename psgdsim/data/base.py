@@ -1,20 +1,20 @@
-"""What a data set and a partition are."""
+"""The interfaces of data sets and partitions."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Literal, NamedTuple
 
-from psgdsim.registry import Family
-
-if TYPE_CHECKING:
-    import numpy as np
+from psgdsim.base.lazy import np
+from psgdsim.base.registry import Family
+from psgdsim.base.types import Array, Key
+from psgdsim.data.source import Source
 
 
 @dataclass(frozen=True)
 class Dataset:
-    """Rows to train on and rows to test with; row i of either is sample i everywhere.
+    """Training and test samples; row i of either array is sample i on every rank.
 
     Args:
         train_inputs: shape `(rows, *input_shape)`; see `some_rows` for more rows than fit into memory.
@@ -22,8 +22,12 @@ class Dataset:
         test_inputs: as the training inputs; may have no rows.
         test_targets: as the training targets.
         num_outputs: number of classes, or width of a regression target.
-        train_groups: where each training row is from, such as a file or a customer (integers, shape `(rows,)`);
-            partitions then go by these instead of the targets.
+        train_groups: the group of each training sample, such as a file or a customer (integers, shape `(rows,)`);
+            partitions then use the groups instead of the targets.
+        source: the record of the user's files that were read; None for built-in data.
+        augment: `(inputs, ids, key) -> inputs`, a jittable function that changes a training batch at random.
+        has_images: whether a sample is an image, `(height, width)` or `(height, width, channels)`.
+        test_groups: the group of each test sample, if known; `evaluate.per_worker` gives a worker those of its groups.
     """
 
     train_inputs: np.ndarray
@@ -32,32 +36,45 @@ class Dataset:
     test_targets: np.ndarray
     num_outputs: int
     train_groups: np.ndarray | None = None
+    source: Source | None = None
+    augment: Callable[[Array, Array, Key], Array] | None = None
+    has_images: bool = False
+    test_groups: np.ndarray | None = None
 
     @property
     def input_shape(self) -> tuple[int, ...]:
-        """The shape of one input row."""
+        """The shape of one input sample."""
         return self.train_inputs.shape[1:]
+
+
+class Known(NamedTuple):
+    """The kind of a data set's targets, as in `Model.targets`, and its number of training samples."""
+
+    targets: Literal["classes", "numbers", "none"]
+    num_samples: int
 
 
 @dataclass(frozen=True)
 class DatasetPart:
-    """What a data set's factory returns: how to get the rows.
+    """The result of a data set's factory: a way to load the samples.
 
     Args:
-        load: seed -> the data; reads files or generates, never downloads.
+        load: seed -> the data; reads files or generates, and downloads only if the scenario asks for it.
+        known: the facts that hold without loading it, if any; `psgdsim check` then need not load it.
     """
 
     load: Callable[[int], Dataset]
+    known: Known | None = None
 
 
 @dataclass(frozen=True)
 class Partition:
-    """A way to deal the training rows out to blocks.
+    """A way to split the training samples into blocks.
 
     Args:
         split: `(targets, num_blocks, generator)` -> the sample ids of each block; every id in exactly one block,
             and no block empty.
-        has_rates: whether a step takes rows of each block in proportion to its size, not equally many of all.
+        has_rates: whether a step samples each block in proportion to its size, rather than equally.
     """
 
     split: Callable[[np.ndarray, int, np.random.Generator], list[np.ndarray]]

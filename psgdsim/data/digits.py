@@ -1,12 +1,14 @@
-"""Handwritten digits: the default data set, there without any download."""
+"""Handwritten digits: the default data set, which needs no download."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from psgdsim.data.base import Dataset, DatasetPart, register_dataset
+from psgdsim.base.lazy import np
+from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 from psgdsim.data.files import DataFile
 from psgdsim.data.pixels import Scale, scale_pixels
+from psgdsim.data.preprocessing import Crop, prepared
 from psgdsim.data.splits import split_rows_at
 
 NUM_TRAIN = 1437
@@ -17,24 +19,26 @@ FILE = DataFile("digits.csv", 264_712, "6ebb3d2fee246a4e99363262ddf8a00a3c41bee6
 
 
 @register_dataset("digits")
-def digits(scale: Scale = "unit") -> DatasetPart:
+def digits(scale: Scale = "unit", *, standardize: bool = False, crop: Crop = 0, flip: bool = False) -> DatasetPart:
     """Load 1,797 handwritten digits of 8 x 8 pixels; they come with psgdsim.
 
-    10 classes; a fixed permutation selects 1,437 rows for training and 360 for testing.
+    10 classes; a fixed permutation selects 1,437 samples for training and 360 for testing.
 
     Source: Alpaydin and Kaynak, "Optical Recognition of Handwritten Digits", UCI Machine Learning Repository, 1998, its
     test set, https://doi.org/10.24432/C50P49, CC BY 4.0.
 
     Args:
         scale: `unit`, pixels from 0 to 1; `centered`, from -0.5 to 0.5.
+        standardize: scale each channel to mean 0 and variance 1 over the training images.
+        crop: in training, pad with this many black pixels, and crop to the original size at a random place.
+        flip: in training, mirror half of the images left to right.
     """
 
     def load(_seed: int) -> Dataset:
-        import numpy as np
-
         content = FILE.read(PATH)
         rows = np.loadtxt(content.decode("ascii").splitlines(), delimiter=",", dtype=np.uint8)
         images = scale_pixels(rows[:, :-1].reshape(-1, 8, 8), LARGEST_PIXEL, scale)
-        return split_rows_at(images, rows[:, -1].astype(np.int32), NUM_TRAIN, num_outputs=10)
+        data = split_rows_at(images, rows[:, -1].astype(np.int32), NUM_TRAIN, num_outputs=10)
+        return prepared(data, standardize=standardize, crop=crop, flip=flip)
 
-    return DatasetPart(load)
+    return DatasetPart(load, Known("classes", NUM_TRAIN))

@@ -5,15 +5,23 @@ from __future__ import annotations
 import gzip
 import hashlib
 import os
+import re
 import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from psgdsim.errors import DatasetError
-from psgdsim.user_cache import user_cache_folder
+from psgdsim.base.errors import DatasetError
+from psgdsim.base.user_cache import user_cache_folder
+from psgdsim.data.published import COMPRESSED
+from psgdsim.data.source import Source
 
 DATA_DIR_VARIABLE = "PSGDSIM_DATA_DIR"
+
+_DOCUMENTATION = re.compile(
+    r"(readme|licen[cs]e|copying|citation|changelog)(\.\w+)?|index|.*\.(md|rst|names|lock)|cache-.*\.arrow|~\$.*|_success|"
+    r"(dataset_infos?|dataset_dict|state|dataset-metadata|datapackage|config|tokenizer(_config)?)\.json"
+)
 
 
 @dataclass(frozen=True)
@@ -21,7 +29,7 @@ class DataFile:
     """One file of a data set.
 
     Args:
-        name: its name, uncompressed; a copy called `name.gz` is as good.
+        name: its name, uncompressed; a copy called `name.gz` is as good. A name with `.gz` means the compressed bytes.
         nbytes: the length of its uncompressed content [byte].
         sha256: of its uncompressed content, in hexadecimal.
     """
@@ -36,7 +44,7 @@ class DataFile:
         Raises:
             DatasetError: it cannot be read, or is not this file.
         """
-        content = read_bounded(path, self.nbytes)
+        content = read_bounded(path, self.nbytes, is_raw=self.name.endswith(".gz"))
         found = hashlib.sha256(content).hexdigest()
         if found != self.sha256:
             raise DatasetError(
@@ -46,18 +54,19 @@ class DataFile:
         return content
 
 
-def read_bounded(path: Path, limit: int) -> bytes:
+def read_bounded(path: Path, limit: int, *, is_raw: bool = False) -> bytes:
     """Return a file's content, uncompressed if its name ends in `.gz`.
 
     Args:
         path: the file.
         limit: the most bytes that the uncompressed content may have.
+        is_raw: whether to leave it compressed.
 
     Raises:
         DatasetError: it cannot be read or uncompressed, or is longer.
     """
     try:
-        with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as file:
+        with gzip.open(path) if path.suffix == ".gz" and not is_raw else path.open("rb") as file:
             content = file.read(limit + 1)
     except (OSError, EOFError, zlib.error) as error:
         raise DatasetError(f"{path}: cannot be read: {error}") from None
@@ -71,10 +80,44 @@ def is_visible(name: str) -> bool:
     return not name.startswith(".") and name.lower() not in ("__macosx", "thumbs.db", "desktop.ini")
 
 
+def is_documentation(file: Path) -> bool:
+    """Whether a file describes a data set, or is a tool's cache, instead of holding its samples."""
+    return bool(_DOCUMENTATION.fullmatch(file.name.lower()))
+
+
 def visible_files(folder: Path) -> list[Path]:
-    """Return the user's files in a folder and below it, in the order of their names."""
-    files = (each for each in folder.rglob("*") if each.is_file())
-    return sorted(file for file in files if all(map(is_visible, file.relative_to(folder).parts)))
+    """Return the user's files in a folder and below it, in the order of their names; links are followed."""
+    return [file for file in _entries(folder) if file.is_file()]
+
+
+def listed_files(folder: Path, source: Source) -> list[Path]:
+    """Return `visible_files` without compressed copies of other files, and record what is left out."""
+    entries, files = _entries(folder), []
+    names = set(map(str, entries))
+    for file in entries:
+        if not file.is_file():
+            source.skip("cannot be read", [file])
+            source.warnings.append(f"{file} is a broken link, or cannot be read")
+        elif COMPRESSED.search(file.name) and COMPRESSED.sub("", str(file)) in names:
+            source.skip("compressed copy", [file])
+        else:
+            files.append(file)
+    return files
+
+
+def _entries(folder: Path) -> list[Path]:
+    """Return the files below a folder, and what cannot be read; a folder with several links is entered once."""
+    found: list[Path] = []
+    entered = set()
+    errors: list[OSError] = []
+    for parent, folders, files in os.walk(folder, onerror=errors.append, followlinks=True):
+        here = Path(parent)
+        is_new = (real := here.resolve()) not in entered
+        entered.add(real)
+        visible = sorted(filter(is_visible, folders), key=lambda name: ((here / name).is_symlink(), name))
+        folders[:] = visible if is_new else []
+        found += (here / name for name in files if is_new and is_visible(name))
+    return sorted([*found, *(Path(error.filename) for error in errors)])
 
 
 def search_folders(dataset: str, *system: str) -> list[Path]:
@@ -92,10 +135,15 @@ def search_folders(dataset: str, *system: str) -> list[Path]:
     if given := os.environ.get(DATA_DIR_VARIABLE):
         root = Path(given)
         folders = [root / dataset, root / dataset.replace("_", "-"), root]
-    cache = user_cache_folder()
-    folders += [] if cache is None else [cache / "psgdsim" / dataset]
+    folders += filter(None, [cache_folder(dataset)])
     folders += map(Path, system)
     return list(dict.fromkeys(folders))
+
+
+def cache_folder(dataset: str) -> Path | None:
+    """Return a data set's folder in the user's cache, if the user has one."""
+    cache = user_cache_folder()
+    return None if cache is None else cache / "psgdsim" / dataset
 
 
 def load_file(file: DataFile, folders: list[Path], advice: str) -> bytes:
@@ -119,7 +167,8 @@ def load_file(file: DataFile, folders: list[Path], advice: str) -> bytes:
             problems.append(str(error))
     if not problems:
         unset = [] if os.environ.get(DATA_DIR_VARIABLE) else [f"  ${DATA_DIR_VARIABLE} (not set)"]
-        problems = [f"no file {file.name}.gz or {file.name}; looked in", *unset]
+        names = file.name if file.name.endswith(".gz") else f"{file.name}.gz or {file.name}"
+        problems = [f"no file {names}; looked in", *unset]
         problems += [f"  {folder}" for folder in folders]
     raise DatasetError("\n".join([*problems, advice]))
 

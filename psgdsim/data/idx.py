@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
-from psgdsim.errors import DatasetError
-
-if TYPE_CHECKING:
-    import numpy as np
+from psgdsim.base.errors import DatasetError
+from psgdsim.base.lazy import np
 
 UNSIGNED_BYTE = 0x08
 """The only element type read here; it is the only one that image data sets use."""
@@ -32,8 +29,6 @@ def parse_idx(content: bytes, source: str) -> np.ndarray:
     Raises:
         DatasetError: not an idx file of unsigned bytes, or the header disagrees with the length.
     """
-    import numpy as np
-
     if len(content) < 4 or content[:2] != b"\0\0":
         raise DatasetError(
             f"{source}: not an idx file: expected it to start 00 00; got {content[:4].hex(' ') or 'nothing'}"

@@ -1,25 +1,25 @@
-"""MNIST and Fashion-MNIST, read from idx files that are already on this machine."""
+"""MNIST and Fashion-MNIST, read from idx files."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Literal
 
 from pydantic import Field
 
+from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
-from psgdsim.data.files import DATA_DIR_VARIABLE, DataFile, load_file, search_folders
+from psgdsim.data.download import load_or_download
+from psgdsim.data.files import DATA_DIR_VARIABLE, DataFile, search_folders
 from psgdsim.data.idx import parse_idx
 from psgdsim.data.pixels import Scale, scale_pixels
+from psgdsim.data.preprocessing import Crop, prepared
 from psgdsim.data.splits import choose_rows, split_rows_at
-
-if TYPE_CHECKING:
-    import numpy as np
 
 Subset = Annotated[int, Field(ge=1)] | None
 Split = Literal["standard", "t10k"]
 
 T10K_TRAIN = 8000
-"""Rows to train on of the 10,000 that split `t10k` uses; the others are to test with."""
+"""The number of training samples among the 10,000 of split `t10k`; the rest are test samples."""
 
 IMAGES_NBYTES = {"train": 16 + 60_000 * 28 * 28, "t10k": 16 + 10_000 * 28 * 28}
 LABELS_NBYTES = {"train": 8 + 60_000, "t10k": 8 + 10_000}
@@ -49,8 +49,17 @@ ADVICE = {
 
 
 @register_dataset("mnist")
-def mnist(subset: Subset = None, split: Split = "standard", scale: Scale = "unit") -> DatasetPart:
-    """Load 70,000 handwritten digits of 28 x 28 pixels from idx files on this machine; never downloads.
+def mnist(
+    subset: Subset = None,
+    split: Split = "standard",
+    scale: Scale = "unit",
+    *,
+    standardize: bool = False,
+    crop: Crop = 0,
+    flip: bool = False,
+    download: bool = False,
+) -> DatasetPart:
+    """Load 70,000 handwritten digits of 28 x 28 pixels from idx files.
 
     10 classes. The four files, gzipped or not, are searched in `$PSGDSIM_DATA_DIR` and its folder `mnist`, and in
     `psgdsim/mnist` of the user's cache folder. The sha256 of their uncompressed content is checked.
@@ -59,17 +68,35 @@ def mnist(subset: Subset = None, split: Split = "standard", scale: Scale = "unit
     1998.
 
     Args:
-        subset: number of training rows, a fixed random choice; null for all.
-        split: `standard`, 60,000 rows for training and 10,000 for testing; `t10k`, the 10,000 test rows divided into
-            8,000 and 2,000.
+        subset: number of training samples, a fixed random subset; null for all.
+        split: `standard`, 60,000 samples for training and 10,000 for testing; `t10k`, the 10,000 test samples divided
+            into 8,000 and 2,000.
         scale: `unit`, pixels from 0 to 1; `centered`, from -0.5 to 0.5.
+        standardize: scale each channel to mean 0 and variance 1 over the training images.
+        crop: in training, pad with this many black pixels, and crop to the original size at a random place.
+        flip: in training, mirror half of the images left to right.
+        download: fetch missing files into the cache folder.
     """
-    return DatasetPart(lambda _seed: _load("mnist", MNIST_SHA256, subset, split, scale))
+
+    def load(_seed: int) -> Dataset:
+        data = _load("mnist", MNIST_SHA256, subset, split, scale, download=download)
+        return prepared(data, standardize=standardize, crop=crop, flip=flip)
+
+    return DatasetPart(load)
 
 
 @register_dataset("fashion_mnist")
-def fashion_mnist(subset: Subset = None, split: Split = "standard", scale: Scale = "unit") -> DatasetPart:
-    """Load 70,000 pictures of clothes of 28 x 28 pixels from idx files on this machine; never downloads.
+def fashion_mnist(
+    subset: Subset = None,
+    split: Split = "standard",
+    scale: Scale = "unit",
+    *,
+    standardize: bool = False,
+    crop: Crop = 0,
+    flip: bool = False,
+    download: bool = False,
+) -> DatasetPart:
+    """Load 70,000 images of clothes of 28 x 28 pixels from idx files.
 
     10 classes. The four files, gzipped or not, are searched in `$PSGDSIM_DATA_DIR` and its folder `fashion_mnist` (or
     `fashion-mnist`), in `psgdsim/fashion_mnist` of the user's cache folder, and where Debian's package
@@ -78,30 +105,44 @@ def fashion_mnist(subset: Subset = None, split: Split = "standard", scale: Scale
     Source: Xiao, Rasul and Vollgraf, "Fashion-MNIST", arXiv 1708.07747.
 
     Args:
-        subset: number of training rows, a fixed random choice; null for all.
-        split: `standard`, 60,000 rows for training and 10,000 for testing; `t10k`, the 10,000 test rows divided into
-            8,000 and 2,000.
+        subset: number of training samples, a fixed random subset; null for all.
+        split: `standard`, 60,000 samples for training and 10,000 for testing; `t10k`, the 10,000 test samples divided
+            into 8,000 and 2,000.
         scale: `unit`, pixels from 0 to 1; `centered`, from -0.5 to 0.5.
+        standardize: scale each channel to mean 0 and variance 1 over the training images.
+        crop: in training, pad with this many black pixels, and crop to the original size at a random place.
+        flip: in training, mirror half of the images left to right.
+        download: fetch missing files into the cache folder.
     """
-    return DatasetPart(lambda _seed: _load("fashion_mnist", FASHION_MNIST_SHA256, subset, split, scale))
+
+    def load(_seed: int) -> Dataset:
+        data = _load("fashion_mnist", FASHION_MNIST_SHA256, subset, split, scale, download=download)
+        return prepared(data, standardize=standardize, crop=crop, flip=flip)
+
+    return DatasetPart(load)
 
 
-def _load(name: str, sha256: dict[str, str], subset: int | None, split: Split, scale: Scale) -> Dataset:
-    test_images, test_labels = _read_pair(name, "t10k", sha256)
+def _load(
+    name: str, sha256: dict[str, str], subset: int | None, split: Split, scale: Scale, *, download: bool
+) -> Dataset:
+    test_images, test_labels = _read_pair(name, "t10k", sha256, download=download)
     if split == "t10k":
         data = split_rows_at(scale_pixels(test_images, 255, scale), test_labels, T10K_TRAIN, num_outputs=10)
         rows = choose_rows(subset, T10K_TRAIN, name)
         return Dataset(data.train_inputs[rows], data.train_targets[rows], data.test_inputs, data.test_targets, 10)
-    images, labels = _read_pair(name, "train", sha256)
+    images, labels = _read_pair(name, "train", sha256, download=download)
     rows = choose_rows(subset, len(images), name)
     train_inputs = scale_pixels(images[rows], 255, scale)
     return Dataset(train_inputs, labels[rows], scale_pixels(test_images, 255, scale), test_labels, 10)
 
 
-def _read_pair(name: str, part: str, sha256: dict[str, str]) -> tuple[np.ndarray, np.ndarray]:
+def _read_pair(name: str, part: str, sha256: dict[str, str], *, download: bool) -> tuple[np.ndarray, np.ndarray]:
     """Return the images (uint8) and labels (int32) of the files `part-images...` and `part-labels...`."""
     folders, advice = search_folders(name, *FOLDERS[name]), ADVICE[name]
     images = DataFile(f"{part}-images-idx3-ubyte", IMAGES_NBYTES[part], sha256[f"{part}-images"])
     labels = DataFile(f"{part}-labels-idx1-ubyte", LABELS_NBYTES[part], sha256[f"{part}-labels"])
-    pixels = parse_idx(load_file(images, folders, advice), images.name)
-    return pixels, parse_idx(load_file(labels, folders, advice), labels.name).astype("int32")
+    pixels, classes = (
+        parse_idx(load_or_download(name, file, folders, advice, download=download), file.name)
+        for file in (images, labels)
+    )
+    return pixels, classes.astype("int32")

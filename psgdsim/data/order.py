@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from psgdsim import rng
-from psgdsim.per_rank import PerRank
-
-if TYPE_CHECKING:
-    import numpy as np
+from psgdsim.base import rng
+from psgdsim.base.lazy import np
+from psgdsim.base.per_rank import PerRank
 
 IDS_PER_DRAW = 256
-"""A draw is one pass, or as many as have at most so many ids: seeding a stream costs more than shuffling them."""
+"""A draw is one pass, or as many passes as fit in this many ids: seeding a stream costs more than shuffling them."""
 
 CACHED_DRAWS = 2
 """Draws kept per block: a step at the border of two draws needs both."""
@@ -21,14 +19,14 @@ CACHED_DRAWS = 2
 class SampleOrder:
     """The endless stream of sample ids of every block, cut into steps.
 
-    Every pass over a block's shard is a fresh permutation of it; passes follow one another without a gap, so no
-    row is dropped and a step may span two passes or more. Draw d of a block comes from `(seed, "order", block,
-    d)`: one pass over a long shard, several over one of at most `IDS_PER_DRAW` / 2 rows. Nothing but the
-    arguments decides what a step holds: every rank, in either mode, asking in any order, gets the same ids.
+    Every pass over a block's shard is a fresh permutation. Passes follow one another without a gap, so no sample is
+    dropped and a step may span several passes. Draw d of a block is seeded by `(seed, "order", block, d)`; it is one
+    pass over a long shard, or several over a shard of at most `IDS_PER_DRAW` / 2 samples. Only the arguments determine
+    a step's ids: every rank gets the same ones, in either mode and in any order of calls.
 
     Args:
         shards: the sample ids of each block.
-        rows: how many rows of each block one step takes.
+        rows: the number of samples that one step takes from each block.
         seed: the scenario's seed.
 
     Raises:
@@ -53,22 +51,22 @@ class SampleOrder:
         self._num_passes = [max(1, IDS_PER_DRAW // max(1, len(shard))) for shard in shards]
         self._draws: list[dict[int, np.ndarray]] = [{} for _ in shards]
         self._last: dict[int, tuple[int, np.ndarray]] = {}
-        # By blocks: the number of the draw that is held of each in each slot, and the draws, filled up to one length.
+        # Per block: the index of the draw cached in each slot, and the draws, padded to one length.
         self._joint_draws: dict[tuple[int, ...], tuple[np.ndarray, np.ndarray]] = {}
 
     @property
     def rows(self) -> tuple[int, ...]:
-        """How many rows of each block one step takes."""
+        """The number of samples that one step takes from each block."""
         return tuple(self._rows)
 
     def shard(self, block: int) -> np.ndarray:
-        """Return the sample ids of a block, int32, in no order of use; the array is not to be changed."""
+        """Return the sample ids of a block, int32, not in order of use; do not modify the array."""
         return self._shards[block]
 
     def ids(self, step: int, block: Any) -> Any:
         """Return the sample ids of one block in one step, int32, `(rows[block],)`; the array is not to be changed.
 
-        All who ask for the same block of the same step one after the other get the same array.
+        Consecutive calls for the same block and step return the same array.
 
         Args:
             step: the step; the first is 1.
@@ -96,8 +94,6 @@ class SampleOrder:
         Raises:
             ValueError: there is no such step or block.
         """
-        import numpy as np
-
         if step < 1 or not 0 <= block < len(self._shards):
             raise ValueError(f"expected step >= 1 and block in 0..{len(self._shards) - 1}; got {step} and {block}")
         count, length = self._rows[block], self._draw_length(block)
@@ -114,8 +110,6 @@ class SampleOrder:
 
     def _ids_of_all(self, step: int, blocks: PerRank) -> PerRank:
         """Return the sample ids of the blocks of several ranks, in one array where draws are about equally long."""
-        import numpy as np
-
         numbers = tuple(blocks.items)
         if step < 1 or not all(0 <= block < len(self._shards) for block in numbers):
             raise ValueError(f"expected step >= 1 and blocks in 0..{len(self._shards) - 1}; got {step} and {numbers}")
@@ -135,8 +129,6 @@ class SampleOrder:
 
     def _hold_draws(self, blocks: tuple[int, ...], number: np.ndarray) -> None:
         """Hold one draw of the shard of each of several blocks, whose number may differ, shape `(blocks,)`."""
-        import numpy as np
-
         if blocks not in self._joint_draws:
             longest = max(self._draw_length(block) for block in blocks)
             held = np.full((CACHED_DRAWS, len(blocks)), -1)
@@ -154,7 +146,7 @@ class SampleOrder:
         return self._num_passes[block] * len(self._shards[block])
 
     def _draw_anew(self, block: int, number: int) -> np.ndarray:
-        """Return one draw of a block: so many passes over its shard, one after the other."""
+        """Return one draw of a block: consecutive passes over its shard."""
         passes = self._shards[block][None].repeat(self._num_passes[block], axis=0)
         return rng.stream(self._seed, "order", block, number).permuted(passes, axis=1).ravel()
 

@@ -1,38 +1,35 @@
-"""A way to deal the training rows out in blocks of unequal sizes."""
+"""A partition of the training samples into blocks of unequal sizes."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Literal
 
 from pydantic import Field
 
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.lazy import np
 from psgdsim.data.base import Partition, register_partition
-from psgdsim.errors import ScenarioError
-
-if TYPE_CHECKING:
-    import numpy as np
 
 
 @register_partition("quantity_skew")
 def quantity_skew(
     alpha: Annotated[float, Field(ge=1e-6, le=1e6)], weighted: Literal["ranks", "rows"] = "ranks"
 ) -> Partition:
-    """Shuffle the rows and divide them into blocks of unequal sizes.
+    """Shuffle the samples and divide them into blocks of unequal sizes.
 
-    The shares of the blocks are drawn from a symmetric Dirichlet distribution; each block has at least one row.
+    The shares of the blocks are drawn from a symmetric Dirichlet distribution; each block has at least one sample.
 
     Source: Li, Diao, Chen and He, "Federated Learning on Non-IID Data Silos: An Experimental Study", ICDE 2022, arXiv
     2102.02079, "quantity skew".
 
     Args:
-        alpha: concentration; near 0 one block has almost all rows, for large values all have the same number.
-        weighted: `ranks`, a step uses the same number of rows from each block, so rows of small blocks count more;
-            `rows`, a step uses rows in proportion to the block sizes, so all rows count the same, as in `fedavg`.
+        alpha: concentration; near 0 one block has almost all samples, for large values all have the same number.
+        weighted: `ranks`, a step uses the same number of samples from each block, so samples of small blocks count
+            more; `rows`, a step uses samples in proportion to the block sizes, so all samples count the same, as in
+            `fedavg`.
     """
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
-        import numpy as np
-
         num_rows = len(targets)
         if num_rows < num_blocks:
             raise ScenarioError(

@@ -1,4 +1,4 @@
-"""Rows that stay where they are until a step needs them: for data that is larger than memory."""
+"""Samples that are read only when a step needs them, for data that is larger than memory."""
 
 from __future__ import annotations
 
@@ -6,19 +6,21 @@ import functools
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from psgdsim.input_columns import cells
-
-if TYPE_CHECKING:
-    import numpy as np
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.tables import cells
+from psgdsim.data.memory import address_limit
 
 MAX_LOADED: Final = 2**30
-"""Rows that take more are streamed, unless a scenario says otherwise [byte]."""
+"""Larger data is streamed, unless the scenario says otherwise [byte]."""
+
+_RUNTIME_NBYTES: Final = 2**31
+"""About the address space that jax and its threads take."""
 
 
 class Streamed:
-    """Stands for an array of rows, and reads those that it is asked for; see `some_rows` for the arguments."""
+    """An array-like object that reads rows on demand; see `some_rows` for the arguments."""
 
     def __init__(self, read: Callable[[np.ndarray], np.ndarray], places: np.ndarray) -> None:
         first = read(places[:1])
@@ -35,17 +37,16 @@ class Streamed:
 
 
 def some_rows(read: Callable[[np.ndarray], np.ndarray], places: np.ndarray, *, stream: bool | None = None) -> Any:
-    """Return inputs or targets for a `Dataset`: an array, or what reads its rows when they are needed.
+    """Return inputs or targets for a `Dataset`: an array, or an object that reads its rows on demand.
 
     Args:
-        read: `(some places) -> their rows`, always the same ones; there may be no places.
-        places: where each row is, integers.
-        stream: whether to read them only when they are needed; None if they take more than 1 GiB.
+        read: maps indices to their rows, deterministically; the indices may be empty.
+        places: the integer index of each row.
+        stream: whether to read them only when they are needed; None if they take more than 1 GiB, or too much
+            for `ulimit -v`.
     """
-    import numpy as np
-
     rows = Streamed(read, places)
-    if stream or (stream is None and rows.nbytes > MAX_LOADED):
+    if stream or (stream is None and rows.nbytes > _max_loaded()):
         return rows
     loaded = np.empty(rows.shape, rows.dtype)
     for some in stretches(len(rows), loaded[:1].nbytes):  # reading may take several times the size of its result
@@ -53,29 +54,30 @@ def some_rows(read: Callable[[np.ndarray], np.ndarray], places: np.ndarray, *, s
     return loaded
 
 
+def _max_loaded() -> int:
+    """Return the most bytes of rows to load: inputs and targets of both splits are copied for jax."""
+    limit = address_limit()
+    return MAX_LOADED if limit is None else min(MAX_LOADED, max(2**25, (limit - _RUNTIME_NBYTES) // 8))
+
+
 def stretches(num_rows: int, row_nbytes: int) -> Iterator[slice]:
-    """Yield stretches of rows that are small enough to compute with."""
+    """Yield slices of rows that are small enough to compute with."""
     num = 1 + cells.PIECE_NBYTES // max(1, row_nbytes)
     return (slice(first, first + num) for first in range(0, num_rows, num))
 
 
 def for_kernels(rows: np.ndarray | Streamed) -> Any:
-    """Return what compiled functions take as an argument, and index with sample ids."""
-    import jax.numpy as jnp
-
+    """Return an argument for compiled functions that they can index with sample ids."""
     return _static_fetcher()(weakref.proxy(rows)) if isinstance(rows, Streamed) else jnp.asarray(rows)
 
 
 @dataclass(frozen=True, eq=False)
 class _Fetcher:
-    """Fetches rows from the host; it holds them weakly, for jax keeps compiled functions after their run."""
+    """Fetches rows from the host. The reference is weak, because jax keeps compiled functions after their run."""
 
     rows: Streamed
 
     def __getitem__(self, ids: Any) -> Any:
-        import jax
-        import numpy as np
-
         like: Any = jax.ShapeDtypeStruct
         result = like((*ids.shape, *self.rows.shape[1:]), jax.dtypes.canonicalize_dtype(self.rows.dtype))
         return jax.pure_callback(lambda ids: self.rows[np.asarray(ids)], result, ids, vmap_method="expand_dims")
@@ -83,6 +85,4 @@ class _Fetcher:
 
 @functools.cache
 def _static_fetcher() -> Any:
-    import jax
-
     return jax.tree_util.register_static(_Fetcher)

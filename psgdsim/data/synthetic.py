@@ -1,23 +1,21 @@
-"""Made data: drawn from the scenario's seed, the same on every rank."""
+"""Synthetic data, drawn from the scenario's seed and identical on every rank."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 from pydantic import Field
 
-from psgdsim import rng
-from psgdsim.data.base import Dataset, DatasetPart, register_dataset
-
-if TYPE_CHECKING:
-    import numpy as np
+from psgdsim.base import rng
+from psgdsim.base.lazy import np
+from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 
 Count = Annotated[int, Field(ge=1, le=10_000_000)]
 CountOrNone = Annotated[int, Field(ge=0, le=10_000_000)]
 NonNegative = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 
 MAX_VALUES = 2**28
-"""Most numbers in one made array: 1 GiB of float32."""
+"""The maximum number of values in one synthetic array: 1 GiB of float32."""
 
 
 @register_dataset("synthetic_linear")
@@ -34,18 +32,16 @@ def synthetic_linear(
     `(rows, num_outputs)`, in float32. The smallest mean loss 0.5 ||x w + b - y||^2 approaches num_outputs noise^2 / 2.
 
     Args:
-        num_samples: number of training rows.
+        num_samples: number of training samples.
         num_features: length of an input.
         noise: standard deviation of the noise in a target.
         num_outputs: length of a target.
-        num_test_samples: number of test rows.
+        num_test_samples: number of test samples.
     """
     total = num_samples + num_test_samples
     _check_size(total, num_features + num_outputs)
 
     def load(seed: int) -> Dataset:
-        import numpy as np
-
         generator = rng.stream(seed, "synthetic_linear")
         weights = generator.standard_normal((num_features, num_outputs), np.float32)
         inputs = generator.standard_normal((total, num_features), np.float32)
@@ -56,7 +52,7 @@ def synthetic_linear(
             targets += inputs[:, feature, None] * weights[feature]
         return _split(inputs, targets, num_samples, num_outputs)
 
-    return DatasetPart(load)
+    return DatasetPart(load, Known("numbers", num_samples))
 
 
 @register_dataset("synthetic_classification")
@@ -74,25 +70,23 @@ def synthetic_classification(
     `(rows, num_features)`, in float32.
 
     Args:
-        num_samples: number of training rows.
+        num_samples: number of training samples.
         num_features: length of an input.
         num_classes: number of classes.
         separation: distance of the centres in standard deviations; 0 makes all classes equal.
-        num_test_samples: number of test rows.
+        num_test_samples: number of test samples.
     """
     total = num_samples + num_test_samples
     _check_size(max(total, num_classes), num_features)
 
     def load(seed: int) -> Dataset:
-        import numpy as np
-
         generator = rng.stream(seed, "synthetic_classification")
         centres = np.float32(separation) * generator.standard_normal((num_classes, num_features), np.float32)
         targets = generator.integers(num_classes, size=total, dtype=np.int32)
         inputs = centres[targets] + generator.standard_normal((total, num_features), np.float32)
         return _split(inputs, targets, num_samples, num_classes)
 
-    return DatasetPart(load)
+    return DatasetPart(load, Known("classes", num_samples))
 
 
 @register_dataset("none")
@@ -106,12 +100,10 @@ def none(num_samples: Count = 100_000) -> DatasetPart:
     """
 
     def load(_seed: int) -> Dataset:
-        import numpy as np
-
         ids = np.arange(num_samples, dtype=np.int32)
         return Dataset(ids, np.zeros(num_samples, np.float32), ids[:0], np.zeros(0, np.float32), num_outputs=1)
 
-    return DatasetPart(load)
+    return DatasetPart(load, Known("none", num_samples))
 
 
 def _check_size(rows: int, width: int) -> None:

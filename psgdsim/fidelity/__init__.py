@@ -1,5 +1,8 @@
-"""How long things take here, beside how long they took for real."""
+"""How long things take here, beside how long they took for real.
 
-from psgdsim.fidelity.published import Measurement, Outcome, published, simulate
+The public import path; the code is in `psgdsim.report.fidelity`.
+"""
+
+from psgdsim.report.fidelity import Measurement, Outcome, published, simulate
 
 __all__ = ["Measurement", "Outcome", "published", "simulate"]

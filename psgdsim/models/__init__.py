@@ -1,11 +1,12 @@
-"""Models: pure functions of parameters and rows of data. `base` says what a model is."""
+"""Models: pure functions of parameters and a batch of samples. `base` defines the interface."""
 
+from psgdsim.base.types import Params as Params
 from psgdsim.models.base import Model as Model
-from psgdsim.models.base import Params as Params
 from psgdsim.models.base import Stage as Stage
 from psgdsim.models.base import compose as compose
 from psgdsim.models.base import models as models
 from psgdsim.models.base import register_model as register_model
+from psgdsim.models.binary_linear import binary_linear as binary_linear
 from psgdsim.models.cnn import cnn as cnn
 from psgdsim.models.layers import classifier as classifier
 from psgdsim.models.linear_regression import linear_regression as linear_regression
@@ -15,6 +16,8 @@ from psgdsim.models.modules import from_flax as from_flax
 from psgdsim.models.modules import from_haiku as from_haiku
 from psgdsim.models.modules import from_nnx as from_nnx
 from psgdsim.models.precision import in_precision as in_precision
+from psgdsim.models.pytorch.bridge import from_torch as from_torch
+from psgdsim.models.pytorch.hugging_face import hugging_face as hugging_face
 from psgdsim.models.quadratic import quadratic as quadratic
 from psgdsim.models.resnet import resnet as resnet
 from psgdsim.models.sized import sized as sized

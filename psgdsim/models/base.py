@@ -1,44 +1,53 @@
-"""What a model is: pure functions of its parameters and rows of data."""
+"""The model interface: pure functions of parameters and a batch of samples."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Annotated, Any, Final, Literal, NamedTuple, get_args
 
-from psgdsim.errors import nearest
-from psgdsim.registry import Family
+from pydantic import AfterValidator, Field
 
-if TYPE_CHECKING:
-    import jax
+from psgdsim.base.errors import nearest
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.registry import Family
+from psgdsim.base.types import Params
+from psgdsim.base.xla.jit import Held
+from psgdsim.models.tuning import Lora, Patterns, Tuning
+from psgdsim.models.weights import ZEROS, Translate, weight_files
 
-Params = Any
 StateKept = Literal["auto", "recomputed", "shared"]
 
 STATE: Final = "state"
 """The key of a model's state among its parameters."""
 
+_AUGMENTATION: Final = 2**31
+"""Folded into a batch's key; models fold small numbers into the same key, one for each dropout layer."""
+
 
 @dataclass(frozen=True)
 class Stage:
-    """A part of a model, a function of parameters of its own and of what comes out of the stage before.
+    """One part of a model: a function of its own parameters and the previous stage's output.
 
-    A stage should end with what its parameters do (a product, a convolution), and the next begin with the activation:
-    whoever goes back through it computes its activations again, and no product.
+    A stage should end with its parameterized operation (a matrix product, a convolution), and the next stage should
+    begin with the activation. The backward pass then recomputes only activations, never a product.
 
     Args:
-        path: the keys, places or attributes that lead from the model's parameters to its own; none if all are its own.
-        apply: `(its parameters, inputs) -> outputs`; the first axis of both is that of the rows.
+        path: the keys, indices or attributes that lead from the model's parameters to the stage's; empty if the stage
+            owns all of them.
+        apply: `(stage parameters, inputs) -> outputs`; the first axis of inputs and outputs is the batch axis.
     """
 
     path: tuple[str | int, ...]
     apply: Callable[[Params, jax.Array], jax.Array]
 
     def own(self, params: Params) -> Params:
-        """Return its parameters.
+        """Return this stage's parameters.
 
         Args:
-            params: the model's, or a pytree of the same structure.
+            params: the model's parameters, or a pytree of the same structure.
         """
         for key in self.path:
             params = getattr(params, key) if isinstance(key, str) and not isinstance(params, Mapping) else params[key]
@@ -46,7 +55,7 @@ class Stage:
 
 
 def compose(stages: Sequence[Stage]) -> Callable[[Params, jax.Array], jax.Array]:
-    """Return the function of a model that is one stage after the other.
+    """Return the function that applies the stages in sequence.
 
     Args:
         stages: from inputs to outputs.
@@ -63,33 +72,78 @@ def compose(stages: Sequence[Stage]) -> Callable[[Params, jax.Array], jax.Array]
     return apply
 
 
+class Problem(NamedTuple):
+    """The data that a model is built for: two training samples, facts as in `Dataset`, and the scenario's seed."""
+
+    inputs: Any
+    targets: Any
+    num_outputs: int
+    has_images: bool = False
+    seed: int = 0
+
+
+@dataclass(frozen=True, eq=False)
+class Prepared:
+    """The additions to a model that has initial weights or frozen parameters, or that PyTorch computes.
+
+    Args:
+        num_trained: the number of trained parameters, adapters included.
+        num_frozen: the number of frozen parameters.
+        notes: what the user should know about the weights, one line each.
+        writers: by format, `(params, path)` saves the model; it cannot be trained afterwards.
+        held: the frozen arrays, if jax computes with them.
+        is_opaque: whether jax sees only callbacks, and so cannot count or merge the operations.
+        mean_loss: `(params, inputs, targets, key) -> (loss, state)`, a faster way to the training loss than through
+            the outputs.
+    """
+
+    num_trained: int
+    num_frozen: int
+    notes: tuple[str, ...]
+    writers: Mapping[str, Callable[[Params, Path], None]]
+    held: Held | None = None
+    is_opaque: bool = False
+    mean_loss: Callable[[Params, jax.Array, jax.Array, jax.Array], tuple[jax.Array, Any]] | None = None
+
+
 @dataclass(frozen=True)
 class Model:
     """A model; every function is pure and can be jitted.
 
     Args:
-        init: `(key, input_shape, num_outputs) -> params`, any pytree of floats; `input_shape` is that of one row,
-            `num_outputs` the number of classes, or the width of a regression target.
-        apply: `(params, inputs) -> outputs`; `inputs` has shape `(rows, *input_shape)`.
-        loss: `(outputs, targets) -> losses` of shape `(rows,)`; a block's loss is their mean.
-        is_correct: `(outputs, targets) -> bools` of shape `(rows,)`, or which share of a row is right; None where
-            accuracy has no meaning.
-        stages: the parts that `apply` is composed of (see `compose`), each with parameters that no other has; together
-            they have all. None are given for a model that is one stage.
-        expected_loss: `(params) -> loss`, what the mean loss of more and more rows tends to, where that is known: an
-            evaluation takes it when there are too many rows to go through.
-        least_values: how many numbers its parameters are at least, whatever the shape of the data.
-        noisy_apply: `(params, inputs, key) -> outputs`, what training takes instead of `apply` where it needs random
-            numbers, as for dropout; such a model has no stages.
-        is_language: whether its loss is the mean over tokens [nat], so that e to the power of it is the perplexity.
-        has_values: whether it can be trained; if not, it has shapes alone, and only its time can be simulated.
-        stateful_apply: `(params, inputs, key) -> (outputs, state)`, what training takes of a model with a state, such
-            as the running means of batch normalisation. Its parameters are a dict with the state under `"state"`, and
-            it has no stages.
-        state: `recomputed`, the state is neither kept nor sent, and each evaluation finds it anew from training rows;
-            `shared`, it travels with the parameters, and is averaged whenever the strategy averages; `auto`, as the
-            strategy says (`Strategy.averages_state`).
-        state_batches: from how many batches a state is recomputed; enough for running means to forget their start.
+        init: `(key, input_shape, num_outputs) -> params`, any pytree of floats. `input_shape` is the shape of one
+            sample; `num_outputs` is the number of classes, or the width of a regression target.
+        apply: `(params, inputs) -> outputs`; `inputs` has shape `(samples, *input_shape)`.
+        loss: `(outputs, targets) -> losses` of shape `(samples,)`; a block's loss is their mean.
+        is_correct: `(outputs, targets) -> bools` of shape `(samples,)`, or the correct fraction of each sample; None if
+            accuracy does not apply.
+        stages: the parts that make up `apply` (see `compose`); each parameter belongs to exactly one. Empty for a model
+            with a single stage.
+        expected_loss: `(params) -> loss`, the limit of the mean loss over infinitely many samples, if known. An
+            evaluation uses it when there are too many samples to process.
+        least_values: a lower bound on the number of parameters, whatever the shape of the data.
+        noisy_apply: `(params, inputs, key) -> outputs`, replaces `apply` in training if the model needs random numbers,
+            as for dropout. Such a model has no stages.
+        is_language: whether the loss is the mean over tokens [nat], so that its exponential is the perplexity.
+        has_values: whether the model can be trained; if not, it has only shapes, and only its timing can be simulated.
+        stateful_apply: `(params, inputs, key) -> (outputs, state)`, replaces `apply` in training if the model has
+            state, such as the running means of batch normalisation. Its parameters are then a dict with the state under
+            `"state"`, and it has no stages.
+        state: how the state is handled. `recomputed`: it is neither kept nor sent, and each evaluation recomputes it
+            from training samples. `shared`: it is sent with the parameters and averaged whenever the strategy averages.
+            `auto`: the strategy decides (`Strategy.averages_state`).
+        state_batches: the number of batches used to recompute the state; enough for the initial running means to decay.
+        targets: the kind of targets, for a model that accepts inputs of any shape. None if compatibility depends on the
+            data; `psgdsim check` then loads the data.
+        min_loss: `(inputs, targets) -> loss`, the lowest mean loss on these samples, if known; for a model with
+            `expected_loss`, the minimum of that.
+        translate: `(arrays, shapes, folder) -> arrays`, converts the arrays of a `weights` file that another library
+            wrote to the model's names and shapes.
+        augment: set by psgdsim: the data's `Dataset.augment`, which changes each training batch.
+        tuning: set by psgdsim: the scenario's `weights`, `trainable` and `lora`.
+        sources: set by psgdsim: for each name in the scenario, a function that finds the files that the model reads.
+        prepare: set by psgdsim: builds a model whose functions exist only once the data is known.
+        prepared: set by psgdsim: the result of applying `tuning` or `prepare`.
     """
 
     init: Callable[[jax.Array, tuple[int, ...], int], Params]
@@ -105,6 +159,14 @@ class Model:
     stateful_apply: Callable[[Params, jax.Array, jax.Array], tuple[jax.Array, Any]] | None = None
     state: StateKept = "auto"
     state_batches: int = 1000
+    targets: Literal["classes", "numbers", "none"] | None = None
+    min_loss: Callable[[Any, Any], float] | None = None
+    translate: Translate | None = None
+    augment: Callable[[jax.Array, jax.Array, jax.Array], jax.Array] | None = None
+    tuning: Tuning = field(default_factory=Tuning)
+    sources: Mapping[str, Callable[[], Sequence[Path]]] = field(default_factory=dict, hash=False)
+    prepare: Callable[[Model, Problem], Model] | None = None
+    prepared: Prepared | None = None
 
     def __post_init__(self) -> None:
         if self.state not in get_args(StateKept):
@@ -112,59 +174,127 @@ class Model:
 
     @property
     def has_shared_state(self) -> bool:
-        """Whether some of the parameters that strategies see are a state."""
+        """Whether the parameters that strategies see include the model's state."""
         return self.stateful_apply is not None and self.state == "shared"
 
-    def train_loss(self, params: Params, inputs: jax.Array, targets: jax.Array, ids: jax.Array) -> jax.Array:
-        """Return the mean loss of some rows in training.
+    @property
+    def is_random(self) -> bool:
+        """Whether training draws random numbers, for dropout or augmentation."""
+        return self.noisy_apply is not None or self.augment is not None
 
-        Its gradient in a shared state is that state less the next one. So whatever averages gradients averages the
-        changes of the state too.
+    @property
+    def held(self) -> Held | None:
+        """The frozen arrays, which `jit_of` passes to the model's compiled functions."""
+        return None if self.prepared is None else self.prepared.held
+
+    @property
+    def is_opaque(self) -> bool:
+        """Whether another library than jax computes the model."""
+        return self.prepared is not None and self.prepared.is_opaque
+
+    def lines(self) -> list[str]:
+        """Return the lines to print before the first step; none for a jax model that is trained from scratch."""
+        if self.prepared is None:
+            return []
+        trained, total = self.prepared.num_trained, self.prepared.num_trained + self.prepared.num_frozen
+        count = f"{trained:,} of {total:,} parameters are trained ({100 * trained / total:.3g} %)"
+        return [f"model: {line}" for line in (*self.prepared.notes, count)]
+
+    def train_loss(
+        self, params: Params, inputs: jax.Array, targets: jax.Array, ids: jax.Array, draw: Any = None
+    ) -> jax.Array:
+        """Return the mean training loss of a batch.
+
+        The gradient with respect to a shared state is the current state minus the next one, so averaging gradients also
+        averages the changes of the state.
 
         Args:
-            params: the parameters, as `plain` has them.
-            inputs: `(rows, *input_shape)`.
-            targets: of the rows.
-            ids: the sample ids of the rows, `(rows,)`.
+            params: the parameters, in the form that `plain` gives them.
+            inputs: `(samples, *input_shape)`.
+            targets: the targets of the samples.
+            ids: the sample ids, `(samples,)`.
+            draw: as in `key_of`.
         """
         from jax.lax import stop_gradient
 
-        if self.stateful_apply is None:
-            return self.loss(self.train_outputs(params, inputs, ids), targets).mean()
+        if self.augment is not None:
+            inputs = self.augment(inputs, ids, jax.random.fold_in(key_of(ids, draw), _AUGMENTATION))
+        mean_loss = None if self.prepared is None else self.prepared.mean_loss
+        if self.stateful_apply is None and mean_loss is None:
+            return self.loss(self.train_outputs(params, inputs, ids, draw), targets).mean()
         before = stop_gradient(split_state(params)[1])
-        outputs, after = self.stateful_apply({**params, **before}, inputs, key_of(ids))
+        loss, after = (mean_loss or self._mean_loss)({**params, **before}, inputs, targets, key_of(ids, draw))
         zeros = [((params[name] - old) * stop_gradient(old - after[name])).sum() for name, old in before.items()]
-        loss: jax.Array = self.loss(outputs, targets).mean() + sum(zeros)
-        return loss
+        return loss + sum(zeros)
 
-    def train_outputs(self, params: Params, inputs: jax.Array, ids: jax.Array) -> jax.Array:
-        """Return what training sees of some rows.
+    def _mean_loss(
+        self, params: Params, inputs: jax.Array, targets: jax.Array, key: jax.Array
+    ) -> tuple[jax.Array, Any]:
+        assert self.stateful_apply is not None
+        outputs, state = self.stateful_apply(params, inputs, key)
+        return self.loss(outputs, targets).mean(), state
 
-        Random numbers follow from which rows they are and in which order, so whoever computes a block gets the same
-        bits; the order is another one in each epoch.
+    def train_outputs(self, params: Params, inputs: jax.Array, ids: jax.Array, draw: Any = None) -> jax.Array:
+        """Return the outputs for a batch in training mode.
+
+        Random numbers are derived from the sample ids and `draw`, so all ranks that compute a block get the same bits.
 
         Args:
             params: the model's parameters.
-            inputs: `(rows, *input_shape)`.
-            ids: the sample ids of the rows, `(rows,)`.
+            inputs: `(samples, *input_shape)`.
+            ids: the sample ids, `(samples,)`.
+            draw: as in `key_of`.
         """
-        return self.apply(params, inputs) if self.noisy_apply is None else self.noisy_apply(params, inputs, key_of(ids))
+        return (
+            self.apply(params, inputs)
+            if self.noisy_apply is None
+            else self.noisy_apply(params, inputs, key_of(ids, draw))
+        )
 
 
 def split_state(arrays: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return, of arrays by name, those that are trained and those of the state."""
+    """Split named arrays into the trainable ones and those of the state."""
     state = {name: array for name, array in arrays.items() if name.partition("/")[0] == STATE}
     return {name: array for name, array in arrays.items() if name not in state}, state
 
 
-def key_of(ids: jax.Array) -> jax.Array:
-    """Return a random key for some rows in this order."""
-    import jax
-    import jax.numpy as jnp
+def key_of(ids: jax.Array, draw: Any = None) -> jax.Array:
+    """Derive a random key from sample ids and their order.
 
+    Args:
+        ids: the sample ids.
+        draw: an integer that differs each time the same samples are used (see `Task.draws`), or None.
+    """
     places = jnp.arange(1, 2 * len(ids), 2, dtype=jnp.uint32)
-    return jax.random.key(jnp.sum((ids.astype(jnp.uint32) + 1) * places * jnp.uint32(0x9E3779B1), dtype=jnp.uint32))
+    key = jax.random.key(jnp.sum((ids.astype(jnp.uint32) + 1) * places * jnp.uint32(0x9E3779B1), dtype=jnp.uint32))
+    return key if draw is None else jax.random.fold_in(key, draw)
 
 
-models = Family("model", product=Model)
+def with_tuning(
+    model: Model,
+    weights: Annotated[str, Field(min_length=1), AfterValidator(os.path.expanduser)] | None = None,
+    trainable: Patterns | None = None,
+    lora: Lora | None = None,
+) -> Model:
+    """Note the keys that every model has; they take effect when the model is built for its data.
+
+    Args:
+        model: the product of a factory.
+        weights: the initial weights: a run folder, an `.npz` or safetensors file, `hf://OWNER/MODEL`, or `zeros`; null
+            for the model's own.
+        trainable: patterns of the parameters to train, such as `[layers.2, "*.bias"]`; all others are frozen.
+        lora: low-rank adapters to train, such as `{rank: 8, alpha: 16, targets: [attention]}`; all parameters that
+            `trainable` does not name are then frozen.
+    """
+    tuning = Tuning(weights, trainable, lora)
+    if tuning == Tuning():
+        return model
+    if weights is not None and not model.has_values:
+        raise ValueError("weights: expected none for a model without values")
+    sources = {} if weights in (None, ZEROS) else {str(weights): lambda: weight_files(str(weights))}
+    least_values = 0 if tuning.freezes else model.least_values
+    return replace(model, tuning=tuning, sources={**model.sources, **sources}, least_values=least_values, targets=None)
+
+
+models = Family("model", product=Model, finish=with_tuning)
 register_model = models.register

@@ -1,19 +1,18 @@
-"""What several models share: Glorot weights, dense layers, activations and the losses."""
+"""Building blocks of the models: initialization, dense layers, activations and losses."""
 
 from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+from collections.abc import Callable, Sequence
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
 
-from psgdsim.errors import ScenarioError, nearest
-from psgdsim.models.base import Model, Params, Stage
-
-if TYPE_CHECKING:
-    import jax
+from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Params
+from psgdsim.models.base import Model, Stage
 
 Width = Annotated[int, Field(ge=1, le=65536)]
 """Number of units or channels of a layer."""
@@ -22,24 +21,25 @@ Widths = Annotated[tuple[Width, ...], Field(max_length=64)]
 """The widths of layers, in order; may be empty."""
 
 Dropout = Annotated[float, Field(ge=0, lt=1)]
-"""Which share of the values is set to 0 in training."""
+"""The fraction of values set to 0 during training."""
 
 SMALLEST_SIDE: Final = 4
-"""Least height and width of an image: two steps halve them twice."""
+"""The minimum height and width of an image, since models halve them twice."""
 
 Activation = Literal["tanh", "relu", "sigmoid", "gelu"]
 
+Initialization = Literal["glorot", "pytorch"]
+Padding = Literal["same", "valid"]
+
 
 def activation_function(name: Activation) -> Callable[[jax.Array], jax.Array]:
-    """Return the function behind a name.
+    """Return the activation function with this name.
 
     `gelu` is the tanh approximation of Hendrycks and Gimpel, arXiv 1606.08415.
 
     Raises:
         ValueError: no activation has that name.
     """
-    import jax
-
     functions: dict[str, Callable[[jax.Array], jax.Array]] = {
         "tanh": jax.numpy.tanh,
         "relu": jax.nn.relu,
@@ -52,21 +52,21 @@ def activation_function(name: Activation) -> Callable[[jax.Array], jax.Array]:
 
 
 def num_features(input_shape: tuple[int, ...]) -> int:
-    """Return the length of one flattened input row.
+    """Return the length of one flattened input sample.
 
     Raises:
-        ScenarioError: the rows are bare sample ids.
+        ScenarioError: the inputs are only sample ids.
     """
     if not input_shape:
         raise ScenarioError(
-            "this model needs rows of features, but the data has only sample ids; use model 'quadratic', "
+            "this model needs feature vectors, but the data has only sample ids; use model 'quadratic', "
             "or data that has features, such as 'digits'"
         )
     return math.prod(input_shape)
 
 
 def flatten(inputs: jax.Array) -> jax.Array:
-    """Flatten each row: `(rows, *input_shape)` to `(rows, features)`."""
+    """Flatten each sample: `(samples, *input_shape)` to `(samples, features)`."""
     return inputs.reshape(inputs.shape[0], -1)
 
 
@@ -78,32 +78,35 @@ def glorot_uniform(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
 
     Args:
         key: a jax random key.
-        shape: `(*window, inputs, outputs)`; a fan is that side's units times the window's size.
+        shape: `(*window, inputs, outputs)`; fan-in and fan-out are `inputs` and `outputs` times the window size.
     """
-    import jax
-
     *window, inputs, outputs = shape
     limit = math.sqrt(6.0 / (math.prod(window) * (inputs + outputs)))
     return jax.random.uniform(key, shape, "float32", -limit, limit)
 
 
-def init_layer(key: jax.Array, shape: tuple[int, ...]) -> dict[str, jax.Array]:
-    """Return a layer: a Glorot `weight`, `(*window, inputs, outputs)`, and a zero `bias`, `(outputs,)`."""
-    import jax.numpy as jnp
+def init_layer(key: jax.Array, shape: tuple[int, ...], how: Initialization = "glorot") -> dict[str, jax.Array]:
+    """Return a layer: a `weight`, `(*window, inputs, outputs)`, and a `bias`, `(outputs,)`.
 
-    return {"bias": jnp.zeros(shape[-1], "float32"), "weight": glorot_uniform(key, shape)}
+    With `glorot` the bias is zero. With `pytorch` both are uniform within 1 / sqrt(fan_in), as in `torch.nn.Linear`.
+    """
+    if how == "glorot":
+        return {"bias": jnp.zeros(shape[-1], "float32"), "weight": glorot_uniform(key, shape)}
+    limit, (bias_key, weight_key) = math.prod(shape[:-1]) ** -0.5, jax.random.split(key)
+    return {
+        "bias": jax.random.uniform(bias_key, shape[-1:], "float32", -limit, limit),
+        "weight": jax.random.uniform(weight_key, shape, "float32", -limit, limit),
+    }
 
 
-def init_dense_stack(key: jax.Array, widths: tuple[int, ...]) -> list[dict[str, jax.Array]]:
+def init_dense_stack(key: jax.Array, widths: tuple[int, ...], how: Initialization) -> list[dict[str, jax.Array]]:
     """Return dense layers from each width to the next; layer i's key is `fold_in(key, i)`."""
-    import jax
-
     shapes = list(itertools.pairwise(widths))
-    return [init_layer(jax.random.fold_in(key, i), shape) for i, shape in enumerate(shapes)]
+    return [init_layer(jax.random.fold_in(key, i), shape, how) for i, shape in enumerate(shapes)]
 
 
 def num_weights(widths: tuple[int, ...]) -> int:
-    """Return how many weights there are between dense layers of these widths."""
+    """Return the number of weights between dense layers of these widths."""
     return sum(inputs * outputs for inputs, outputs in itertools.pairwise(widths))
 
 
@@ -114,17 +117,17 @@ def dense(layer: dict[str, Any], inputs: jax.Array) -> jax.Array:
 
 
 def first_dense(layer: dict[str, Any], inputs: jax.Array) -> jax.Array:
-    """Return `dense` of flattened rows."""
+    """Apply `dense` to flattened samples."""
     return dense(layer, flatten(inputs))
 
 
 def dense_stack(name: str, num: int, activation: Activation) -> tuple[Stage, ...]:
-    """Return the stages of dense layers on flattened rows, with the activation between them but not after the last.
+    """Return the stages of dense layers on flattened samples, with an activation after all but the last.
 
     Args:
-        name: the parameters' key of the list of layers.
-        num: how many layers.
-        activation: what is between them.
+        name: the key of the list of layers in the parameters.
+        num: the number of layers.
+        activation: the activation between layers.
     """
 
     def later(layer: dict[str, Any], inputs: jax.Array) -> jax.Array:
@@ -133,58 +136,61 @@ def dense_stack(name: str, num: int, activation: Activation) -> tuple[Stage, ...
     return tuple(Stage((name, i), later if i else first_dense) for i in range(num))
 
 
+def dense_with_dropout(
+    layers: Sequence[dict[str, Any]], inputs: jax.Array, activation: Activation, rate: float, key: jax.Array
+) -> jax.Array:
+    """Apply the layers of `dense_stack` in training, with dropout after each activation."""
+    values = first_dense(layers[0], inputs)
+    for i, layer in enumerate(layers[1:]):
+        values = dense(layer, dropped(activation_function(activation)(values), rate, jax.random.fold_in(key, i)))
+    return values
+
+
 def image_shape(model: str, input_shape: tuple[int, ...]) -> tuple[int, int, int]:
-    """Return height, width and channels of an input row."""
+    """Return the height, width and channels of an input sample."""
     if len(input_shape) not in (2, 3) or min(input_shape[:2]) < SMALLEST_SIDE:
         raise ScenarioError(
             f"model {model!r} needs images (height, width) or (height, width, channels), each side at least "
-            f"{SMALLEST_SIDE}; got rows of shape {input_shape}"
+            f"{SMALLEST_SIDE}; got samples of shape {input_shape}"
         )
     height, width, *depth = input_shape
     return height, width, depth[0] if depth else 1
 
 
-def convolve(layer: dict[str, Any], images: jax.Array, stride: int = 1) -> jax.Array:
-    """Convolve `(rows, height, width, channels)`, padded with zeros; a stride of 1 keeps height and width."""
-    import jax
-
-    order = ("NHWC", "HWIO", "NHWC")
-    convolved = jax.lax.conv_general_dilated(images, layer["weight"], (stride, stride), "SAME", dimension_numbers=order)
+def convolve(layer: dict[str, Any], images: jax.Array, stride: int = 1, padding: Padding = "same") -> jax.Array:
+    """Convolve `(samples, height, width, channels)`; with `same`, zero padding preserves the size at stride 1."""
+    order, strides = ("NHWC", "HWIO", "NHWC"), (stride, stride)
+    convolved = jax.lax.conv_general_dilated(images, layer["weight"], strides, padding.upper(), dimension_numbers=order)
     bias: jax.Array = layer["bias"]
     return convolved + bias
 
 
 def cross_entropy(outputs: jax.Array, targets: jax.Array) -> jax.Array:
-    """Return -log softmax(outputs)[target] of each row [nat].
+    """Return -log softmax(outputs)[target] for each sample [nat].
 
     Args:
-        outputs: logits, `(rows, classes)`.
-        targets: class numbers, `(rows,)`.
+        outputs: logits, `(samples, classes)`.
+        targets: class indices, `(samples,)`.
 
     Returns:
-        Losses, `(rows,)`.
+        Losses, `(samples,)`.
 
     Raises:
-        ScenarioError: the targets are not class numbers.
+        ScenarioError: the targets are not class indices.
     """
-    import jax
-    import jax.numpy as jnp
-
     if not jnp.issubdtype(targets.dtype, jnp.integer):
         raise ScenarioError(
             "this model classifies, but the data has numbers to predict; use model 'linear_regression', or 'mlp' with "
             "loss: squared_error, or a module with predict='number'"
         )
     if targets.ndim >= outputs.ndim:
-        raise ScenarioError("this model predicts one class per row, but the data is a text; use model 'transformer'")
+        raise ScenarioError("this model predicts one class per sample, but the data is text; use model 'transformer'")
     chosen = jax.nn.one_hot(targets, outputs.shape[-1], dtype=outputs.dtype)
     return -jnp.sum(chosen * jax.nn.log_softmax(outputs), axis=-1)
 
 
 def half_squared_error(outputs: jax.Array, targets: jax.Array) -> jax.Array:
-    """Return half the squared distance of each row; targets are `(rows, width)`, or `(rows,)` of width 1."""
-    import jax.numpy as jnp
-
+    """Return half the squared error of each sample; targets are `(samples, width)`, or `(samples,)` for width 1."""
     if not jnp.issubdtype(targets.dtype, jnp.floating):
         raise ScenarioError(
             "this model fits numbers, but the data has classes; use model 'softmax_regression' or 'mlp'"
@@ -193,30 +199,25 @@ def half_squared_error(outputs: jax.Array, targets: jax.Array) -> jax.Array:
 
 
 def is_argmax(outputs: jax.Array, targets: jax.Array) -> jax.Array:
-    """Return for each row whether its largest logit is that of its class; ties go to the lowest class."""
-    import jax.numpy as jnp
-
+    """Return for each sample whether its class has the largest logit; ties go to the lowest class."""
     return jnp.argmax(outputs, axis=-1) == targets
 
 
 def token_loss(outputs: jax.Array, targets: jax.Array) -> jax.Array:
-    """Return the mean cross-entropy over the tokens of each row [nat]."""
+    """Return the mean cross-entropy over the tokens of each sample [nat]."""
     return cross_entropy(outputs, targets).mean(axis=-1)
 
 
 def share_right(outputs: jax.Array, targets: jax.Array) -> jax.Array:
-    """Return which share of the tokens of each row is predicted right."""
+    """Return the fraction of correctly predicted tokens in each sample."""
     return is_argmax(outputs, targets).mean(axis=-1)
 
 
 def dropped(values: jax.Array, rate: float, key: jax.Array) -> jax.Array:
-    """Set a share of the values to 0, at random, and scale the others so that the mean stays.
+    """Apply dropout: zero a random fraction of the values and rescale the rest to preserve the mean.
 
     Source: Srivastava et al., "Dropout: A Simple Way to Prevent Neural Networks from Overfitting", JMLR 2014.
     """
-    import jax
-    import jax.numpy as jnp
-
     return jnp.where(jax.random.bernoulli(key, 1 - rate, values.shape), values / (1 - rate), 0).astype(values.dtype)
 
 

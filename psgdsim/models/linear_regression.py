@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from psgdsim.models.base import Model, Params, register_model
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.types import Params
+from psgdsim.models.base import Model, register_model
 from psgdsim.models.layers import first_dense, half_squared_error, init_layer, num_features
-
-if TYPE_CHECKING:
-    import jax
 
 
 @register_model("linear_regression")
 def linear_regression() -> Model:
-    """Fit y by x w + b on the flattened input; the loss of a row is 0.5 ||x w + b - y||^2.
+    """Fit y by x w + b on the flattened input; the loss of a sample is 0.5 ||x w + b - y||^2.
 
     Convex. Parameters, in float32: `{"bias": (outputs,), "weight": (features, outputs)}`, with a Glorot-uniform weight
     and a zero bias.
@@ -22,4 +19,12 @@ def linear_regression() -> Model:
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         return init_layer(key, (num_features(input_shape), num_outputs))
 
-    return Model(init, first_dense, half_squared_error)
+    return Model(init, first_dense, half_squared_error, targets="numbers", min_loss=_least_squares)
+
+
+def _least_squares(inputs: np.ndarray, targets: np.ndarray) -> float:
+    """Return the lowest mean loss, computed in float64."""
+    features = np.column_stack([inputs.reshape(len(inputs), -1).astype(float), np.ones(len(inputs))])
+    values = targets.reshape(len(targets), -1).astype(float)
+    errors = features @ np.linalg.lstsq(features, values, rcond=None)[0] - values
+    return 0.5 * float(np.square(errors).sum()) / len(inputs)

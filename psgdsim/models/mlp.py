@@ -3,28 +3,25 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
-from psgdsim.models.base import Model, Params, compose, register_model
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Params
+from psgdsim.models.base import Model, compose, register_model
 from psgdsim.models.layers import (
     Activation,
     Dropout,
+    Initialization,
     Widths,
-    activation_function,
     cross_entropy,
-    dense,
     dense_stack,
-    dropped,
-    first_dense,
+    dense_with_dropout,
     half_squared_error,
     init_dense_stack,
     is_argmax,
     num_features,
     num_weights,
 )
-
-if TYPE_CHECKING:
-    import jax
 
 
 @register_model("mlp")
@@ -33,33 +30,29 @@ def mlp(
     activation: Activation = "tanh",
     loss: Literal["cross_entropy", "squared_error"] = "cross_entropy",
     dropout: Dropout = 0.0,
+    initialization: Initialization = "glorot",
 ) -> Model:
     """Classify, or predict numbers, with dense layers on the flattened input.
 
-    Parameters, in float32: `{"layers": [{"bias": (outputs,), "weight": (inputs, outputs)}, ...]}` from input to output,
-    with Glorot-uniform weights and zero biases.
+    Parameters, in float32: `{"layers": [{"bias": (outputs,), "weight": (inputs, outputs)}, ...]}` from input to output.
 
     Args:
         hidden: widths of the hidden layers; an empty list makes it a softmax regression.
         activation: activation after every hidden layer.
-        loss: `cross_entropy` for classes; `squared_error`, half of it, for numbers.
+        loss: `cross_entropy` for classification; `squared_error` (half the squared error) for regression.
         dropout: share of the units of each hidden layer that is set to 0 in training.
+        initialization: `glorot`, Glorot-uniform weights and zero biases; `pytorch`, both uniform within 1 /
+            sqrt(fan_in), the default of PyTorch's layers.
     """
 
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
-        return {"layers": init_dense_stack(key, (num_features(input_shape), *hidden, num_outputs))}
+        return {"layers": init_dense_stack(key, (num_features(input_shape), *hidden, num_outputs), initialization)}
 
     def noisy_apply(params: Params, inputs: jax.Array, key: jax.Array) -> jax.Array:
-        import jax
-
-        first, *others = params["layers"]
-        values = first_dense(first, inputs)
-        for i, layer in enumerate(others):
-            hidden = activation_function(activation)(values)
-            values = dense(layer, dropped(hidden, dropout, jax.random.fold_in(key, i)))
-        return values
+        return dense_with_dropout(params["layers"], inputs, activation, dropout, key)
 
     stages = dense_stack("layers", len(hidden) + 1, activation)
     of_rows, is_correct = (cross_entropy, is_argmax) if loss == "cross_entropy" else (half_squared_error, None)
     model = Model(init, compose(stages), of_rows, is_correct, stages, least_values=num_weights(hidden))
+    model = replace(model, targets="classes" if loss == "cross_entropy" else "numbers")
     return replace(model, stages=(), noisy_apply=noisy_apply) if dropout else model

@@ -1,6 +1,6 @@
-"""Models whose parameters are objects, such as equinox modules: trained, sent and saved as a dict of arrays by name.
+"""Convert parameters that are objects, such as equinox modules, to a dict of named arrays to train, send and save.
 
-A message has dicts, lists, tuples and arrays in it, and no classes: whoever receives it may not know them.
+Messages contain only dicts, lists, tuples and arrays, because the receiver may not know other classes.
 """
 
 from __future__ import annotations
@@ -9,31 +9,33 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from psgdsim import trees
-from psgdsim.errors import PsgdsimError, place
-from psgdsim.models.base import STATE, Model, Params, Stage, split_state
+from psgdsim.base import trees
+from psgdsim.base.errors import PsgdsimError, place
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Array, Key, Params, PyTree
+from psgdsim.models.base import STATE, Model, Stage, split_state
 
 _CONSTANTS = (bool, int, str, bytes)
 
 
 def plain(model: Model, input_shape: tuple[int, ...], num_outputs: int) -> Model:
-    """Return a model that does the same and whose parameters any message can carry.
+    """Return an equivalent model whose parameters can be sent in a message.
 
     Args:
-        model: its parameters are any pytree; what is neither an array nor a float in it, such as a function or the
-            width of a layer, is a constant.
-        input_shape: of one row.
-        num_outputs: as `Model.init` takes it.
+        model: a model whose parameters are any pytree. Leaves that are neither arrays nor floats, such as a function or
+            the width of a layer, are treated as constants.
+        input_shape: the shape of one sample.
+        num_outputs: as in `Model.init`.
 
     Returns:
-        The model itself, or one whose parameters are a dict by the names that `trees.named_leaves` gives.
+        The model itself, or one whose parameters are a dict keyed by the names from `trees.named_leaves`.
 
     Raises:
         ValueError: there are no parameters, or some that cannot be trained.
     """
-    forms: list[_Form] = []  # of the parameters, and of those of each stage
+    forms: list[_Form] = []  # of all parameters, then of each stage's
 
-    def start(key: Any) -> dict[str, Any]:
+    def start(key: Key) -> dict[str, Any]:
         params = model.init(key, input_shape, num_outputs)
         forms.extend([_Form(params), *(_Form(stage.own(params)) for stage in model.stages)])
         arrays = forms[0].arrays(params)
@@ -49,15 +51,15 @@ def plain(model: Model, input_shape: tuple[int, ...], num_outputs: int) -> Model
     if form.is_plain:
         return model
 
-    def init(key: Any, input_shape: tuple[int, ...], num_outputs: int) -> Params:
+    def init(key: Key, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         return form.arrays(model.init(key, input_shape, num_outputs))
 
-    def apply(params: Params, inputs: Any) -> Any:
+    def apply(params: Params, inputs: Array) -> Any:
         return model.apply(form.whole(params), inputs)
 
     noisy = model.noisy_apply
 
-    def noisy_apply(params: Params, inputs: Any, key: Any) -> Any:
+    def noisy_apply(params: Params, inputs: Array, key: Key) -> Any:
         return noisy and noisy(form.whole(params), inputs, key)
 
     stages = tuple(_stage(stage, form, part) for stage, part in zip(model.stages, parts, strict=True))
@@ -65,23 +67,18 @@ def plain(model: Model, input_shape: tuple[int, ...], num_outputs: int) -> Model
 
 
 def _traced(start: Callable[[Any], Any]) -> Any:
-    """Return the shapes of what a function makes of a key."""
-    import jax
-
+    """Return the shapes that a function of a random key returns."""
     try:
-        return jax.eval_shape(lambda: start(jax.random.key(0)))  # a key outside would start jax's backend
+        return jax.eval_shape(lambda: start(jax.random.key(0)))  # an untraced key would start jax's backend
     except (ValueError, PsgdsimError):
         raise
-    except Exception as error:  # whatever the user's own code raises
+    except Exception as error:  # user code can raise anything
         message = f"{type(error).__name__}: {error}".splitlines()[0]
         raise ValueError(f"init fails: {message}{place(error)}") from error
 
 
 def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Callable[[Any], Any]) -> Model:
-    """Return a model whose state is float32 arrays by name; parameters that lack them have the first state."""
-    import jax
-    import jax.numpy as jnp
-
+    """Return a model whose state is named float32 arrays; parameters without them use the initial state."""
     dtypes = {name: like.dtype for name, like in split_state(shapes)[1].items()}
     train: Any = model.stateful_apply
 
@@ -92,11 +89,11 @@ def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Cal
         state = state_in(params if dtypes.keys() <= params.keys() else start(jax.random.key(0)))
         return form.whole({**params, **{name: _as_type(state[name], dtype) for name, dtype in dtypes.items()}})
 
-    def init(key: Any, _input_shape: tuple[int, ...], _num_outputs: int) -> Params:
+    def init(key: Key, _input_shape: tuple[int, ...], _num_outputs: int) -> Params:
         trained, state = split_state(start(key))
         return trained | state_in(state) if model.has_shared_state else trained
 
-    def stateful_apply(params: Params, inputs: Any, key: Any) -> tuple[Any, Any]:
+    def stateful_apply(params: Params, inputs: Array, key: Key) -> tuple[Any, Any]:
         before = whole(params)
         outputs, state = train(before, inputs, key)
         return outputs, state_in(form.arrays({**before, STATE: state}))
@@ -111,25 +108,21 @@ def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Cal
 
 
 def _as_type(array: Any, dtype: Any) -> Any:
-    """Return floats in a type; a mean of equal counters may be a little below them."""
-    import jax.numpy as jnp
-
+    """Cast floats to a dtype; integers are rounded, as a mean of equal counters can fall slightly short."""
     return (array if jnp.issubdtype(dtype, jnp.floating) else jnp.round(array)).astype(dtype)
 
 
 class _Form:
-    """What parameters are but for the numbers in them.
+    """The structure and the constants of a parameter pytree, without its arrays.
 
     Args:
         params: any pytree.
 
     Attributes:
-        is_plain: whether they are dicts, lists, tuples and arrays anyway.
+        is_plain: whether the parameters already consist only of dicts, lists, tuples and arrays.
     """
 
     def __init__(self, params: Params) -> None:
-        import jax
-
         pairs = trees.named_leaves(params)
         self._structure = jax.tree.structure(params)
         self._constants = {i: leaf for i, (_, leaf) in enumerate(pairs) if _is_constant(leaf)}
@@ -138,16 +131,12 @@ class _Form:
         self.is_plain = not self._constants and _is_plain(params)
 
     def arrays(self, params: Params) -> dict[str, Any]:
-        """Return the arrays in parameters by name."""
-        import jax
-
+        """Return the arrays of `params` by name."""
         leaves = enumerate(jax.tree.leaves(params))
         return {self._names[i]: leaf for i, leaf in leaves if i not in self._constants}
 
     def whole(self, arrays: Mapping[str, Any]) -> Params:
-        """Return the parameters with these arrays."""
-        import jax
-
+        """Rebuild the parameters from named arrays."""
         leaves = [self._constants[i] if i in self._constants else arrays[name] for i, name in enumerate(self._names)]
         return jax.tree.unflatten(self._structure, leaves)
 
@@ -160,22 +149,22 @@ class _StageOfObject(Stage):
     part: _Form
 
     def own(self, params: Params) -> Params:
-        """Return its parameters."""
+        """Return this stage's parameters."""
         return self.part.arrays(super().own(self.form.whole(params)))
 
 
 def _stage(stage: Stage, form: _Form, part: _Form) -> Stage:
-    def apply(params: Params, inputs: Any) -> Any:
+    def apply(params: Params, inputs: Array) -> Any:
         return stage.apply(part.whole(params), inputs)
 
     return _StageOfObject(stage.path, apply, form, part)
 
 
-def _is_constant(leaf: Any) -> bool:
+def _is_constant(leaf: Array) -> bool:
     return isinstance(leaf, _CONSTANTS) or (callable(leaf) and not dataclasses.is_dataclass(leaf))
 
 
-def _is_plain(tree: Any) -> bool:
+def _is_plain(tree: PyTree) -> bool:
     if type(tree) is dict:
         return all(type(key) is str and _is_plain(child) for key, child in tree.items())
     if type(tree) in (list, tuple):
@@ -184,9 +173,7 @@ def _is_plain(tree: Any) -> bool:
 
 
 def _check(arrays: Mapping[str, Any]) -> None:
-    """Raise `ValueError` unless all can be trained."""
-    import jax.numpy as jnp
-
+    """Raise `ValueError` unless all arrays are trainable."""
     for name, leaf in arrays.items():
         if not hasattr(leaf, "dtype") and type(leaf) is not float:
             raise ValueError(

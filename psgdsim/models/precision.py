@@ -1,4 +1,4 @@
-"""Any model in bfloat16, or in mixed precision."""
+"""Run any model in bfloat16 or in mixed precision."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Literal, get_args
 
-from psgdsim.errors import nearest
-from psgdsim.models.base import STATE, Model, Params
+from psgdsim.base.errors import nearest
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.models.base import STATE, Model
 
 Precision = Literal["float32", "bfloat16", "mixed"]
 
@@ -16,7 +18,7 @@ def in_precision(model: Model, dtype: Precision) -> Model:
     """Return a float32 model in another precision; its outputs, its loss and its state stay in float32.
 
     Args:
-        model: one that computes in the type of its parameters and inputs.
+        model: a model that computes in the dtype of its parameters and inputs.
         dtype: `bfloat16` for parameters, gradients and arithmetic, which halves the bytes. `mixed` for the arithmetic
             alone: small steps are then not lost to rounding, and gradients are sent in float32.
 
@@ -27,6 +29,8 @@ def in_precision(model: Model, dtype: Precision) -> Model:
         raise ValueError(f"dtype: unknown precision {dtype!r}; {nearest(dtype, get_args(Precision))}")
     if dtype == "float32":
         return model
+    if model.prepare is not None:
+        raise ValueError("dtype: a PyTorch module computes in its own precision; use module.to(torch.bfloat16)")
 
     def halved(params: Params) -> Params:
         half = _cast(params, "bfloat16")
@@ -47,11 +51,9 @@ def in_precision(model: Model, dtype: Precision) -> Model:
     )
 
 
-def _cast(tree: Any, dtype: str) -> Any:
-    import jax
-    import jax.numpy as jnp
+def _cast(tree: PyTree, dtype: str) -> Any:
 
-    def cast(leaf: Any) -> Any:
+    def cast(leaf: Array) -> Any:
         return leaf.astype(dtype) if jnp.issubdtype(getattr(leaf, "dtype", int), jnp.floating) else leaf
 
     return jax.tree.map(cast, tree)

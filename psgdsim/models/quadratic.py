@@ -1,16 +1,15 @@
-"""A quadratic bowl with known optimum and known noise: the model that tests can solve by hand."""
+"""A quadratic with a known optimum and known noise, which tests can solve analytically."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 from pydantic import Field
 
-from psgdsim.errors import ScenarioError
-from psgdsim.models.base import Model, Params, register_model
-
-if TYPE_CHECKING:
-    import jax
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Params
+from psgdsim.models.base import Model, register_model
 
 Finite = Annotated[float, Field(allow_inf_nan=False)]
 Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]
@@ -20,7 +19,7 @@ NOISE_SEED = 0
 """Seed of the noise; fixed, so that sample i has the same noise in every run."""
 
 MAX_DRAWN = 2**22
-"""So many numbers of noise are in memory at once; those of more rows are drawn again for the gradient."""
+"""The maximum number of noise values in memory at once; larger batches redraw theirs for the gradient."""
 
 
 @register_model("quadratic")
@@ -34,13 +33,13 @@ def quadratic(
     """Minimise a quadratic with a known optimum and known gradient noise; needs `data: {kind: none}`.
 
     The loss of sample i is 0.5 (w - w*)^T diag(a) (w - w*) + noise <z_i, w - w*>, with z_i standard normal and derived
-    from the sample's id. So the gradient of a batch is a (w - w*) + noise mean(z_i), with a standard deviation of noise
-    / sqrt(rows) per coordinate. The stationary variance of SGD with learning rate eta is eta noise^2 / (rows a (2 - eta
-    a)). The loss of a sample may be negative. The only parameter is `{"weight": (dim,)}`, in float32.
+    from the sample's id. So the gradient of a batch of B samples is a (w - w*) + noise mean(z_i), with a standard
+    deviation of noise / sqrt(B) per coordinate. The stationary variance of SGD with learning rate eta is eta noise^2 /
+    (B a (2 - eta a)). The loss of a sample may be negative. The only parameter is `{"weight": (dim,)}`, in float32.
 
     Note:
         Over m samples, the minimum is at w* - noise mean(z) / a, about noise / (a sqrt(m)) from w* per coordinate.
-        Evaluations leave the noise out where rows times `dim` exceed 2^28, because its mean is negligible there.
+        Evaluations omit the noise if m times `dim` exceeds 2^28, because its mean is then negligible.
 
     Args:
         dim: number of parameters.
@@ -55,21 +54,15 @@ def quadratic(
     )
 
     def init(_key: jax.Array, input_shape: tuple[int, ...], _num_outputs: int) -> Params:
-        import jax.numpy as jnp
-
         if input_shape != ():
-            raise ScenarioError(f"model 'quadratic' needs data 'none'; got rows of shape {input_shape}")
+            raise ScenarioError(f"model 'quadratic' needs data 'none'; got samples of shape {input_shape}")
         return {"weight": jnp.broadcast_to(jnp.asarray(first, "float32"), (dim,))}
 
     def offset_of(params: Params) -> jax.Array:
-        import jax.numpy as jnp
-
         offset: jax.Array = params["weight"] - jnp.asarray(goal, "float32")
         return offset
 
     def bowl(offset: jax.Array) -> jax.Array:
-        import jax.numpy as jnp
-
         return 0.5 * jnp.sum(jnp.asarray(a, "float32") * offset**2)
 
     def apply(params: Params, inputs: jax.Array) -> jax.Array:
@@ -81,12 +74,14 @@ def quadratic(
         apply,
         loss=lambda outputs, _targets: outputs,
         expected_loss=lambda params: bowl(offset_of(params)),
+        min_loss=lambda _inputs, _targets: 0.0,
         least_values=dim,
+        targets="none",
     )
 
 
 def _per_coordinate(name: str, value: float | tuple[float, ...], dim: int) -> float | tuple[float, ...]:
-    """Return a number, or as many numbers as there are coordinates."""
+    """Validate and return a single number, or one number per coordinate."""
     if isinstance(value, int | float):
         return value
     if len(value) != dim:
@@ -95,10 +90,7 @@ def _per_coordinate(name: str, value: float | tuple[float, ...], dim: int) -> fl
 
 
 def _tilt(ids: jax.Array, offset: jax.Array, noise: float) -> jax.Array:
-    """Return noise * <z_i, offset> for each sample id i, `(rows,)`."""
-    import jax
-    import jax.numpy as jnp
-
+    """Return noise * <z_i, offset> for each sample id i, `(samples,)`."""
     if noise == 0:
         return jnp.zeros(ids.shape, "float32")
     root = jax.random.key(NOISE_SEED)

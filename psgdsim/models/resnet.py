@@ -6,25 +6,25 @@ import math
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
 
-from psgdsim.models.base import STATE, Model, Params, Stage, StateKept, compose, register_model
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Params
+from psgdsim.models.base import STATE, Model, Stage, StateKept, compose, register_model
+from psgdsim.models.fast_layers import group_norm
 from psgdsim.models.layers import Width, convolve, cross_entropy, dense, image_shape, init_layer, is_argmax
 from psgdsim.models.precision import Precision, in_precision
 
-if TYPE_CHECKING:
-    import jax
-
 EPSILON: Final = 1e-5
-"""Added to a variance before its root is taken."""
+"""Added to the variance for numerical stability."""
 
 MOMENTUM: Final = 0.9
-"""Share of the running statistics that a batch leaves."""
+"""The decay of the running statistics per batch."""
 
 STATE_BATCHES: Final = 100
-"""After so many batches, 3e-5 of the first statistics is left."""
+"""After this many batches, the initial statistics have a weight of 3e-5."""
 
 
 @register_model("resnet")
@@ -38,25 +38,25 @@ def resnet(
 ) -> Model:
     """Classify images with a residual network, as those for CIFAR-10.
 
-    A convolution, three groups of (depth - 2) / 6 blocks with `width`, 2 `width` and 4 `width` channels, where the
-    second and third halve height and width, the mean over all pixels, and a dense layer. A block adds two convolutions
-    of 3 x 3 to its input. With depth 20 and 10 classes there are 0.27 million parameters.
+    The network has a convolution, three groups of (depth - 2) / 6 blocks, global average pooling, and a dense layer.
+    The groups have `width`, 2 `width` and 4 `width` channels; the second and third halve height and width. A block adds
+    the result of two 3 x 3 convolutions to its input. With depth 20 and 10 classes there are 0.27 million parameters.
 
     Source: He et al., "Deep Residual Learning for Image Recognition", CVPR 2016, arXiv 1512.03385, section 4.2.
 
     Note:
-        Group normalisation (Wu and He, arXiv 1803.08494) is the default: statistics of a batch differ
-        between workers, which spoils training on unlike data (Hsieh et al., arXiv 1910.00189). Where the shape
-        changes, the input is strided and padded with zeros, as in the paper's option A.
+        Group normalisation (Wu and He, arXiv 1803.08494) is the default, because batch statistics differ between
+        workers, which harms training on non-IID data (Hsieh et al., arXiv 1910.00189). Where the shape changes, the
+        input is strided and padded with zeros, as in the paper's option A.
 
     Args:
         depth: layers with weights, 6 n + 2: 8, 14, 20, 32, 44, 56, 110, ...
         width: channels of the first blocks; a multiple of `groups`.
-        groups: into how many groups channels are normalised.
-        norm: `group`, over some channels of each image; `batch`, over each channel of a worker's rows.
-        state: of `batch`. `recomputed`, statistics are not sent, and each evaluation finds them anew from training
-            rows; `shared`, running means travel with the parameters, and are averaged whenever the strategy averages;
-            `auto`, as the strategy says.
+        groups: number of channel groups in group normalisation.
+        norm: `group` normalises groups of channels per image; `batch` normalises each channel over a worker's batch.
+        state: how `batch` handles its statistics. `recomputed`: they are not sent, and each evaluation recomputes them
+            from training samples. `shared`: running means are sent with the parameters and averaged whenever the
+            strategy averages. `auto`: the strategy decides.
         dtype: type of the parameters and of the arithmetic; `mixed` keeps float32 parameters and computes in bfloat16.
     """
     if depth % 6 != 2:
@@ -67,8 +67,6 @@ def resnet(
     strides = [2 if i and widths[i] > widths[i - 1] else 1 for i in range(len(widths))]
 
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
-        import jax
-
         *_, channels = image_shape("resnet", input_shape)
         keys = jax.random.split(key, len(widths) + 2)
         return {
@@ -83,7 +81,7 @@ def resnet(
             "last": init_layer(keys[-1], (widths[-1], num_outputs)),
         }
 
-    stages = _stages(strides, partial(_by_groups, groups))
+    stages = _stages(strides, partial(group_norm, groups=groups, epsilon=EPSILON))
     least_values = 18 * sum(w * w for w in widths[1:])
     model = Model(init, compose(stages), cross_entropy, is_argmax, stages, least_values=least_values, state=state)
     return in_precision(model if norm == "group" else _with_batch_norm(model, strides), dtype)
@@ -95,13 +93,9 @@ def _stages(strides: list[int], normalise: Callable[[jax.Array], jax.Array]) -> 
         return normalise(values.astype("float32")).astype(values.dtype) * layer["scale"] + layer["bias"]
 
     def first(layer: dict[str, Any], images: jax.Array) -> jax.Array:
-        import jax
-
         return jax.nn.relu(normalised(layer, images if images.ndim == 4 else images[..., None], 1))
 
     def block(stride: int, layers: list[dict[str, Any]], images: jax.Array) -> jax.Array:
-        import jax
-
         inner = jax.nn.relu(normalised(layers[0], images, stride))
         return jax.nn.relu(_shortcut(images, stride) + normalised(layers[1], inner, 1))
 
@@ -113,7 +107,7 @@ def _stages(strides: list[int], normalise: Callable[[jax.Array], jax.Array]) -> 
 
 
 def _with_batch_norm(model: Model, strides: list[int]) -> Model:
-    """Return the network with a running mean and variance for each convolution, in the order in which they are used."""
+    """Return the network with a running mean and variance for each convolution, in order of use."""
 
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         params = model.init(key, input_shape, num_outputs)
@@ -138,28 +132,13 @@ def _with_batch_norm(model: Model, strides: list[int]) -> Model:
 
 
 def _init_convolution(key: jax.Array, inputs: int, outputs: int) -> dict[str, jax.Array]:
-    """Return a window of 3 x 3 with weights as He et al. draw them (arXiv 1502.01852), and what scales its output."""
-    import jax
-    import jax.numpy as jnp
-
+    """Return a 3 x 3 convolution with He initialization (arXiv 1502.01852), and its output scale and bias."""
     weight = jax.random.normal(key, (3, 3, inputs, outputs)) * math.sqrt(2 / (9 * outputs))
     return {"weight": weight, "scale": jnp.ones(outputs), "bias": jnp.zeros(outputs)}
 
 
-def _by_groups(groups: int, values: jax.Array) -> jax.Array:
-    """Bring each group of channels of an image to mean 0 and variance 1."""
-    import jax
-
-    grouped = values.reshape(len(values), -1, groups, values.shape[-1] // groups)
-    centred = grouped - grouped.mean(axis=(1, 3), keepdims=True)
-    unit = centred * jax.lax.rsqrt((centred**2).mean(axis=(1, 3), keepdims=True) + EPSILON)
-    return unit.reshape(values.shape)
-
-
 def _shortcut(images: jax.Array, stride: int) -> jax.Array:
     """Return a block's input in the shape of its output."""
-    import jax.numpy as jnp
-
     if stride == 1:
         return images
     channels = images.shape[-1]

@@ -1,26 +1,28 @@
-"""A decoder-only language model, in the manner of GPT-2."""
+"""A decoder-only language model in the style of GPT-2."""
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from functools import partial
+from typing import Annotated, Any, Final
 
 from pydantic import Field
 
-from psgdsim.errors import ScenarioError
-from psgdsim.models.base import Model, Params, register_model
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Key, Params
+from psgdsim.models.base import Model, register_model
+from psgdsim.models.fast_layers import causal_attention, product
+from psgdsim.models.gpt2 import from_gpt2
 from psgdsim.models.layers import Dropout, dropped, share_right, token_loss
 from psgdsim.models.precision import Precision, in_precision
 
-if TYPE_CHECKING:
-    import jax
-
 SPREAD: Final = 0.02
-"""The standard deviation of the first weights."""
+"""The standard deviation of the initial weights."""
 
 EPSILON: Final = 1e-5
-"""Added to a variance before its root is taken."""
+"""Added to the variance for numerical stability."""
 
 
 @register_model("transformer")
@@ -30,22 +32,26 @@ def transformer(
     heads: Annotated[int, Field(ge=1, le=1024)] = 4,
     dtype: Precision = "float32",
     dropout: Dropout = 0.0,
+    *,
+    biases: bool = False,
 ) -> Model:
     """Predict each token of a text from those before it; needs `data: {kind: text}`.
 
-    A decoder like GPT-2: learned positions, `depth` blocks of causal attention and a perceptron four times as wide
-    (GELU) with layer normalisation before each, and an output that shares the embedding's weights. The loss
-    of a row is the mean over its tokens [nat]; `test_accuracy` is the share of tokens that are predicted right. There
-    are about 12 depth width^2 parameters besides the embeddings.
+    A decoder like GPT-2: learned position embeddings, `depth` blocks of causal attention and an MLP four times as wide
+    (GELU) with layer normalisation before each, and an output layer tied to the embedding. The loss of a sample is the
+    mean over its tokens [nat]; `test_accuracy` is the fraction of correctly predicted tokens. There are about 12 depth
+    width^2 parameters besides the embeddings.
 
     Source: Radford et al., "Language Models are Unsupervised Multitask Learners", OpenAI 2019.
 
     Args:
-        width: values per token between blocks; a multiple of `heads`.
+        width: embedding dimension; a multiple of `heads`.
         depth: number of blocks.
         heads: attention heads per block.
         dtype: type of the parameters and of the arithmetic; `mixed` keeps float32 parameters and computes in bfloat16.
-        dropout: share of what the embedding and each half of a block add that is set to 0 in training.
+        dropout: dropout rate on the embedding and on the output of each attention and MLP layer.
+        biases: whether the attention and the MLP's output have biases, as in GPT-2; `weights` then loads its
+            checkpoints.
     """
     if width % heads:
         raise ValueError(f"width: expected a multiple of heads, {heads}; got {width}")
@@ -53,12 +59,9 @@ def transformer(
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         if len(input_shape) != 1:
             raise ScenarioError(f"model 'transformer' needs rows of tokens, as data 'text' has; got {input_shape}")
-        return _Start(key, width, depth).params(input_shape[0], num_outputs)
+        return _Start(key, width, depth, biases).params(input_shape[0], num_outputs)
 
-    def apply(params: Params, inputs: jax.Array, key: Any = None) -> jax.Array:
-        import jax
-        import jax.numpy as jnp
-
+    def apply(params: Params, inputs: jax.Array, key: Key = None) -> jax.Array:
         if not jnp.issubdtype(inputs.dtype, jnp.integer):
             raise ScenarioError(f"model 'transformer' needs rows of tokens, as data 'text' has; got {inputs.dtype}")
 
@@ -69,8 +72,7 @@ def transformer(
         for i, block in enumerate(params["blocks"]):
             values = values + kept(_attend(block["attention"], values, heads), 2 * i + 1)
             values = values + kept(_perceive(block["perceptron"], values), 2 * i + 2)
-        logits: jax.Array = _normalised(params["norm"], values) @ params["tokens"].T
-        return logits
+        return product(_normalised(params["norm"], values), params["tokens"].T)
 
     model = Model(
         init,
@@ -80,20 +82,22 @@ def transformer(
         least_values=12 * depth * width**2,
         is_language=True,
         noisy_apply=apply if dropout else None,
+        translate=partial(from_gpt2, {"width": width, "depth": depth, "heads": heads}),
     )
     return in_precision(model, dtype)
 
 
 @dataclass(frozen=True)
 class _Start:
-    """The first parameters of a model; each array has a key of its own."""
+    """The parameter initializer; each array uses its own random key."""
 
-    key: Any
+    key: Key
     width: int
     depth: int
+    has_biases: bool
 
     def params(self, context: int, num_tokens: int) -> dict[str, Any]:
-        """Return them all."""
+        """Return the initial parameters."""
         return {
             "tokens": self._draw(0, num_tokens, self.width),
             "positions": self._draw(1, context, self.width),
@@ -102,39 +106,35 @@ class _Start:
         }
 
     def _block(self, place: int) -> dict[str, Any]:
-        import jax.numpy as jnp
-
-        width, share = self.width, 1 / math.sqrt(2 * self.depth)  # all blocks together add as much as a single one
+        width, share = self.width, 1 / math.sqrt(2 * self.depth)  # keeps the blocks' total variance constant
         return {
             "attention": {
                 "norm": self._norm(),
                 "inputs": self._draw(place, width, 3 * width),
                 "outputs": self._draw(place + 1, width, width, scale=share),
+                **self._biases(input_bias=3 * width, output_bias=width),
             },
             "perceptron": {
                 "norm": self._norm(),
                 "inputs": self._draw(place + 2, width, 4 * width),
                 "bias": jnp.zeros(4 * width),
                 "outputs": self._draw(place + 3, 4 * width, width, scale=share),
+                **self._biases(output_bias=width),
             },
         }
 
-    def _norm(self) -> dict[str, Any]:
-        import jax.numpy as jnp
+    def _biases(self, **widths: int) -> dict[str, Any]:
+        return {name: jnp.zeros(width) for name, width in widths.items() if self.has_biases}
 
+    def _norm(self) -> dict[str, Any]:
         return {"scale": jnp.ones(self.width), "shift": jnp.zeros(self.width)}
 
     def _draw(self, place: int, *shape: int, scale: float = 1.0) -> Any:
-        import jax
-
         return SPREAD * scale * jax.random.normal(jax.random.fold_in(self.key, place), shape)
 
 
 def _normalised(norm: dict[str, Any], values: jax.Array) -> jax.Array:
-    """Return each token's values with mean 0 and variance 1, scaled and shifted; computed in float32."""
-    import jax
-    import jax.numpy as jnp
-
+    """Apply layer normalisation to each token, computed in float32."""
     exact = values.astype(jnp.float32)
     centred = exact - exact.mean(axis=-1, keepdims=True)
     unit = centred * jax.lax.rsqrt(jnp.square(centred).mean(axis=-1, keepdims=True) + EPSILON)
@@ -143,25 +143,16 @@ def _normalised(norm: dict[str, Any], values: jax.Array) -> jax.Array:
 
 
 def _attend(layer: dict[str, Any], values: jax.Array, heads: int) -> jax.Array:
-    """Return what each token takes over from those before it and itself."""
-    import jax
-    import jax.numpy as jnp
-
-    rows, length, width = values.shape
-    mixed = _normalised(layer["norm"], values) @ layer["inputs"]
-    queries, keys, contents = jnp.moveaxis(mixed.reshape(rows, length, 3, heads, width // heads), 2, 0)
-    scores = jnp.einsum("rqhd,rkhd->rhqk", queries, keys).astype(jnp.float32) / math.sqrt(width // heads)
-    scores = jnp.where(jnp.tril(jnp.ones((length, length), bool)), scores, -jnp.inf)
-    weights = jax.nn.softmax(scores).astype(values.dtype)
-    taken = jnp.einsum("rhqk,rkhd->rqhd", weights, contents).reshape(rows, length, width)
-    outputs: jax.Array = taken @ layer["outputs"]
-    return outputs
+    """Apply causal multi-head self-attention."""
+    mixed = _biased(product(_normalised(layer["norm"], values), layer["inputs"]), layer.get("input_bias"))
+    return _biased(product(causal_attention(mixed, heads), layer["outputs"]), layer.get("output_bias"))
 
 
 def _perceive(layer: dict[str, Any], values: jax.Array) -> jax.Array:
-    """Return what the perceptron makes of each token."""
-    import jax
+    """Apply the block's MLP to each token."""
+    hidden = jax.nn.gelu(product(_normalised(layer["norm"], values), layer["inputs"]) + layer["bias"])
+    return _biased(product(hidden, layer["outputs"]), layer.get("output_bias"))
 
-    hidden = jax.nn.gelu(_normalised(layer["norm"], values) @ layer["inputs"] + layer["bias"])
-    outputs: jax.Array = hidden @ layer["outputs"]
-    return outputs
+
+def _biased(values: jax.Array, bias: jax.Array | None) -> jax.Array:
+    return values if bias is None else values + bias

@@ -1,1 +1,4 @@
-"""Real mode: the same programs as operating-system processes that talk TCP."""
+"""Real mode: the same programs as operating-system processes that communicate over TCP.
+
+Begin with `coordinator.run` and `worker.main`.
+"""

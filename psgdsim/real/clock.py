@@ -6,7 +6,7 @@ import time
 
 
 class Clock:
-    """A clock that stands still until it is started, and while it is held; it never goes back."""
+    """A monotonic clock that can be paused; it does not run until it is started."""
 
     def __init__(self) -> None:
         self._offset: float | None = None
@@ -23,11 +23,11 @@ class Clock:
         self._offset, self._held_at = time.monotonic() - at, None
 
     def hold(self) -> None:
-        """Stand still."""
+        """Pause the clock."""
         self._held_at = self()
 
     def release(self, pause: float) -> None:
-        """Go on.
+        """Resume the clock.
 
         Args:
             pause: how much of the time since `hold` does not count [s].

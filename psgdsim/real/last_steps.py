@@ -1,28 +1,29 @@
-"""What ranks save by themselves when a run ends before its time, and the checkpoint that is made of it.
+"""The states that ranks save on their own when a run is interrupted, and the checkpoint built from them.
 
-Without the coordinator, ranks cannot agree on a step. So each saves its last few, and whoever resumes the run takes the
-last one that all of them have.
+Without the coordinator, ranks cannot agree on a step. So each saves its last few steps, and a resumed run starts from
+the latest step that all ranks have.
 """
 
 from __future__ import annotations
 
 import contextlib
 import copy
-import fcntl
 import os
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim import run_states, trees
-from psgdsim.errors import CheckpointError
-from psgdsim.outlines import filled, outline
-from psgdsim.real import parent
-from psgdsim.run_states import RunState
-from psgdsim.trace import RankLog, plain_rows
-from psgdsim.whole_files import write_whole
+from psgdsim.base import trees
+from psgdsim.base.errors import CheckpointError
+from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.treedef import filled, outline
+from psgdsim.base.log import logger
+from psgdsim.core import run_checkpoints
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.trace import RankLog, plain_rows
+from psgdsim.real.launchers import lifetime
 
 MAX_STEPS: Final = 32
 MAX_NBYTES: Final = 2**24
@@ -30,25 +31,25 @@ MAX_NBYTES: Final = 2**24
 
 
 class LastSteps:
-    """The last states of one rank; arrays never change, so that they cost no copy.
+    """The last states of one rank; arrays are immutable, so no copy is needed.
 
     Args:
         folder: the run folder.
         run_id: tells this attempt from others in the same folder.
-        num_ranks: how many ranks a checkpoint has.
+        num_ranks: how many ranks a checkpoint has; None if any of them suffice.
         log: the rank's.
 
     Attributes:
         evals: the rows of the evaluations that this rank has made.
     """
 
-    def __init__(self, folder: Path, run_id: str, num_ranks: int, log: RankLog) -> None:
+    def __init__(self, folder: Path, run_id: str, num_ranks: int | None, log: RankLog) -> None:
         self._folder, self._run_id, self._num_ranks, self._log = folder, run_id, num_ranks, log
         self._held: deque[tuple[int, Any]] = deque()
         self.evals: list[dict[str, Any]] = []
 
     def hold(self, step: int, state: Any) -> None:
-        """Hold what the rank has after a step, and let go of the oldest."""
+        """Keep the rank's state after a step, and drop the oldest one."""
         plain, leaves = outline(state)  # the program may change its containers
         if not self._held:
             fitting = MAX_NBYTES // max(1, sum(leaf.size * leaf.dtype.itemsize for leaf in leaves))
@@ -59,11 +60,13 @@ class LastSteps:
 
     @contextlib.asynccontextmanager
     async def guarded(self) -> AsyncIterator[None]:
-        """Save unless a block comes to its end: after an error, when it is cancelled, or before the process ends."""
+        """Save if a block is interrupted: by an error, by cancellation, or by the end of the process."""
+        import fcntl  # not on Windows, where this module is still imported
+
         with _opened(self._folder) as handle:
             with contextlib.suppress(OSError):  # not every file system has locks
                 fcntl.flock(handle, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            async with parent.last_will(self._save):
+            async with lifetime.last_will(self._save):
                 yield
 
     def _save(self) -> None:
@@ -75,36 +78,37 @@ class LastSteps:
         }
         who = {"run_id": self._run_id, "rank": self._log.rank, "num_ranks": self._num_ranks}
         content = {**who, "steps": steps, "rows": plain_rows(self._log.rows, trees.numbers), "evals": self.evals}
-        path = self._folder / run_states.FOLDER / f"rank-{self._log.rank}.safetensors"
+        path = self._folder / run_checkpoints.FOLDER / f"rank-{self._log.rank}.safetensors"
         with contextlib.suppress(OSError, CheckpointError):  # must not hide why the run ends; checkpoints remain
             path.parent.mkdir(exist_ok=True)
-            write_whole(path, lambda file: file.write(run_states.dumps(content)))
+            write_whole(path, lambda file: file.write(run_checkpoints.dumps(content)))
 
 
-def gather(folder: Path, before: RunState | None, say: Callable[[str], None]) -> tuple[RunState | None, int]:
+def gather(folder: Path, before: RunState | None) -> tuple[RunState | None, int]:
     """Make a checkpoint of what the ranks have saved, if all have a step after the last one; remove their files.
 
     Args:
         folder: the run folder.
         before: its last checkpoint, if any.
-        say: told of files that are damaged.
 
     Returns:
         The last checkpoint now, and the last step that any of these ranks has ended, or 0.
     """
     _wait_for_ranks(folder)
-    paths, ranks = sorted((folder / run_states.FOLDER).glob("rank-*.safetensors")), []
+    paths, ranks = sorted((folder / run_checkpoints.FOLDER).glob("rank-*.safetensors")), []
     for path in paths:
         try:
-            ranks.append(run_states.read(path))
+            ranks.append(run_checkpoints.read(path))
         except CheckpointError as error:
-            say(f"{error}; the last checkpoint is used")
+            logger.info(f"{error}; the last checkpoint is used")
+    ranks = [rank for rank in ranks if rank["num_ranks"] is not None or rank["steps"]]  # without waiting workers
     state, step = before, _last_of_all(ranks)
     since, evals = (0, []) if before is None else (before.step, before.evals)
     if step > since:
-        evals = evals + [row for rank in ranks for row in rank["evals"] if since < row["step"] <= step]
+        first = 0 if before is None else since + 1
+        evals = evals + [row for rank in ranks for row in rank["evals"] if first <= row["step"] <= step]
         state = RunState(step, {rank["rank"]: _as_after(step, rank) for rank in ranks}, evals)
-        run_states.save(folder, state, len(run_states.saved_steps(folder)) + 1)
+        run_checkpoints.save(folder, state, len(run_checkpoints.saved_steps(folder)) + 1)
     for path in paths:
         path.unlink()
     return state, max((step for rank in ranks for step in rank["steps"]), default=0)
@@ -112,13 +116,13 @@ def gather(folder: Path, before: RunState | None, say: Callable[[str], None]) ->
 
 def _last_of_all(ranks: Sequence[Any]) -> int:
     """Return the last step that all ranks of one attempt have saved; 0 if there is none."""
-    if len({rank["run_id"] for rank in ranks}) != 1 or len(ranks) != ranks[0]["num_ranks"]:
+    if len({rank["run_id"] for rank in ranks}) != 1 or ranks[0]["num_ranks"] not in (len(ranks), None):
         return 0
     return int(max(set.intersection(*(set(rank["steps"]) for rank in ranks)), default=0))
 
 
 def _as_after(step: int, rank: Any) -> dict[str, Any]:
-    """Return what a rank would have sent the coordinator after a step."""
+    """Return the state that a rank would have sent to the coordinator after a step."""
     held = rank["steps"][step]
     rows = [row for row in rank["rows"] if row["step"] < step] + held["log"]["rows"]
     return {"step": step, "state": held["state"], "log": {**held["log"], "rows": rows}}
@@ -126,7 +130,9 @@ def _as_after(step: int, rank: Any) -> dict[str, Any]:
 
 def _wait_for_ranks(folder: Path) -> None:
     """Wait for ranks that are still saving."""
-    end = time.monotonic() + parent.LAST_WILL_TIMEOUT
+    import fcntl
+
+    end = time.monotonic() + lifetime.LAST_WILL_TIMEOUT
     with contextlib.suppress(OSError), _opened(folder) as handle:
         while time.monotonic() < end:
             with contextlib.suppress(BlockingIOError):

@@ -1,4 +1,4 @@
-"""What compute-time models ask of the task and of the machine, before a run."""
+"""Measurements of the task and the machine that compute-time models need before a run."""
 
 from __future__ import annotations
 
@@ -6,13 +6,15 @@ import statistics
 from collections.abc import Callable
 from typing import Any
 
-from psgdsim.compute_times import ComputeTime
-from psgdsim.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.units import TIME
+from psgdsim.core.compute_times import ComputeTime
+from psgdsim.core.task import Task
+from psgdsim.models.fast_layers import as_defined
 from psgdsim.scenario.families import FAMILIES
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import read_spec
-from psgdsim.task import Task
-from psgdsim.units import TIME
 
 Clock = Callable[[], float]
 
@@ -22,8 +24,8 @@ class TaskOnThisMachine:
 
     Args:
         task: what is trained.
-        rows: of the batch.
-        clock: a clock that runs steadily [s], or None where there is none.
+        rows: the batch size.
+        clock: a monotonic clock [s], or None if there is none.
     """
 
     def __init__(self, task: Task, rows: int, clock: Clock | None) -> None:
@@ -31,9 +33,9 @@ class TaskOnThisMachine:
 
     def flops(self) -> float:
         """Return the floating-point operations by XLA's cost analysis, before its optimizations."""
-        import jax
-
         task, data = self._task, self._task.dataset
+        if task.model.is_opaque:
+            raise ScenarioError("compute: XLA cannot count the operations of a PyTorch model; use measured or constant")
         shape_of: Any = jax.ShapeDtypeStruct
         inputs, targets = (
             shape_of((self._rows, *rows.shape[1:]), rows.dtype) for rows in (data.train_inputs, data.train_targets)
@@ -44,14 +46,14 @@ class TaskOnThisMachine:
         def mean_loss(params: Any, inputs: Any, targets: Any) -> Any:
             return task.model.loss(task.model.apply(params, inputs), targets).mean()
 
-        lowered: Any = jax.jit(jax.value_and_grad(mean_loss)).lower(params, inputs, targets)
+        gradient, held = jax.value_and_grad(mean_loss), task.model.held
+        function, first = (gradient, ()) if held is None else (held.lifted(gradient), (held.shapes,))
+        with as_defined():
+            lowered: Any = jax.jit(function).lower(*first, params, inputs, targets)
         return float(lowered.cost_analysis().get("flops", 0.0))
 
     def seconds(self, repeats: int) -> float:
         """Return the median time of the kernel that ranks run; one call before the first compiles it."""
-        import jax
-        import numpy as np
-
         if self._clock is None:
             raise ScenarioError("compute: measured times need a clock; start the scenario with psgdsim.run")
         finish: Any = jax.block_until_ready

@@ -1,4 +1,4 @@
-"""Every registered part with its parameters, as rows for people and for programs."""
+"""The catalogue of registered parts and their parameters, as rows for display and for programs."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from psgdsim.errors import ScenarioError, nearest
-from psgdsim.registry import Part
+from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.registry import Part
 from psgdsim.scenario.examples import examples, question
 from psgdsim.scenario.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.json_schema import parameters_schema
@@ -15,8 +15,13 @@ from psgdsim.scenario.spec import FAMILY_KEY
 
 SCENARIOS: Final = "scenarios"
 
+FAMILY_OF_KEY: Final = {"data": "datasets"} | {
+    family.name.replace(" ", "_"): plural for plural, family in FAMILIES.items()
+}
+"""The family for each scenario key, such as `strategy`."""
+
 _ABSURD = 10_000
-"""From here on a largest value is there to refuse mistakes early, and does not help to choose one."""
+"""An upper bound this large is only a sanity check, so it is not shown."""
 
 _NAMES = {
     "integer": "int",
@@ -35,10 +40,10 @@ class ParameterRow:
 
     Attributes:
         name: its key.
-        type: what may be written there, in words.
+        type: the accepted values, in words.
         is_required: whether it has no default.
-        default: the default as one would write it; None for required ones too.
-        help: one line.
+        default: the default as written in a scenario; also None if the parameter is required.
+        help: a one-line description.
     """
 
     name: str
@@ -55,9 +60,9 @@ class PartRow:
     Attributes:
         family: the family's name in `FAMILIES`.
         kind: the part's name.
-        summary: one line.
-        description: how it works, its wire size and its source, as far as its docstring has them.
-        module: where it is defined; of a scenario, its file.
+        summary: a one-line description.
+        description: how it works, its wire size and its source, if its docstring gives them.
+        module: the module that defines it; for a scenario, its file.
         parameters: its parameters in order.
     """
 
@@ -73,20 +78,26 @@ def catalogue(names: Iterable[str] = ()) -> list[PartRow]:
     """Return the parts of some families, single parts, or all parts.
 
     Args:
-        names: names in `FAMILIES`, or of parts, none for all parts; `scenarios` for those that come with psgdsim.
+        names: names of families (see `FAMILIES`) or of parts; empty for all parts. `scenarios` selects the bundled
+            scenarios.
 
     Raises:
         ScenarioError: there is no such family or part.
     """
     import_installed_plugins()
     rows = []
-    for name in names or FAMILIES:
+    for name in [FAMILY_OF_KEY.get(each, each) for each in names] or FAMILIES:
         if name == SCENARIOS:
             rows += [PartRow(name, each, question(file), "", str(file), ()) for each, file in examples().items()]
             continue
         found = [(family, part) for family, parts in FAMILIES.items() for part in parts if name in (family, part.name)]
         if not found:
-            known = [SCENARIOS, *FAMILIES, *(part.name for parts in FAMILIES.values() for part in parts)]
+            known = [
+                SCENARIOS,
+                *FAMILIES,
+                *FAMILY_OF_KEY,
+                *(part.name for parts in FAMILIES.values() for part in parts),
+            ]
             raise ScenarioError(f"nothing is called {name!r}; {nearest(name, known)}")
         rows += [_part_row(family, part) for family, part in found]
     return rows
@@ -103,7 +114,7 @@ def _part_row(family: str, part: Part) -> PartRow:
 
 
 def type_text(schema: dict[str, Any]) -> str:
-    """Return the JSON schema of a value in words.
+    """Describe a value's JSON schema in words.
 
     Example:
         >>> type_text({"anyOf": [{"type": "number", "exclusiveMinimum": 0}, {"type": "null"}]})
@@ -125,7 +136,7 @@ def type_text(schema: dict[str, Any]) -> str:
 
 
 def _range(schema: dict[str, Any]) -> str:
-    """Return the bounds of a number; not those that only keep absurd sizes out."""
+    """Describe the bounds of a number, omitting those that are only sanity checks."""
     low, high = schema.get("minimum"), schema.get("maximum")
     above, below = schema.get("exclusiveMinimum"), schema.get("exclusiveMaximum")
     high = None if high is not None and high >= _ABSURD else high

@@ -1,14 +1,16 @@
-"""The kinds of changes that are built in."""
+"""The built-in kinds of network changes."""
 
 from __future__ import annotations
 
 import functools
 import math
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Literal
 
 from pydantic import Field
 
+from psgdsim.base.lazy import np
+from psgdsim.base.units import Bandwidth, Duration, Size, since
 from psgdsim.scenario.changes import (
     AS_USUAL,
     Background,
@@ -21,10 +23,6 @@ from psgdsim.scenario.changes import (
     register_change,
 )
 from psgdsim.scenario.link_rows import MAX_PATH, LinkRow, Rows, read_rows
-from psgdsim.units import Bandwidth, Duration, Size, since
-
-if TYPE_CHECKING:
-    import numpy as np
 
 Pattern = Annotated[str, Field(min_length=1, max_length=200)]
 Patterns = Pattern | Annotated[tuple[Pattern, ...], Field(min_length=1, max_length=10_000)]
@@ -76,7 +74,7 @@ def bandwidth_trace(
 ) -> Change:
     """Change the bandwidth of links at given times.
 
-    From the time of a row on, its links have its bandwidth; 0 stops them. Before its first row, a link has the
+    Each row sets the bandwidth of its links from its time onwards; 0 stops them. Before its first row, a link has the
     bandwidth of the topology.
 
     Args:
@@ -227,9 +225,9 @@ def background(
     at: Duration = 0.0,
     until: Duration | None = None,
 ) -> Change:
-    """Send messages that do not belong to any rank, and compete for the links.
+    """Send background traffic that competes with the ranks for the links.
 
-    At most 64 of them are on their way at once; any more are skipped.
+    At most 64 background messages are in flight at once; further ones are skipped.
 
     Args:
         from_: the sending host.

@@ -1,8 +1,8 @@
-"""What changes about the network while a scenario runs: the family `change`.
+"""The `change` family: changes to the network during a run.
 
-A change names links as the topology does, or by patterns: `host3.*` is every link whose name begins so, `*` is all of
-them. Where several changes meet on a link, the bandwidth is the last absolute value that any of them gives (in the
-order of the scenario), times all factors; the latency is the last value given.
+A change selects links by their names in the topology or by patterns: `host3.*` matches every link with that prefix, and
+`*` matches all links. If several changes affect a link, its bandwidth is the last absolute value (in the order of the
+scenario) times all factors, and its latency is the last value given.
 """
 
 from __future__ import annotations
@@ -11,37 +11,35 @@ import itertools
 import math
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from psgdsim.registry import Family
+from psgdsim.base.lazy import np
+from psgdsim.base.registry import Family
+from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.scenario.link_rows import links_matching, matching
 from psgdsim.topologies.base import Topology
-from psgdsim.units import BANDWIDTH, TIME
-
-if TYPE_CHECKING:
-    import numpy as np
 
 MATHIS_CONSTANT: Final = math.sqrt(1.5)
-"""C of the formula in `loss`, for losses at regular distances and an acknowledgement per segment."""
+"""The constant C of the formula in `loss`, for periodic losses and one acknowledgement per segment."""
 
 FIRST_WINDOW: Final = 10
-"""So many segments leave at once in any case (RFC 6928)."""
+"""TCP's initial window: this many segments are always sent at once (RFC 6928)."""
 
 MAX_TIMEOUT: Final = 120.0
-"""The retransmission timer is doubled up to here, in Linux [s]."""
+"""Linux's upper limit for the doubling retransmission timer [s]."""
 
 
 MAX_LOSSY_HOSTS: Final = 256
-"""With loss, each ordered pair of hosts has a limit of its own, in the simulator as a link."""
+"""With loss, every ordered pair of hosts has its own rate limit, which the simulator models as a link."""
 
 
 class Effect(NamedTuple):
-    """What a change makes of a link.
+    """The effect of a change on a link.
 
     Args:
-        bandwidth: its capacity [bit/s], or None to leave it.
-        latency: its latency [s], or None to leave it.
-        factor: what the bandwidth is multiplied by.
+        bandwidth: the new capacity [bit/s], or None to leave it unchanged.
+        latency: the new latency [s], or None to leave it unchanged.
+        factor: the factor on the bandwidth.
     """
 
     bandwidth: float | None = None
@@ -61,7 +59,7 @@ AS_USUAL: Final = Effect()
 
 
 class Moment(NamedTuple):
-    """From this time [s] on the change has this effect on the links that match."""
+    """An effect that applies to the matching links from `time` [s] onwards."""
 
     time: float
     links: tuple[str, ...]
@@ -70,21 +68,21 @@ class Moment(NamedTuple):
 
 @dataclass(frozen=True)
 class Change:
-    """Something about the network that is not always the same.
+    """Base class of all network changes.
 
     Args:
-        links: patterns of the links that it concerns.
+        links: patterns of the affected links.
     """
 
     links: tuple[str, ...]
 
     @property
     def begin(self) -> float:
-        """When it changes something for the first time [s]."""
+        """The time of its first effect [s]."""
         return 0.0
 
     def check(self, topology: Topology, _num_ranks: int) -> None:
-        """Raise `ValueError` if something that is named does not exist; the message begins with the key to blame."""
+        """Raise `ValueError` if a name does not exist; the message begins with the offending key."""
         links_matching("links", self.links, topology)
 
     def load(self, topology: Topology) -> None:
@@ -93,13 +91,13 @@ class Change:
 
 @dataclass(frozen=True)
 class Course(Change):
-    """Bandwidth or latency take a course over time.
+    """A time series of bandwidths or latencies.
 
     Args:
-        moments: what happens, in the order of time; may be endless, unless it comes from a file, and then `links` is
-            empty. Raises `ValueError` if the file is not valid.
-        key: where the links are named.
-        repeat: after how long all of that happens again [s].
+        moments: returns the moments in time order. They may be endless, unless they come from a file, in which case
+            `links` is empty. Raises `ValueError` if the file is invalid.
+        key: the scenario key that names the links.
+        repeat: the period after which the series repeats [s].
     """
 
     moments: Callable[[], Iterable[Moment]]
@@ -108,7 +106,7 @@ class Course(Change):
 
     @property
     def begin(self) -> float:
-        """When the first thing happens [s]; infinite if nothing does."""
+        """The time of the first moment [s]; infinite if there is none."""
         return next((moment.time for moment in self.moments()), math.inf)
 
     def check(self, topology: Topology, _num_ranks: int) -> None:
@@ -116,13 +114,13 @@ class Course(Change):
         links_matching(self.key, self.links, topology)
 
     def load(self, topology: Topology) -> None:
-        """Read the file, if there is one, and look for the links that it names."""
+        """Read the file, if there is one, and check that the links it names exist."""
         if not self.links:
             named = dict.fromkeys(name for moment in self.moments() for name in moment.links)
             links_matching("path", named, topology)
 
     def unfold(self) -> Iterator[Moment]:
-        """Yield what happens, again and again if it repeats."""
+        """Yield the moments, including all repetitions."""
         yield from self.moments()
         for round_ in itertools.count(1) if self.repeat < math.inf else ():
             for moment in self.moments():
@@ -131,10 +129,10 @@ class Course(Change):
 
 @dataclass(frozen=True)
 class Jitter(Change):
-    """A message that crosses one of the links comes later by a random time.
+    """A random delay for every message that crosses one of the links.
 
     Args:
-        draw: draws that time [s].
+        draw: draws the delay [s].
     """
 
     draw: Callable[[np.random.Generator], float]
@@ -142,12 +140,12 @@ class Jitter(Change):
 
 @dataclass(frozen=True)
 class Loss(Change):
-    """A part of the segments that cross a link is lost.
+    """Random loss of the segments that cross the links.
 
     Args:
-        probability: of each segment on each of the links.
-        segment: its size [byte].
-        timeout: after which, and a round trip, a lost segment is sent again if nothing else tells of the loss [s].
+        probability: the loss probability per segment and link.
+        segment: the segment size [byte].
+        timeout: the retransmission timeout [s]; a loss that is not detected otherwise costs this plus a round trip.
     """
 
     probability: float
@@ -164,38 +162,38 @@ class Loss(Change):
             )
 
     def _lost(self, num_links: int) -> float:
-        """Return the part of the segments that is lost on the way over some of the links."""
+        """Return the fraction of segments lost on a path across `num_links` lossy links."""
         return 1 - (1 - self.probability) ** num_links
 
     def window(self, num_links: int) -> float:
-        """Return the size of a message whose segments all leave at once [byte]; what is larger goes at `rate`."""
+        """Return the largest message that is sent in one window [byte]; larger ones are limited to `rate`."""
         return self.segment * max(FIRST_WINDOW, MATHIS_CONSTANT / math.sqrt(self._lost(num_links)))
 
     def rate(self, num_links: int, rtt: float) -> float:
         """Return the highest rate of a connection [bit/s].
 
         Args:
-            num_links: how many of the links its messages cross.
+            num_links: the number of lossy links on its path.
             rtt: its round-trip time [s].
         """
         return math.inf if rtt == 0 else 8 * self.segment / rtt * MATHIS_CONSTANT / math.sqrt(self._lost(num_links))
 
     def delay(self, num_links: int, rtt: float, nbytes: float, rng: np.random.Generator) -> float:
-        """Draw by how much a message comes later because segments of its last window are lost [s].
+        """Draw the delay of a message caused by lost segments in its last window [s].
 
-        A segment that comes after a lost one tells of it within a round trip (RACK). If none does, the last one is sent
-        again after two, to ask (TLP; both RFC 8985); and if that is lost, too, all are after a timeout, which is
-        doubled as long as nothing arrives (RFC 6298).
+        A later segment reveals a loss within one round trip (RACK). If none does, the last segment is resent as a probe
+        after two round trips (TLP; both RFC 8985). If the probe is also lost, all lost segments are resent after a
+        timeout, which doubles for as long as nothing arrives (RFC 6298).
 
         Note:
-            Linux waits for longer before it asks for a message's only segment, as the receiver may put off its
-            acknowledgement. That is left out: a smaller message is never slower on average.
+            Linux waits longer before it probes a single-segment message, because the receiver may delay its
+            acknowledgement. The model omits this, so that a smaller message is never slower on average.
         """
         lost, shortest = self._lost(num_links), rtt + self.timeout
         num_sent = math.ceil(min(nbytes, self.window(num_links)) / self.segment)
         num_lost, total, timeout = rng.binomial(num_sent, lost), 0.0, shortest
         while num_lost:
-            if rng.random() * num_sent >= num_lost:  # the last one is not among them
+            if rng.random() * num_sent >= num_lost:  # the last segment was not lost
                 total += rtt
             elif total == 0 and rng.random() >= lost:
                 num_lost -= 1
@@ -210,15 +208,15 @@ class Loss(Change):
 
 @dataclass(frozen=True)
 class Background(Change):
-    """Messages that are no rank's.
+    """Background traffic: messages that belong to no rank.
 
     Args:
-        src: the host that sends them.
-        dst: the host that gets them.
-        nbytes: the size of each [byte].
-        gap: draws the time between the starts of two [s].
-        at: when the first may start [s].
-        until: when no more start [s].
+        src: the sending host.
+        dst: the receiving host.
+        nbytes: the size of each message [byte].
+        gap: draws the time between the starts of two messages [s].
+        at: the earliest start of the first message [s].
+        until: the time after which no message starts [s].
     """
 
     src: str
@@ -230,7 +228,7 @@ class Background(Change):
 
     @property
     def begin(self) -> float:
-        """When the first may start [s]."""
+        """The earliest start of the first message [s]."""
         return self.at
 
     def check(self, topology: Topology, _num_ranks: int) -> None:

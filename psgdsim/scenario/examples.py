@@ -1,4 +1,4 @@
-"""The scenarios that come with psgdsim, by name."""
+"""The example scenarios bundled with psgdsim."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final
 
-from psgdsim.errors import ScenarioError, nearest, shown
+from psgdsim.base.errors import ScenarioError, nearest, shown
 
 _FOLDER: Final = "scenarios"
 _CHUNKS: Final = {"nccl": "channels: 2, chunk: 1 MiB", "gloo": "chunk: 1 MiB"}
@@ -16,14 +16,25 @@ _RING: Final = "\nstrategy: {kind: all_reduce, algorithm: ring"
 
 @cache
 def examples() -> dict[str, Path]:
-    """Return the files of the scenarios that come with psgdsim, by their names without `.yaml`."""
+    """Return the files of the bundled scenarios, by their names without `.yaml`."""
     checkout = Path(__file__).parents[2] / _FOLDER
     files = sorted(checkout.glob("*.yaml")) if (checkout.parent / "pyproject.toml").exists() else _installed()
     return {file.stem: file for file in files}
 
 
+def papers() -> Path:
+    """Return the folder of the bundled scenarios that reproduce published experiments.
+
+    Raises:
+        ScenarioError: the scenarios are not installed.
+    """
+    if not examples():
+        raise ScenarioError("the scenarios that come with psgdsim are missing; install it again")
+    return next(iter(examples().values())).parent / "papers"
+
+
 def _installed() -> list[Path]:
-    """Return those that were installed along; where to is for the installer to say."""
+    """Return the scenario files installed with the package; the installer chooses their location."""
     try:
         files = metadata.files("psgdsim") or []
     except metadata.PackageNotFoundError:
@@ -37,7 +48,7 @@ def question(file: Path) -> str:
 
 
 def _with_preset(text: str, preset: str) -> str:
-    """Return a scenario with the connections of a library; with its chunks, too, if it is a plain ring on a star."""
+    """Add a library's TCP preset to a scenario's text, and its chunk sizes for a plain ring on a star."""
     lines = [line for line in text.splitlines() if not line.startswith("network:")]
     text = "\n".join([*lines, f"network: {{tcp: {preset}}}\n"])
     keys = {line.partition(":")[0] for line in lines}
@@ -47,14 +58,14 @@ def _with_preset(text: str, preset: str) -> str:
 
 
 def copy_example(name: str, preset: str | None = None) -> Path:
-    """Copy a scenario that comes with psgdsim into the working directory, and return the copy.
+    """Copy a bundled scenario into the working directory, and return the path of the copy.
 
     Args:
-        name: which one.
-        preset: of `network.tcp`, which the copy gets.
+        name: the name of the scenario.
+        preset: a `network.tcp` preset to set in the copy.
 
     Raises:
-        ScenarioError: there is none of this name, or a file of this name is here already.
+        ScenarioError: no scenario has this name, or the file already exists.
     """
     known = examples()
     stem = name.removesuffix(".yaml")

@@ -1,4 +1,4 @@
-"""From a scenario to the objects that a driver runs."""
+"""Build the objects that a driver runs from a scenario."""
 
 from __future__ import annotations
 
@@ -7,27 +7,31 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from psgdsim.base.errors import CodecError, ScenarioError, told
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Params
 from psgdsim.codecs.shapes import check_functions
-from psgdsim.compute_times import ComputeTime
-from psgdsim.data.base import Dataset
-from psgdsim.errors import CodecError, ScenarioError
-from psgdsim.models.base import Model
-from psgdsim.models.plain import plain
-from psgdsim.run_states import RunState
+from psgdsim.core.compute_times import ComputeTime
+from psgdsim.core.metrics.base import Criterion
+from psgdsim.core.metrics.workers import deal_test_samples
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.stop_rules import Schedule, Target
+from psgdsim.core.task import Task
+from psgdsim.core.trace import MAX_EVENTS, Level, RankLog, RankReport
 from psgdsim.scenario.calibration import Clock, resolve_compute
 from psgdsim.scenario.changes import Change
+from psgdsim.scenario.checks import goals_of, measures_of
 from psgdsim.scenario.faults import Fault, with_byzantine_workers
 from psgdsim.scenario.memory import check_memory
-from psgdsim.scenario.misfits import fitting_state
+from psgdsim.scenario.model_building import build_model
 from psgdsim.scenario.schema import Interval, Scenario
-from psgdsim.schedule import Schedule
+from psgdsim.scenario.sweep import count_settings
+from psgdsim.scenario.timed_as import LargeModel, compute_by_size, describe, large_model
 from psgdsim.strategies.base import Strategy
-from psgdsim.task import Task
 from psgdsim.topologies.base import TopologyPart
-from psgdsim.trace import MAX_EVENTS, Level, RankLog
 
 MAX_FULL: Final = 64
-"""Up to so many ranks, events are kept unless the scenario says otherwise."""
+"""Runs with at most this many ranks record events by default."""
 
 
 @dataclass(frozen=True)
@@ -35,15 +39,17 @@ class Experiment:
     """Everything a driver needs, the same on every rank and in both modes.
 
     Args:
-        scenario: where it comes from.
+        scenario: the scenario that it was built from.
         world_size: the number of workers.
-        task: what is trained.
-        strategy: how.
+        task: the training task.
+        strategy: the training strategy.
         topology: the network.
-        compute: how long a rank computes in simulation.
-        changes: what changes about the network over time; their files have been read.
-        faults: what goes wrong.
-        resumed: where the run goes on from; None if it begins anew.
+        compute: the model of a rank's compute time in simulation.
+        changes: the network changes over time, with their files already read.
+        faults: the faults to inject.
+        resumed: the state to resume from; None for a new run.
+        large: the model of `timed_as`, which sets the times and bytes of a simulation; None for the task's own.
+        assumptions: lines that say how the times of a large model were found.
     """
 
     scenario: Scenario
@@ -55,10 +61,12 @@ class Experiment:
     changes: tuple[Change, ...] = ()
     faults: tuple[Fault, ...] = ()
     resumed: RunState | None = None
+    large: LargeModel | None = None
+    assumptions: tuple[str, ...] = ()
 
     @property
     def compute_rows(self) -> float:
-        """The rows that `compute` says the time of: those of a worker in a step, unless it names others."""
+        """The batch size that `compute`'s time refers to; by default, one worker's samples per step."""
         return self.compute.rows or self.task.global_rows / self.world_size
 
     @property
@@ -68,35 +76,43 @@ class Experiment:
 
     @property
     def trace(self) -> Level:
-        """How much is kept of what happens (see `trace.Level`)."""
+        """The trace level (see `trace.Level`)."""
         return self.scenario.trace or ("full" if self.num_ranks <= MAX_FULL else "steps")
 
     @property
     def max_events(self) -> int:
-        """How many events are kept of each rank, and of the network."""
+        """The maximum number of events kept for each rank, and for the network."""
         return MAX_EVENTS // self.num_ranks if self.trace == "full" else 0
 
     def start_log(self, rank: int, clock: Callable[[], float]) -> RankLog:
-        """Return the log of a rank, still empty.
+        """Return an empty log for a rank.
 
         Args:
-            rank: whose.
+            rank: the rank.
             clock: returns the time [s].
         """
         return RankLog(rank, clock, self.max_events, self.trace != "off" or rank == self.leaders[0])
 
     @property
     def leaders(self) -> range:
-        """The ranks that lead the run (see `Strategy`)."""
+        """The leading ranks (see `Strategy`)."""
         return self.strategy.leaders(self.world_size)
 
+    def initial_models(self) -> list[Params]:
+        """Return the parameters with which the strategy's programs begin, for each model that they train."""
+        return [self.task.init.function(offset, None).params for offset in self.strategy.seed_offsets(self.world_size)]
+
     def num_steps(self, rows: Iterable[Mapping[str, Any]]) -> int:
-        """Return how many steps a run has made: those of the rank that leads it and has made the most.
+        """Return the number of steps of a run: the highest step of any leading rank.
 
         Args:
             rows: the step rows of all ranks.
         """
         return max((row["step"] for row in rows if row["rank"] in self.leaders), default=0)
+
+    def end_time(self, reports: Iterable[RankReport]) -> float:
+        """Return when the final model was there [s]: workers that compute beyond their server's end do not count."""
+        return max((each.rows[-1]["time"] for each in reports if each.rows and each.rank in self.leaders), default=0.0)
 
     @property
     def is_led_by_servers(self) -> bool:
@@ -110,10 +126,10 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
     Args:
         scenario: the scenario.
         clock: returns the time [s], for a compute model that is measured on this machine.
-        is_timed: whether the compute model is needed. If not, nothing is computed here, and no accelerator is started.
+        is_timed: whether the compute model is needed. If not, nothing is computed and no accelerator is started.
 
     Returns:
-        The experiment; in its scenario a compute model that depends on the machine is replaced by the constant found.
+        The experiment. In its scenario, a machine-dependent compute model is replaced by the constant that was found.
 
     Raises:
         DatasetError: the data is missing or damaged.
@@ -125,16 +141,16 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
     strategy: Strategy = scenario.strategy.build()
     if scenario.global_rows > rows and not strategy.has_epochs:
         raise ScenarioError(
-            f"scenario {scenario.name!r}: one step takes {scenario.global_rows} rows, but data {scenario.data.kind!r} "
-            f"has {rows} to train on; lower batch_size or world_size"
+            f"scenario {scenario.name!r}: one step takes {scenario.global_rows} samples, but data "
+            f"{scenario.data.kind!r} has {rows} to train on; lower batch_size or world_size"
         )
     if scenario.target_accuracy is not None and not (len(dataset.test_inputs) and scenario.model.build().is_correct):
         raise ScenarioError(
-            f"scenario {scenario.name!r}: target_accuracy needs test rows and a model that classifies; got data "
+            f"scenario {scenario.name!r}: target_accuracy needs test samples and a model that classifies; got data "
             f"{scenario.data.kind!r} and model {scenario.model.kind!r}"
         )
     task = Task(
-        model=_model(scenario, dataset),
+        model=build_model(scenario, dataset),
         dataset=dataset,
         partition=scenario.data.partition.build(),
         optimizer=scenario.optimizer.build(),
@@ -150,7 +166,25 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         task.blocks(strategy.num_blocks(scenario.world_size))
     except ValueError as error:
         raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
-    scenario = resolve_compute(scenario, task, clock) if is_timed else scenario
+    task = _with_measures(scenario, strategy, task)
+    _check_task(scenario, strategy, task)
+    if (large := large_model(scenario, task)) is not None:
+        _check_shapes(scenario, large.task(task))
+        _check_task(scenario, strategy, large.task(task))
+    return _assembled(scenario, task, strategy, clock, is_timed=is_timed)
+
+
+def with_clock(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
+    """Return an experiment with the task of another one, whose scenario differs only in network and compute times."""
+    return _assembled(scenario, experiment.task, scenario.strategy.build(), clock, is_timed=True)
+
+
+def _assembled(
+    scenario: Scenario, task: Task, strategy: Strategy, clock: Clock | None, *, is_timed: bool
+) -> Experiment:
+    large = large_model(scenario, task)
+    counted, how = compute_by_size(scenario, task, large)
+    scenario = resolve_compute(counted, task, clock) if is_timed else scenario
     compute = scenario.compute.build()
     if is_timed:
         compute.load()
@@ -162,7 +196,9 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         topology=network(scenario),
         compute=compute,
         changes=_changes(scenario),
-        faults=tuple(spec.build() for spec in scenario.faults),
+        faults=_faults(scenario),
+        large=large,
+        assumptions=tuple(line for line in (large and describe(scenario, large), how) if line),
     )
 
 
@@ -170,26 +206,16 @@ def read_files(scenario: Scenario) -> None:
     """Read the files that a scenario names, as `build` does, but load no data.
 
     Raises:
-        ScenarioError: one is missing or not valid.
+        ScenarioError: a file is missing or invalid.
     """
     try:
         _changes(scenario)
+        _faults(scenario)
         scenario.compute.build().load()
         if scenario.sweep is not None:
-            _ = scenario.sweep.num_settings
+            _ = count_settings(scenario.sweep)
     except ScenarioError as error:
         raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
-
-
-def _model(scenario: Scenario, dataset: Dataset) -> Model:
-    """Return the model, with parameters that any message can carry."""
-    model: Model = scenario.model.build()
-    if model.stateful_apply is not None and model.state == "auto":
-        model = replace(model, state=fitting_state(scenario))
-    try:
-        return plain(model, dataset.input_shape, dataset.num_outputs)
-    except ValueError as error:
-        raise ScenarioError(f"scenario {scenario.name!r}: model {scenario.model.kind!r}: {error}") from None
 
 
 def _changes(scenario: Scenario) -> tuple[Change, ...]:
@@ -204,11 +230,21 @@ def _changes(scenario: Scenario) -> tuple[Change, ...]:
     return changes
 
 
+def _faults(scenario: Scenario) -> tuple[Fault, ...]:
+    faults = []
+    for i, spec in enumerate(scenario.faults):
+        try:
+            faults.append(spec.build().load(scenario.world_size))
+        except ValueError as error:
+            raise ScenarioError(f"faults.{i}.{error}") from None
+    return tuple(faults)
+
+
 def network(scenario: Scenario) -> TopologyPart:
-    """Return the network with the ranks on its hosts; its `build` takes the number of ranks.
+    """Return the network with the ranks placed on its hosts; its `build` takes the number of ranks.
 
     Raises:
-        ScenarioError: a file that says what the network is like is not what it was when the scenario was read.
+        ScenarioError: a file that describes the network has changed since the scenario was read.
     """
     try:
         return scenario.hosts.place(scenario.topology.build(), scenario.num_servers)
@@ -216,10 +252,41 @@ def network(scenario: Scenario) -> TopologyPart:
         raise ScenarioError(f"topology.{error}") from None
 
 
-def _check_shapes(scenario: Scenario, task: Task) -> None:
-    """Raise `ScenarioError` if the model is too large, or the codec cannot code what it has; nothing is computed."""
-    import jax
+def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
+    """Return the task with the scenario's metrics; raise `ScenarioError` if the data or the outputs do not fit."""
+    measures, schedule = measures_of(scenario), task.schedule
+    criteria = [schedule.keep_best, schedule.target and schedule.target.criterion]
+    on_test = [each.metric for each in criteria if each and each.metric in ("test_loss", "test_accuracy")]
+    on_test += [name for name, metric in measures.metrics.items() if metric.score is not None]
+    on_test += ["evaluate.per_worker"] * bool(measures.of_workers)
+    if on_test and not len(task.dataset.test_inputs):
+        got = f"data {scenario.data.kind!r} has none"
+        raise ScenarioError(f"scenario {scenario.name!r}: {on_test[0]} needs test samples; {got}")
+    if not measures.goals:
+        return task
+    if measures.of_workers:
+        blocks = task.blocks(strategy.num_blocks(scenario.world_size))
+        shards = [blocks.shard(block) for block in range(len(blocks.rows))]
+        measures = replace(measures, test_shards=deal_test_samples(task.dataset, shards, scenario.seed))
+    measured = replace(task, measures=measures)
+    try:
+        measured.evaluator.check(jax.eval_shape(lambda: task.init.function(0, None).params))
+    except Exception as error:  # a user's model may raise anything
+        message = str(error) if type(error) is ValueError else told(error)
+        raise ScenarioError(f"scenario {scenario.name!r}: evaluate.metrics: {message}") from None
+    return measured
 
+
+def _check_task(scenario: Scenario, strategy: Strategy, task: Task) -> None:
+    try:
+        if strategy.check_task is not None:
+            strategy.check_task(task, scenario.world_size)
+    except ValueError as error:
+        raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
+
+
+def _check_shapes(scenario: Scenario, task: Task) -> None:
+    """Raise `ScenarioError` if the model is too large or the codec cannot encode it; uses only shapes."""
     params = jax.eval_shape(lambda: task.init.function(0, None).params)
     if task.model.has_values:
         check_memory(scenario, sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(params)))
@@ -237,6 +304,7 @@ def _schedule(scenario: Scenario, rows: int) -> Schedule:
     ]
     every = scenario.evaluate.every
     saved = None if scenario.checkpoint is None else scenario.checkpoint.every
+    goals, target, best = goals_of(scenario), scenario.target, scenario.evaluate.keep_best
     return Schedule(
         steps_per_epoch=steps_per_epoch,
         last_step=min(stops),
@@ -245,6 +313,9 @@ def _schedule(scenario: Scenario, rows: int) -> Schedule:
         max_time=scenario.max_time,
         checkpoint_every=_in_steps(saved, steps_per_epoch) if isinstance(saved, Interval) else None,
         checkpoint_seconds=saved if isinstance(saved, float) else None,
+        target=None if target is None else Target(Criterion(target.metric, goals[target.metric]), target.value),
+        evaluates_start=scenario.evaluate.at_start or scenario.max_steps == 0,
+        keep_best=None if best is None else Criterion(best, goals[best]),
     )
 
 

@@ -1,4 +1,4 @@
-"""The families of parts that a scenario may name: built in, and of installed plugins."""
+"""The families of parts that a scenario can name, both built in and from installed plugins."""
 
 from __future__ import annotations
 
@@ -9,19 +9,22 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.registry import Family
 from psgdsim.codecs.base import codecs
-from psgdsim.compute_times import compute_times
+from psgdsim.core.compute_times import compute_times
+from psgdsim.core.metrics.base import metrics
+from psgdsim.core.optimizers import optimizers, schedules
 from psgdsim.data.base import datasets, partitions
-from psgdsim.errors import PsgdsimError
 from psgdsim.models.base import models
-from psgdsim.optimizers import optimizers, schedules
-from psgdsim.registry import Family
 from psgdsim.scenario import change_kinds  # noqa: F401 - registers the built-in changes
 from psgdsim.scenario.changes import changes
 from psgdsim.scenario.faults import faults
-from psgdsim.strategies.aggregation import aggregations
 from psgdsim.strategies.base import strategies
+from psgdsim.strategies.common.aggregation import aggregations
+from psgdsim.strategies.common.attacks import attacks
 from psgdsim.strategies.delay_compensation import delay_compensations
+from psgdsim.strategies.federated.selection import client_selections
 from psgdsim.topologies.base import topologies
 
 FAMILIES: Final[dict[str, Family]] = {
@@ -31,6 +34,7 @@ FAMILIES: Final[dict[str, Family]] = {
     "strategies": strategies,
     "delay_compensations": delay_compensations,
     "aggregations": aggregations,
+    "client_selections": client_selections,
     "codecs": codecs,
     "optimizers": optimizers,
     "schedules": schedules,
@@ -38,11 +42,13 @@ FAMILIES: Final[dict[str, Family]] = {
     "compute": compute_times,
     "changes": changes,
     "faults": faults,
+    "attacks": attacks,
+    "metrics": metrics,
 }
 """Every family, under the name that `psgdsim list` gives it."""
 
 BY_PRODUCT: Final[dict[type, Family]] = {family.product: family for family in FAMILIES.values()}
-"""The family whose factories return a class: a parameter annotated with that class is a nested spec."""
+"""The family for each product class; a parameter annotated with such a class is a nested spec."""
 
 ENTRY_POINT_GROUP: Final = "psgdsim.plugins"
 
@@ -51,8 +57,8 @@ def import_plugin(module: str, folder: Path | None = None) -> None:
     """Import a module that registers parts.
 
     Args:
-        module: its name.
-        folder: where it may lie if it is not installed; the working directory is looked through, too.
+        module: the module's name.
+        folder: a folder to search if the module is not installed; the working directory is also searched.
 
     Raises:
         PsgdsimError: it cannot be imported; the message names the reason.
@@ -68,7 +74,7 @@ def import_plugin(module: str, folder: Path | None = None) -> None:
 
 
 def _find(module: str, folders: Iterable[Path | None]) -> None:
-    """Put the folder that a module lies in at the end of the path, where the processes of a real run find it, too."""
+    """Append the module's folder to `sys.path`, so that the processes of a real run can import it too."""
     top = module.partition(".")[0]
     if top in sys.modules or importlib.util.find_spec(top) is not None:
         return

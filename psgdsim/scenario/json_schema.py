@@ -6,7 +6,7 @@ from typing import Any
 
 from pydantic.json_schema import GenerateJsonSchema
 
-from psgdsim.registry import Part
+from psgdsim.base.registry import Part
 from psgdsim.scenario.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import FAMILY_KEY, PartSpec, parameters_model
@@ -17,7 +17,7 @@ DIALECT = "https://json-schema.org/draft/2020-12/schema"
 def json_schema() -> dict[str, Any]:
     """Return the JSON schema (draft 2020-12) of scenarios, with every registered part.
 
-    What only the loader can check (rules between fields, YAML's own bounds) is not in it.
+    The schema omits what only the loader can check: rules between fields, and the limits on YAML input.
 
     Returns:
         The schema; each family is a `oneOf` under `$defs`, one entry per kind.
@@ -61,7 +61,8 @@ def _part_schema(part: Part) -> dict[str, Any]:
 def parameters_schema(part: Part) -> dict[str, Any]:
     """Return the JSON schema of a part's parameters; defaults as a scenario would write them, with units."""
     model = parameters_model(part)
-    schema = model.model_json_schema(schema_generator=_Generator)
+    generated = model.model_json_schema(schema_generator=_Generator)
+    schema: dict[str, Any] = _inlined(generated, generated.pop("$defs", {}))
     defaults = {name: field.default for name, field in model.model_fields.items() if not field.is_required()}
     written = model.model_construct(**defaults).model_dump(mode="json", include=set(defaults))
     for name, default in written.items():
@@ -69,15 +70,27 @@ def parameters_schema(part: Part) -> dict[str, Any]:
     return schema
 
 
+def _inlined(value: Any, definitions: dict[str, Any]) -> Any:
+    """Replace references by their definitions, because a part's schema is nested in that of a scenario."""
+    if isinstance(value, list):
+        return [_inlined(item, definitions) for item in value]
+    if not isinstance(value, dict):
+        return value
+    name = value.get("$ref", "").rpartition("/")[2]
+    others = {key: each for key, each in definitions.items() if key != name}  # a definition may refer to itself
+    whole = definitions.get(name, {}) | {key: item for key, item in value.items() if key != "$ref"}
+    return {key: _inlined(item, others) for key, item in whole.items()}
+
+
 class _Generator(GenerateJsonSchema):
-    """Pydantic's generator, with specs as defaults."""
+    """Pydantic's schema generator, extended to accept specs as defaults."""
 
     def encode_default(self, dft: Any) -> Any:
         return dft.document() if isinstance(dft, PartSpec) else super().encode_default(dft)
 
 
 def _linked(value: Any) -> Any:
-    """Return a schema in which the marks of specs are references, and generated titles are gone."""
+    """Return a schema with spec markers replaced by references, and generated titles removed."""
     if isinstance(value, list):
         return [_linked(item) for item in value]
     if not isinstance(value, dict):

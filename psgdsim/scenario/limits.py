@@ -1,4 +1,4 @@
-"""Limits of numbers that name none of their own."""
+"""Default limits for numeric parameters that declare none."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from pydantic import Field
 from pydantic_core import InitErrorDetails, PydanticCustomError, ValidationError
 
 MAX_INTEGER: Final = 2**31 - 1
-"""jax counts in 32 bits."""
+"""jax uses 32-bit integers."""
 
 LEAST: Final = 2.0**-126
 GREATEST: Final = (2 - 2.0**-23) * 2.0**127
-"""What float32 can hold without losing digits, in magnitude."""
+"""The range of magnitudes that float32 holds at full precision."""
 
 
 def bounded(annotation: Any) -> Any:
-    """Return the annotation of a parameter in which each integer without an upper limit has one."""
+    """Return a parameter's annotation with an upper limit added to each integer that has none."""
     arguments = get_args(annotation)
     if annotation is int or (get_origin(annotation) is Annotated and arguments[0] is int):
         return Annotated[(int, Field(le=MAX_INTEGER), *arguments[1:])]
@@ -31,11 +31,11 @@ def bounded(annotation: Any) -> Any:
 
 
 def refuse_beyond_float32(value: Any, *path: str | int) -> None:
-    """Raise a `ValidationError` for a bare number that is infinity in float32, or 0, though it is neither.
+    """Raise a `ValidationError` for a number without a unit that overflows or underflows in float32.
 
     Args:
-        value: a number, or what holds numbers.
-        path: keys and indices to it.
+        value: a number, or a container of numbers.
+        path: the keys and indices that lead to it.
     """
     if isinstance(value, Mapping | list | tuple):
         for key, each in value.items() if isinstance(value, Mapping) else enumerate(value):

@@ -1,4 +1,4 @@
-"""Names and patterns of links, and files that say what links are like over time."""
+"""Names and patterns of links, and files with link properties over time."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 from typing import Final, Literal, NoReturn
 
-from psgdsim.errors import nearest, shown
-from psgdsim.input_tables import Column, read_table
+from psgdsim.base.errors import nearest, shown
+from psgdsim.base.tables.schema import Column, read_table
+from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.topologies.base import Topology
-from psgdsim.units import BANDWIDTH, TIME
 
 LinkRow = tuple[float, str, float]
 """`(time, link, value)`: from this time [s] on the link, or all that match the pattern, have this value."""
@@ -35,7 +35,7 @@ def read_rows(path: str, quantity: Literal["bandwidth", "latency"]) -> list[Link
     """Return the rows of a table with the columns `time`, `link` and `bandwidth` or `latency`.
 
     Args:
-        path: the file, of at most 64 MiB and 1,000,000 rows, in any form that `input_tables` reads; a relative one is
+        path: the file, of at most 64 MiB and 1,000,000 rows, in any form that `tables.schema` reads; a relative one is
             looked for in the working directory.
         quantity: what the third column holds.
 
@@ -56,10 +56,10 @@ def read_rows(path: str, quantity: Literal["bandwidth", "latency"]) -> list[Link
 
 
 def matching(key: str, pattern: str, names: Sequence[str], what: str) -> list[int]:
-    """Return which names a name or a pattern means, by index.
+    """Return the indices of the names that match a name or a pattern.
 
     Raises:
-        ValueError: none; the message begins with the key to blame.
+        ValueError: nothing matches; the message begins with the offending key.
     """
     found = [i for i, name in enumerate(names) if name == pattern] or [
         i for i, name in enumerate(names) if fnmatchcase(name, pattern)
@@ -79,10 +79,10 @@ def _short_hint(wrong: str, names: Sequence[str]) -> str:
 
 
 def links_matching(key: str, patterns: Iterable[str], topology: Topology) -> tuple[int, ...]:
-    """Return the links that names or patterns mean (see `LinkNames`), by index, each once.
+    """Return the indices of the links that match names or patterns (see `LinkNames`), without duplicates.
 
     Raises:
-        ValueError: one means none; the message begins with the key to blame.
+        ValueError: a pattern matches nothing; the message begins with the offending key.
     """
     found: dict[int, None] = {}
     for pattern in patterns:

@@ -5,31 +5,33 @@ from __future__ import annotations
 import copy
 import difflib
 import itertools
+import json
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from pydantic_core import ValidationError
 
-from psgdsim.errors import PsgdsimError, ScenarioError, nearest, shown
-from psgdsim.scenario.document import Document
+from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest, shown
+from psgdsim.scenario.checks import broken_rules
+from psgdsim.scenario.diagnostics import Problem, problems_of, scenario_error
 from psgdsim.scenario.examples import examples
 from psgdsim.scenario.families import import_installed_plugins, import_plugin
 from psgdsim.scenario.overrides import apply_overrides
-from psgdsim.scenario.problems import Problem, problems_of, scenario_error
-from psgdsim.scenario.rules import broken_rules
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.yaml_text import MAX_NBYTES, decode, parse
-from psgdsim.scenario.yaml_writer import write
+from psgdsim.scenario.yaml.document import Document
+from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse
+from psgdsim.scenario.yaml.writer import without_numpy, write
 
 MAX_NEIGHBOURS: Final = 20
-"""So many files are named at most beside one that is missing: those whose names are most like it."""
+"""The maximum number of similar file names suggested for a missing file."""
 
 INCLUDE: Final = "include"
 
 MAX_INCLUDED: Final = 64
-"""So many files may be included in all; a circle of them ends here, too."""
+"""The maximum total number of included files; this also stops circular includes."""
 
 
 def load(path: str | Path, overrides: Iterable[str] = ()) -> Scenario:
@@ -83,12 +85,12 @@ def from_dict(mapping: Mapping[str, Any], overrides: Iterable[str] = ()) -> Scen
     Example:
         >>> from_dict({"name": "x", "world_size": 0})  # doctest: +ELLIPSIS
         Traceback (most recent call last):
-        psgdsim.errors.ScenarioError: world_size: expected at least 1; got 0
+        psgdsim.base.errors.ScenarioError: world_size: expected at least 1; got 0
         ...
     """
     if not isinstance(mapping, Mapping):
         raise ScenarioError(f"expected a scenario as a mapping; got {type(mapping).__name__}")
-    return _resolve(Document(data=copy.deepcopy(dict(mapping))), overrides)
+    return _resolve(_document_of(mapping), overrides)
 
 
 def read(source: Scenario | Mapping[str, Any] | str | os.PathLike[str], overrides: Sequence[str] = ()) -> Scenario:
@@ -98,6 +100,41 @@ def read(source: Scenario | Mapping[str, Any] | str | os.PathLike[str], override
     if isinstance(source, Mapping):
         return from_dict(source, overrides=overrides)
     return load(Path(source), overrides=overrides)
+
+
+def read_as_written(
+    source: Scenario | Mapping[str, Any] | str | os.PathLike[str], overrides: Sequence[str] = ()
+) -> tuple[Scenario, str]:
+    """Return a scenario as `read` does, and its YAML with includes and overrides applied but no default filled in.
+
+    A file that has neither comes back as it is, with its comments.
+    """
+    if isinstance(source, Scenario):
+        found = read(source, overrides)
+        return found, dump(found)
+    if isinstance(source, Mapping):
+        document, folder = _document_of(source), None
+    else:
+        path = _example(Path(source)) or Path(source)
+        document, folder = parse(read_text(path), str(path)), path.parent
+    is_whole = folder is not None and not overrides and INCLUDE not in document.data
+    found = _resolve(document, overrides, folder)
+    return found, document.text if is_whole else _text_of(document.data, found)
+
+
+def _text_of(data: Mapping[str, Any], scenario: Scenario) -> str:
+    """Return raw data as YAML; a key whose value holds objects, such as a finished spec, is taken from the scenario."""
+    plain = {}
+    for key, value in data.items():
+        try:
+            plain[key] = json.loads(json.dumps(value))
+        except (TypeError, ValueError):
+            plain |= scenario.model_dump(mode="json", include={key})
+    return write(plain)
+
+
+def _document_of(mapping: Mapping[str, Any]) -> Document:
+    return Document(data=without_numpy(copy.deepcopy(dict(mapping))))
 
 
 def dump(scenario: Scenario) -> str:
@@ -157,6 +194,7 @@ def _resolve(document: Document, overrides: Iterable[str], folder: Path | None =
     apply_overrides(document, of_plugins)
     problems = _import_plugins(document.data, folder)
     apply_overrides(document, [change for change in changes if change not in of_plugins])
+    _keep_labels(document)
     try:
         scenario = Scenario.model_validate(document.data)
     except ValidationError as error:
@@ -168,8 +206,22 @@ def _resolve(document: Document, overrides: Iterable[str], folder: Path | None =
     return scenario
 
 
+def _keep_labels(document: Document) -> None:
+    """Take the names of a sweep's settings as they are written: `1.10` and `007` are labels, not numbers."""
+    section = document.data.get("sweep")
+    settings = section.get("settings") if isinstance(section, dict) else None
+    lists = {(label,): each for label, each in settings.items()} if isinstance(settings, dict) else {(): settings}
+    for label, entries in lists.items():
+        for i, entry in enumerate(entries if isinstance(entries, list) else ()):
+            if isinstance(entry, dict) and type(entry.get("name")) in (int, float):
+                mark = document.place(("sweep", "settings", *label, i, "name"), is_key=False)[1]
+                line = "" if mark is None else (mark.text or document.text).splitlines()[mark.line - 1]
+                written = mark and re.match(r"[-+.\d][\w.+-]*", line[mark.column - 1 :])
+                entry["name"] = written[0] if written else entry["name"]
+
+
 def _include(document: Document, folder: Path, count: Iterator[int] | None = None) -> None:
-    """Put the keys of the files that a document includes in the place of `include`; of two keys the later one holds."""
+    """Replace `include` by the keys of the included files; the later of two equal keys wins."""
     if INCLUDE not in document.data:
         return
     count, keys = count or itertools.count(1), list(document.data)

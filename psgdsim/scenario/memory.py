@@ -1,4 +1,4 @@
-"""What certainly does not fit into this machine's memory is refused before it is tried."""
+"""Reject scenarios that certainly do not fit into this machine's memory before running them."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from psgdsim.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario.schema import Scenario
 
 CONTAINER_LIMITS: Final = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
-"""What a container may use of the machine's memory [byte], or `max`; of either version of control groups."""
+"""The files with a container's memory limit [byte] or `max`, for cgroups v2 and v1."""
 
 FLOAT32: Final = 4
 
 
 def machine_memory() -> float:
-    """Return how much memory this machine has, or the container that this runs in [byte]; infinity if nobody says."""
+    """Return the memory of this machine or of the current container [byte]; infinity if unknown."""
     limits = [math.inf]
     with suppress(AttributeError, OSError, ValueError):  # not every system has these
         limits.append(float(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")))
@@ -29,14 +29,14 @@ def machine_memory() -> float:
 
 
 def check_memory(scenario: Scenario, nbytes: float | None = None) -> None:
-    """Refuse a scenario whose model does not fit into memory beside a gradient of it.
+    """Reject a scenario whose model and one gradient do not fit into memory.
 
     Args:
-        scenario: what is to be run.
-        nbytes: the size of the model's parameters; None for what is known of it without the data.
+        scenario: the scenario to check.
+        nbytes: the size of the model's parameters; None to use a lower bound that needs no data.
 
     Raises:
-        ScenarioError: it takes more than this machine has.
+        ScenarioError: it needs more memory than this machine has.
     """
     if nbytes is None:
         nbytes = FLOAT32 * scenario.model.build().least_values

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from psgdsim.errors import ScenarioError, nearest, shown
-from psgdsim.scenario.document import Document, Path
-from psgdsim.scenario.problems import path_text
-from psgdsim.scenario.shape import family_at, names_at
-from psgdsim.scenario.yaml_text import parse
+from psgdsim.base.errors import ScenarioError, nearest, shown
+from psgdsim.scenario.diagnostics import path_text
+from psgdsim.scenario.keys import family_at, names_at
+from psgdsim.scenario.yaml.document import Document, Path
+from psgdsim.scenario.yaml.reader import parse
 
 _EXCLUSIVE: Final = {"batch_size": "global_batch_size", "global_batch_size": "batch_size"}
 _VALUE_KEY: Final = "value"
@@ -27,8 +27,8 @@ def apply_overrides(document: Document, assignments: Iterable[str]) -> None:
         assignments: texts such as `optimizer.learning_rate=0.1`, later ones win.
 
     Raises:
-        ScenarioError: one that cannot be read or leads nowhere. Whether the value fits is for validation to
-            say.
+        ScenarioError: an assignment cannot be parsed or its path does not exist. Values are checked later, by
+            validation.
     """
     errors = []
     for assignment in assignments:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Annotated, ClassVar, Literal
 
 from pydantic import (
@@ -19,20 +20,20 @@ from pydantic import (
 )
 from pydantic_core import InitErrorDetails, ValidationError
 
-from psgdsim import units
-from psgdsim.errors import PsgdsimError
-from psgdsim.network_model import NetworkModel
+from psgdsim.base import units
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.units import Duration, Throughput
+from psgdsim.core.network_model import NetworkModel
+from psgdsim.core.trace import Level
+from psgdsim.models.sized import Dtype, Layers, Parameters
 from psgdsim.scenario.changes import Change
-from psgdsim.scenario.document import Path
+from psgdsim.scenario.checks import broken_rules, misfits
 from psgdsim.scenario.families import FAMILIES
 from psgdsim.scenario.faults import Fault
-from psgdsim.scenario.misfits import misfits
-from psgdsim.scenario.rules import broken_rules
-from psgdsim.scenario.settings import Sweep
-from psgdsim.scenario.spec import DataSpec, PartSpec, SpecOf, blame, custom, read_spec
+from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, blame, custom, read_spec
+from psgdsim.scenario.sweep_section import Sweep
+from psgdsim.scenario.yaml.document import Path
 from psgdsim.topologies.placement import Hosts
-from psgdsim.trace import Level
-from psgdsim.units import Duration, Throughput
 
 NAME_PATTERN = r"(?!\.)[A-Za-z0-9._-]{1,80}"
 MAX_WORLD_SIZE = 100_000
@@ -43,7 +44,7 @@ _INTERVAL = re.compile(r"\s*([1-9][0-9]{0,11})\s+(epoch|step)s?\s*")
 
 
 class _Section(BaseModel):
-    """What all sections share: nothing is converted silently, nothing is ignored, nothing changes."""
+    """Base class of all sections: strict types, no unknown keys, immutable."""
 
     model_config: ClassVar[ConfigDict] = ConfigDict(
         strict=True,
@@ -59,8 +60,8 @@ class Interval(BaseModel):
     """A number of epochs or steps; written `1 epoch` or `10 steps` in YAML.
 
     Attributes:
-        count: how many.
-        unit: of what.
+        count: the number of epochs or steps.
+        unit: `epoch` or `step`.
     """
 
     model_config: ClassVar[ConfigDict] = ConfigDict(frozen=True, extra="forbid")
@@ -73,7 +74,7 @@ class Interval(BaseModel):
 
 
 def _read_interval(value: object) -> object:
-    """Return the interval that a text means."""
+    """Parse an interval."""
     if isinstance(value, Interval):
         return value
     match = _INTERVAL.fullmatch(value) if isinstance(value, str) else None
@@ -105,12 +106,32 @@ def _read_module(value: object) -> object:
     return value
 
 
+MetricSpec = Annotated[
+    PartSpec,
+    SpecOf(FAMILIES["metrics"]),
+    BeforeValidator(lambda value: {"kind": value} if isinstance(value, str) else value),
+    WithJsonSchema({"anyOf": [{"type": "string"}, {FAMILY_KEY: "metric"}]}),
+]
+"""A metric; one without parameters may be written as its name."""
+
+
+class Target(_Section):
+    """The value of a metric that ends a run."""
+
+    metric: str = Field(description="a column of evals.csv, such as test_loss or f1")
+    value: float = Field(description="the value to rise to, or to fall to if smaller values are better")
+
+
 class Evaluation(_Section):
-    """When the model is evaluated, and on which rows; that takes no time of the experiment's.
+    """When and how the model is evaluated; evaluation does not count towards the run's time.
 
     Attributes:
-        every: how often, besides at the end; null for only at the end.
-        max_rows: at most so many training rows, and as many test rows; null for all, or 16,384 of streamed data.
+        every: the interval between evaluations, in addition to the final one; null for only the final one.
+        max_rows: the maximum number of training samples, and of test samples; null for all, or 16,384 of streamed data.
+        metrics: the metrics to report besides loss and accuracy.
+        per_worker: whether each worker's share of the test samples is evaluated as well.
+        at_start: whether the initial model is evaluated, as step 0.
+        keep_best: the metric by which the best evaluated model is saved.
     """
 
     every: IntervalText | None = Field(
@@ -118,12 +139,22 @@ class Evaluation(_Section):
         description="how often, besides at the end: '1 epoch', '10 steps', ...; null for only at the end",
     )
     max_rows: Annotated[int, Field(ge=1)] | None = Field(
-        default=None, description="a random sample of the training and of the test rows, always the same"
+        default=None, description="size of a fixed random subset of the training and of the test samples"
+    )
+    metrics: Annotated[tuple[MetricSpec, ...], Strict(strict=False)] = Field(
+        default=(), description="further metrics, such as [f1, auc, {kind: top_k_accuracy, k: 3}]"
+    )
+    per_worker: bool = Field(
+        default=False, description="divide the test samples like the training samples, and report each worker's values"
+    )
+    at_start: bool = Field(default=False, description="also evaluate the initial model, as step 0")
+    keep_best: str | None = Field(
+        default=None, description="a column of evals.csv; its best model is saved as checkpoints/best.safetensors"
     )
 
 
 def _read_span(value: object) -> object:
-    """Return the number of steps or epochs, or the seconds, that a text means."""
+    """Parse a number of steps or epochs, or a time in seconds."""
     if isinstance(value, Interval) or (isinstance(value, str) and _INTERVAL.fullmatch(value)):
         return _read_interval(value)
     try:
@@ -142,15 +173,26 @@ Span = Annotated[
 
 
 class Checkpoints(_Section):
-    """When a run is saved, so that `psgdsim resume` can go on from there.
+    """When a run is saved, so that `psgdsim resume` can resume it.
 
     Attributes:
-        every: how often, besides at the end.
-        keep: how many are kept.
+        every: the interval between checkpoints, in addition to the final one.
+        keep: the number of checkpoints to keep.
     """
 
     every: Span = Field(description="how often, besides at the end: '50 steps', '1 epoch', '5 min', ...")
     keep: Annotated[int, Field(ge=1, le=1000)] = Field(default=2, description="how many are kept, the last ones")
+
+
+class TimedAs(_Section):
+    """The large model on whose clock a simulation trains the scenario's model; the keys are those of `sized`."""
+
+    parameters: Parameters = Field(description="number of parameters")
+    dtype: Dtype = Field(default="float32", description="type of the parameters and the gradients")
+    layers: Layers | None = Field(default=None, description="number of matrices; null for that of a transformer")
+    width: Annotated[int, Field(ge=1)] | None = Field(
+        default=None, description="columns of each matrix; null for the width of a transformer of this size"
+    )
 
 
 _PORTS = re.compile(r"\s*(\d{1,5})\s*(?:\.\.|-)\s*(\d{1,5})\s*")
@@ -175,7 +217,7 @@ _PORTS_SCHEMA = WithJsonSchema(
 
 
 class RealMode(_Section):
-    """What only `--mode real` looks at."""
+    """Settings of `--mode real`."""
 
     processes: Literal["local", "manual"] = Field(
         default="local",
@@ -214,25 +256,25 @@ class RealMode(_Section):
 
     @property
     def ports(self) -> range:
-        """Where the coordinator may listen."""
+        """The ports on which the coordinator may listen."""
         first, _, last = str(self.port).partition("..")
         return range(int(first), int(last or first) + 1)
 
 
 class Scenario(_Section):
-    """One experiment, complete; the same in both modes."""
+    """The complete description of one experiment, the same in both modes."""
 
     name: Annotated[str, BeforeValidator(_read_name), _NAME_SCHEMA] = Field(description="name of the run's folder")
     seed: Annotated[int, Field(ge=0, le=MAX_SEED)] = Field(0, description="determines all random numbers")
     world_size: Annotated[int, Field(ge=1, le=MAX_WORLD_SIZE)] = Field(description="number of workers")
     model: Annotated[PartSpec, SpecOf(FAMILIES["models"])] = Field(description="the model")
     data: Annotated[DataSpec, SpecOf(FAMILIES["datasets"])] = Field(
-        description="the data set, and how its rows are divided among the workers"
+        description="the data set, and how its samples are divided among the workers"
     )
-    batch_size: Annotated[int, Field(ge=1)] | None = Field(default=None, description="rows per worker and step")
+    batch_size: Annotated[int, Field(ge=1)] | None = Field(default=None, description="samples per worker and step")
     global_batch_size: Annotated[int, Field(ge=1)] | None = Field(
         default=None,
-        description="rows per step of all workers together, divided evenly; instead of batch_size",
+        description="samples per step of all workers together, divided evenly; instead of batch_size",
     )
     optimizer: Annotated[PartSpec, SpecOf(FAMILIES["optimizers"])] = Field(
         description="how gradients update the parameters"
@@ -265,6 +307,10 @@ class Scenario(_Section):
         default=None,
         description="simulated speed of a server's sums and updates, by the bytes that they read; null for no time",
     )
+    timed_as: TimedAs | None = Field(
+        default=None,
+        description="a larger model whose message sizes and times a simulation takes, while it trains `model`",
+    )
     on_nonfinite: Literal["fail", "skip"] | None = Field(
         default=None,
         description="what to do with updates that contain NaN or infinity: fail ends the run; skip sends zeros "
@@ -273,14 +319,19 @@ class Scenario(_Section):
     epochs: Annotated[int, Field(ge=1)] | None = Field(
         default=None, description="stop after this many passes over the data"
     )
-    max_steps: Annotated[int, Field(ge=1)] | None = Field(default=None, description="stop after this many steps")
+    max_steps: Annotated[int, Field(ge=0)] | None = Field(
+        default=None, description="stop after this many steps; 0 only evaluates the initial model"
+    )
     target_accuracy: Annotated[float, Field(gt=0, le=1)] | None = Field(
         default=None, description="stop at the first evaluation that reaches this test accuracy"
+    )
+    target: Target | None = Field(
+        default=None, description="stop at the first evaluation that reaches this value of any metric"
     )
     max_time: Annotated[Duration, Field(gt=0)] | None = Field(
         default=None, description="stop after the first step that ends after this time"
     )
-    evaluate: Evaluation = Field(default=Evaluation(), description="when the model is evaluated")
+    evaluate: Evaluation = Field(default=Evaluation(), description="when and how the model is evaluated")
     checkpoint: Checkpoints | None = Field(
         default=None, description="when the run is saved, for `psgdsim resume`; null for never"
     )
@@ -299,12 +350,12 @@ class Scenario(_Section):
 
     @property
     def global_rows(self) -> int:
-        """Rows per step over all ranks."""
+        """The number of samples per step over all ranks."""
         return self.global_batch_size or self.world_size * (self.batch_size or 0)
 
     @property
     def num_servers(self) -> int:
-        """How many servers the strategy has besides the workers."""
+        """The number of servers that the strategy adds to the workers."""
         return int(self.strategy.build().num_servers)
 
     @property
@@ -317,6 +368,7 @@ class Scenario(_Section):
         problems = broken_rules({name: getattr(self, name) for name in type(self).model_fields})
         if not problems:
             try:
+                self._choose_automatic_parameters()
                 self.strategy.build().check(self.world_size, self.codec.build())
                 problems = list(misfits(self))
             except (ValueError, PsgdsimError) as error:
@@ -333,8 +385,15 @@ class Scenario(_Section):
             raise ValidationError.from_exception_data("Scenario", details)
         return self
 
+    def _choose_automatic_parameters(self) -> None:
+        """Replace `auto` among the strategy's parameters, so that the resolved scenario shows what runs."""
+        given = self.strategy.parameters
+        chosen = self.strategy.build().choose(self.world_size, self.codec.build())
+        changes = {name: value for name, value in chosen.items() if given.get(name) == "auto"}
+        vars(self)["strategy"] = replace(self.strategy, parameters={**given, **changes})
+
     def _broken_machine_rules(self) -> Iterator[tuple[Path, str]]:
-        """Yield what does not fit between the ranks, the machines and the network."""
+        """Yield the conflicts between the ranks, the machines and the network."""
         try:
             self.hosts.check(self.topology.build(), self.num_ranks, self.num_servers)
         except ValueError as error:
@@ -345,7 +404,7 @@ class Scenario(_Section):
             yield ("compute",), f"expected ranks of 0 to {self.world_size - 1}; got {beyond[0]}"
 
     def _broken_event_rules(self) -> Iterator[tuple[Path, str]]:
-        """Yield what does not fit between changes and faults and what they happen to."""
+        """Yield the conflicts between changes or faults and the parts that they affect."""
         if not (self.changes or self.faults):
             return
         topology = self.hosts.place(self.topology.build(), self.num_servers).build(self.num_ranks)

@@ -1,6 +1,6 @@
 """Specs: a part's `kind` and parameters, as a scenario writes them (`{kind: top_k, ratio: 0.01}`).
 
-What a spec may contain is read off the part's factory: one pydantic model per part, made from its signature.
+A part's factory defines what its spec may contain: each part gets a pydantic model built from the factory's signature.
 A parameter annotated with the product of a family (`codec: Codec`, `codecs: list[Codec]`) is a nested spec.
 """
 
@@ -24,28 +24,28 @@ from pydantic import (
 )
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
-from psgdsim.compilation import keep_jitted
+from psgdsim.base.errors import PsgdsimError, closest, nearest
+from psgdsim.base.registry import REQUIRED, Family, Parameter, Part
+from psgdsim.base.xla.jit import keep_jitted
 from psgdsim.data.base import datasets, partitions
-from psgdsim.errors import PsgdsimError, closest, nearest
-from psgdsim.registry import REQUIRED, Family, Parameter, Part
-from psgdsim.scenario.document import Path
 from psgdsim.scenario.families import BY_PRODUCT
 from psgdsim.scenario.limits import bounded, refuse_beyond_float32
+from psgdsim.scenario.yaml.document import Path
 
 PARTITION: Final = "partition"
-"""In the spec of a data set, the key of the partition's spec."""
+"""The key of the partition's spec within the spec of a data set."""
 
 SHARED: Final = frozenset({"model", "optimizer", "schedule", "codec"})
-"""The families whose parts, as far as they are built in, are pure functions of their parameters."""
+"""The families whose built-in parts are pure functions of their parameters."""
 
 MAX_SHARED: Final = 64
-"""So many of them are kept, with what has been compiled of each."""
+"""The number of such parts that are cached, together with their compiled functions."""
 
 MAX_SHARED_LENGTH: Final = 1000
-"""A part that is given a longer list is built anew: comparing that would cost more than it saves."""
+"""A part with a longer list parameter is rebuilt each time, because comparing the list costs more than it saves."""
 
 FAMILY_KEY: Final = "x-psgdsim-family"
-"""In a JSON schema, marks the place of a spec until the definitions of its family are filled in."""
+"""Marks the position of a spec in a JSON schema until its family's definitions are filled in."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -69,20 +69,20 @@ class PartSpec:
         return f"{self.kind}({', '.join(f'{name}={value!r}' for name, value in self.parameters.items())})"
 
     def build(self) -> Any:
-        """Call the part's factory, and those of nested specs first.
+        """Call the factories of nested specs, then the part's own factory.
 
-        What is compiled belongs to a model, an optimizer or a codec (see `compilation.jit_of`): where these are built
-        in, equal specs build the same object. A factory of the user's own is called anew each time.
+        Compiled functions belong to a model, an optimizer or a codec (see `jit.jit_of`), so equal specs of
+        these return the same object if they are built in. A user-defined factory is called every time.
 
         Raises:
-            ValueError: the factory found parameters that do not fit together.
+            ValueError: the factory rejects the combination of parameters.
         """
         if not _is_shared(self):
             return self.build_anew()
         return _shared(_Recipe(repr(self), tuple(_parts(self)), self))
 
     def build_anew(self) -> Any:
-        """Build an object of its own."""
+        """Build a new object, bypassing the cache."""
         return self.part.build(**{name: _build(value) for name, value in self.parameters.items()})
 
     def document(self) -> dict[str, Any]:
@@ -94,7 +94,7 @@ class PartSpec:
 
 @dataclass(frozen=True, repr=False)
 class DataSpec(PartSpec):
-    """A data set, and how its rows are dealt out to blocks.
+    """A data set, and how its samples are partitioned into blocks.
 
     Attributes:
         partition: the spec of the partition.
@@ -106,13 +106,13 @@ class DataSpec(PartSpec):
         return f"{super().__repr__()} dealt out by {self.partition!r}"
 
     def document(self) -> dict[str, Any]:
-        """Return the spec as plain data, the partition in it."""
+        """Return the spec as plain data, including the partition."""
         return {**super().document(), PARTITION: self.partition.document()}
 
 
 @dataclass(frozen=True)
 class _Recipe:
-    """A spec by what it says, and of which parts."""
+    """The cache key of a spec: its text and the parts that it uses."""
 
     text: str
     parts: tuple[Part, ...]
@@ -127,7 +127,7 @@ def _shared(recipe: _Recipe) -> Any:
 
 
 def _parts(value: Any) -> Iterator[Part]:
-    """Return the part of a spec, and those inside."""
+    """Yield the part of a spec and those of its nested specs."""
     if isinstance(value, PartSpec):
         yield value.part
         value = value.parameters
@@ -137,9 +137,9 @@ def _parts(value: Any) -> Iterator[Part]:
 
 
 def _is_shared(value: Any) -> bool:
-    """Whether all that is built of a value, or of a part of it, may be the same object each time."""
+    """Whether everything built from a value, including nested specs, may be cached."""
     if isinstance(value, PartSpec):
-        home = getattr(value.part.factory, "__globals__", {}).get("__name__", "")  # a wrapper's own, whatever it wraps
+        home = getattr(value.part.factory, "__globals__", {}).get("__name__", "")  # for a wrapper, its own module
         is_ours = value.part.family in SHARED and home.startswith("psgdsim.")
         return is_ours and all(map(_is_shared, value.parameters.values()))
     if isinstance(value, list | tuple):
@@ -161,15 +161,15 @@ def read_spec(family: Family, value: object) -> PartSpec:
     """Validate the spec of a part.
 
     Args:
-        family: the family that the part must be of.
-        value: a mapping with `kind` and parameters, or a finished spec.
+        family: the family that the part must belong to.
+        value: a mapping with `kind` and parameters, or an already validated spec.
 
     Returns:
         The spec with defaults filled in.
 
     Raises:
         ValidationError: problems inside the spec, each with its path.
-        PydanticCustomError: the spec as a whole is none.
+        PydanticCustomError: the value is not a spec at all.
     """
     if isinstance(value, PartSpec):
         return value
@@ -212,9 +212,9 @@ def _split(family: Family, value: object) -> tuple[str, dict[str, Any]]:
 
 
 def shorthand_kind(family: Family, value: Mapping[str, Any]) -> str | None:
-    """Return the kind of a spec that is written without one, or None if it is not.
+    """Return the kind of a spec written in shorthand, or None if it is not in shorthand.
 
-    A mapping with nothing but a key that names a part, and a parameter of it, is that part: `{layers: ...}`.
+    A mapping is shorthand for a part if its only key names both the part and one of its parameters: `{layers: ...}`.
     """
     names = [key for key in value if key in family and any(each.name == key for each in family[key].parameters)]
     return names[0] if len(value) == 1 and names else None
@@ -227,11 +227,11 @@ def _at(key: str, value: object, kind: str, message: str) -> ValidationError:
 
 
 def custom(kind: str, message: str) -> PydanticCustomError:
-    """Return a pydantic error with a ready message.
+    """Return a pydantic error with a preformatted message.
 
     Args:
-        kind: `expected` (what was got is added to the message), or any other word (the message is complete).
-        message: taken as it is; braces mean nothing.
+        kind: `expected` to append the actual value to the message; any other word if the message is complete.
+        message: used verbatim; braces are not placeholders.
     """
     return PydanticCustomError(kind, "{message}", {"message": message})
 
@@ -252,15 +252,15 @@ def _checked(spec: PartSpec) -> PartSpec:
 
 
 def blame(message: str, path: Path, spec: PartSpec, others: Iterable[str] = ()) -> tuple[Path, str]:
-    """Return the path that a part's own message is about, and the rest of the message.
+    """Split a part's error message into the path that it refers to and the remaining text.
 
-    A part that rejects its parameters may begin with the name of one: `redundancy: expected at most 4; got 9`.
+    A part that rejects a parameter may begin its message with that name: `redundancy: expected at most 4; got 9`.
 
     Args:
-        message: what the part said.
-        path: where its spec stands.
+        message: the part's error message.
+        path: the path of its spec.
         spec: the part's spec.
-        others: names at the top level that the message may begin with, too.
+        others: top-level keys that the message may also begin with.
     """
     name, colon, rest = message.partition(": ")
     if colon and name in spec.parameters:
@@ -273,7 +273,7 @@ class SpecOf:
     """Marks a pydantic field that holds the spec of a part: `Annotated[PartSpec, SpecOf(codecs)]`.
 
     Args:
-        family: the family that the part must be of.
+        family: the family that the part must belong to.
     """
 
     family: Family
@@ -286,7 +286,7 @@ class SpecOf:
         )
 
     def __get_pydantic_json_schema__(self, _schema: CoreSchema, _handler: GetJsonSchemaHandler) -> dict[str, Any]:
-        """Leave a mark where the family's definitions belong."""
+        """Return a marker that is later replaced by a reference to the family's definitions."""
         return {FAMILY_KEY: self.family.name}
 
 
@@ -306,14 +306,14 @@ def parameters_model(part: Part) -> type[BaseModel]:
         fields[parameter.name] = (field_type(annotation), Field(default, description=description))
     if part.family == datasets.name:
         default_partition = Field(
-            read_spec(partitions, {"kind": "iid"}), description="how the rows are divided among the workers."
+            read_spec(partitions, {"kind": "iid"}), description="how the samples are divided among the workers."
         )
         fields[PARTITION] = (Annotated[PartSpec, SpecOf(partitions)], default_partition)
     return create_model(part.name, __base__=_Parameters, **fields)
 
 
 class _Parameters(BaseModel):
-    """What the models of all parts share: nothing is converted silently and nothing is ignored."""
+    """Base class of all parameter models: strict types and no unknown keys."""
 
     model_config: ClassVar[ConfigDict] = ConfigDict(
         strict=True, frozen=True, extra="forbid", allow_inf_nan=False, protected_namespaces=()
@@ -352,4 +352,4 @@ _CONTAINERS: dict[Any, Callable[[tuple[Any, ...]], Any]] = {
     dict: lambda items: types.GenericAlias(dict, items),
     Sequence: lambda items: types.GenericAlias(list, items),
 }
-"""How the pydantic type of a generic annotation is made of those of its arguments."""
+"""For each generic origin, a function that builds the pydantic type from the types of its arguments."""

@@ -1,4 +1,4 @@
-"""SimPy's environment, with less to do between two events: a simulation goes through them by the million."""
+"""SimPy's environment with less overhead per event, since a simulation processes millions of them."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ import simpy
 from simpy.core import EmptySchedule
 from simpy.events import NORMAL, URGENT
 
-from psgdsim.units import ROUNDING
+from psgdsim.base.units import ROUNDING
 
 
 class Clock(simpy.Environment):
     """The clock of a run: SimPy's environment whose time is a plain attribute.
 
-    `agenda`, a heap, is what is to happen; each entry begins with its time [s].
+    `agenda` is the heap of scheduled events; each entry begins with its time [s].
     """
 
     now: float = 0.0
@@ -26,11 +26,11 @@ class Clock(simpy.Environment):
         self.agenda: list[tuple[float, Any, int, simpy.Event]] = self._queue
 
     def step(self) -> None:
-        """Let the next event happen; one that has failed, and of which nobody has taken note, raises its error."""
+        """Process the next event; raise its error if it failed and was not defused."""
         if not self.agenda:
             raise EmptySchedule
         time, _, _, event = heappop(self.agenda)
-        if time > self.now:  # what a written time has overtaken by rounding happens then
+        if time > self.now:  # rounding can put an event just before a time set by `at_written`
             self._now = self.now = time
         callbacks, event.callbacks = event.callbacks, None  # type: ignore[assignment]
         for callback in callbacks:
@@ -40,9 +40,9 @@ class Clock(simpy.Environment):
             raise error
 
     def at(self, time: float, action: Callable[[], None]) -> simpy.Event:
-        """Let something happen at that very time [s], within this call if it is now; return an event that fires then.
+        """Call `action` at exactly `time` [s], immediately if that is now; return an event that fires then.
 
-        A delay added to the present time would be rounded.
+        Scheduling by a delay instead would introduce a rounding error.
         """
         event = Signal(self)
         event.callbacks.append(lambda _: action())
@@ -54,10 +54,10 @@ class Clock(simpy.Environment):
         return event
 
     def at_written(self, time: float, action: Callable[[], None]) -> None:
-        """Let something happen at a time [s] that a scenario says, before all that is computed to happen then.
+        """Call `action` at a time [s] written in a scenario, before all events computed for the same time.
 
-        Sums of durations miss that time by rounding, so what misses it by no more comes after the action, and not
-        before that time. The action never happens within this call.
+        Sums of durations miss that time by rounding errors, so events within that tolerance run after the action, and
+        no earlier than `time`. The action never runs within this call.
         """
 
         def reach(_: simpy.Event) -> None:
@@ -71,17 +71,17 @@ class Clock(simpy.Environment):
 
 
 class Signal(simpy.Event):
-    """An event that somebody makes happen within another one, not as one more at the same time.
+    """An event that can be fired synchronously within another event, without being scheduled.
 
-    Whoever waits for it goes on before `fire` returns: all that it may look at must be in order before that.
+    Its waiters resume before `fire` returns, so all state that they may read must be consistent before the call.
     """
 
     def has_come(self, value: Any = None) -> None:
-        """Take note that it happens, when the clock comes to it."""
+        """Mark the event as triggered; its callbacks run when the clock reaches it."""
         self._ok, self._value = True, value
 
     def fire(self, value: Any = None) -> None:
-        """Let it happen now."""
+        """Trigger the event and run its callbacks now."""
         self.has_come(value)
         callbacks, self.callbacks = self.callbacks, None  # type: ignore[assignment]
         for callback in callbacks:

@@ -1,7 +1,8 @@
-"""Collectives whose end the simulator knows without sending their messages.
+"""Shortcuts for collectives whose end times the simulator computes without sending their messages.
 
-All workers meet in one; when the last one has come, what each of them does is known, and each is woken at its own end.
-Whoever sends anything else meanwhile would share links with messages that are not there, so nobody may.
+Once the last worker has entered a collective, each worker's end time is known, and it is woken at that time. Any other
+message in that period would share links with messages that are not simulated, so it raises `Crowded`, and the
+simulation restarts without shortcuts.
 """
 
 from __future__ import annotations
@@ -11,22 +12,24 @@ import functools
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import numpy as np
 import simpy
 
-from psgdsim import wire
-from psgdsim.collectives import RingInChunks, ring_all_reduce
-from psgdsim.collectives.base import ADD, CUT, JOIN, offsets
-from psgdsim.errors import ProgramError, SimulationError
-from psgdsim.node import Collective
-from psgdsim.per_rank import Each, Parted
+from psgdsim.base.errors import ProgramError, ScenarioError, SimulationError
+from psgdsim.base.lazy import jax
+from psgdsim.base.per_rank import Each, Parted
+from psgdsim.core import wire
+from psgdsim.core.collectives import RingInChunks, ring_all_reduce
+from psgdsim.core.collectives.base import ADD, CUT, JOIN, offsets
+from psgdsim.core.node import Collective
 from psgdsim.sim.network import ring_model
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import Paths
 from psgdsim.sim.network.ring_in_chunks import ChunkedRing
 from psgdsim.sim.network.slow_start import SlowStart
+from psgdsim.sim.network.virtual_links import with_virtual_links
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.values import Computed
 
@@ -38,21 +41,31 @@ if TYPE_CHECKING:
     from psgdsim.topologies.base import Topology
 
 
+_NO_PLAIN_RING: Final = (
+    "strategy.chunk: expected a ring whose messages never share a link, as in a star, and no changes, "
+    "faults, model: fifo or message_overhead.cpu; leave chunk out, and each message is simulated"
+)
+
+
+class Crowded(SimulationError):
+    """A message shares the network with a collective that was computed by a shortcut."""
+
+
 class _End(simpy.Event):
-    """The moment at which a rank is done."""
+    """The event that fires when a rank has finished the collective."""
 
     def fire_at(self, time: float, value: Any) -> None:
-        """Fire at a time to come [s]."""
+        """Fire at a future time [s]."""
         self._ok, self._value = True, value
         self.env.schedule(self, delay=max(0.0, time - self.env.now))
 
 
 @dataclass(frozen=True)
 class _Call:
-    """What a rank has come with, and when.
+    """The arguments and the time of one rank's call.
 
-    `end` fires when it is done, with the sum, the seconds in which it sent or received, and the sizes of the frames
-    that it has sent and of the tensors in them [byte].
+    `end` fires when the rank has finished. Its value holds the sum, the seconds spent sending or receiving, and the
+    sizes of the frames sent and of the tensors in them [byte].
     """
 
     time: float
@@ -62,17 +75,17 @@ class _Call:
 
 
 def _are_alike(call: _Call, tag: str, vector: Any) -> bool:
-    """Whether ranks agree on what they take part in."""
+    """Whether two ranks' calls have the same tag, shape and dtype."""
     return call.tag == tag and call.vector.shape == vector.shape and bool(call.vector.dtype == vector.dtype)
 
 
 def _what(tag: str, vector: Any) -> str:
-    """Return what ranks must agree on."""
+    """Describe the tag, dtype and shape on which ranks must agree."""
     return f"{tag!r} of {vector.dtype}{list(vector.shape)}"
 
 
 def ring_ways(experiment: Experiment, topology: Topology) -> ring_model.Ways | None:
-    """Return the ways of a ring's messages; None if what happens on them must be simulated message by message."""
+    """Return the paths of a ring's messages; None if they must be simulated one by one."""
     model, num = experiment.scenario.network, experiment.world_size
     is_disturbed = experiment.changes or experiment.faults or model.message_overhead.cpu
     if num < 2 or is_disturbed or model.model == "fifo":
@@ -84,36 +97,42 @@ def ring_ways(experiment: Experiment, topology: Topology) -> ring_model.Ways | N
     return ring_model.Ways(ways, bandwidth) if ring_model.Ways.are_apart(ways) else None
 
 
-class Collectives:
-    """The shortcuts of one run; there is one, for a ring all-reduce of all workers.
+def check_ring(experiment: Experiment) -> None:
+    """Raise `ScenarioError` if the strategy needs the ring shortcut and the network does not allow it."""
+    is_needed = experiment.strategy.needs_plain_ring and experiment.world_size > 1
+    if is_needed and ring_ways(experiment, with_virtual_links(experiment).topology) is None:
+        raise ScenarioError(_NO_PLAIN_RING)
 
-    Times, bytes, and what happens on links are those of the messages. So are the seconds of each rank where it computes
-    until it comes: if it only waits, what is on its way to it by then counts as transfer only message by message.
+
+class Collectives:
+    """The shortcuts of one run; the only one is for a ring all-reduce of all workers.
+
+    Times, bytes and link statistics equal those of simulating each message. So does each rank's time breakdown, if the
+    rank computes until it enters the collective. If it only waits, messages already in flight to it count as transfer
+    time only in a message-by-message simulation.
     """
 
-    def __init__(self, simulation: Simulation) -> None:
-        self._simulation = simulation
+    def __init__(self, simulation: Simulation, *, is_enabled: bool = True) -> None:
+        self._simulation, self._is_enabled = simulation, is_enabled
+        self.has_served = False
         self._num = simulation.experiment.world_size
-        self._rings: dict[Any, tuple[ring_model.Ring, Ints, Ints]] = {}  # by shape and dtype of the vector, and chunk
-        self._calls: dict[int, _Call] = {}  # of those that wait for others to come
-        self._inside: dict[int, str] = {}  # the tags of all that have come and are not done
+        self._rings: dict[Any, tuple[ring_model.Ring, Ints, Ints]] = {}  # keyed by shape, dtype and chunk size
+        self._calls: dict[int, _Call] = {}  # the calls of ranks that wait for the others
+        self._inside: dict[int, str] = {}  # the tags of ranks that have entered and not finished
 
     def way_of(self, operation: Collective) -> Callable[..., Coroutine[Any, Any, Any]]:
-        """Return what to call in place of an operation: a shortcut where that is the same, or else itself."""
+        """Return an equivalent shortcut for an operation, or the operation itself if there is none."""
         if isinstance(operation, RingInChunks) and self._num > 1:
             if self._ways is None:
-                raise SimulationError(
-                    "strategy.chunk: expected a ring whose messages never share a link, as in a star, and no changes, "
-                    "faults, model: fifo or message_overhead.cpu; leave chunk out, and each message is simulated"
-                )
+                raise SimulationError(_NO_PLAIN_RING)
             return functools.partial(self.take, chunk=operation.nbytes)
         if operation is not ring_all_reduce or self._num < 3 or self._has_events or self._slow_start is not None:
             return operation
-        return operation if self._ways is None else self.take
+        return operation if self._ways is None or not self._is_enabled else self.take
 
     @cached_property
     def _slow_start(self) -> SlowStart | None:
-        """The windows of the connections of rings in chunks."""
+        """The TCP congestion windows of a chunked ring's connections."""
         links = self._simulation.topology.links
         return SlowStart.of(self._simulation.experiment.scenario.network.tcp_model, [link.bandwidth for link in links])
 
@@ -127,26 +146,24 @@ class Collectives:
         return ring_ways(self._simulation.experiment, self._simulation.topology)
 
     def refuse(self, node: SimNode, tag: str) -> None:
-        """Raise if a message must not be sent now, for some rank is in a collective."""
+        """Raise if a message must not be sent now because a rank is in a collective."""
         if self._inside:
             rank, name = next(iter(self._inside.items()))
             self._fail(f"rank {node.rank} sends {tag!r} while rank {rank} is in collective {name!r}")
 
     def _fail(self, what: str) -> NoReturn:
-        raise SimulationError(
-            f"{what}: nothing else may be on its way meanwhile where collectives are computed as a whole; set "
-            "trace: full in the scenario, and each of their messages is simulated"
-        )
+        raise Crowded(f"{what}: nothing else may be in flight during a ring in chunks; leave strategy.chunk out")
 
     def waits_of(self, node: SimNode) -> list[str]:
-        """Return what a rank waits for, if it waits for others to come."""
+        """Describe what a rank waits for, if it is waiting for others to enter a collective."""
         call = self._calls.get(node.rank)
         return [] if call is None else [f"the other workers in collective(tag={call.tag!r})"]
 
     # --- a ring all-reduce ------------------------------------------------------------------------------------
 
     async def take(self, node: SimNode, vector: Any, *, tag: str, chunk: float | None = None) -> Any:
-        """Do what `collectives.ring_all_reduce` does, or `RingInChunks` with chunks of some size [byte]."""
+        """Simulate `collectives.ring_all_reduce`, or `RingInChunks` with a `chunk` size [byte]."""
+        self.has_served = True
         self._check(node, vector, tag)
         self._inside[node.rank] = tag
         call = self._calls[node.rank] = _Call(node.now, tag, vector, _End(self._simulation.env))
@@ -170,16 +187,16 @@ class Collectives:
                 f"{self._inside.get(node.rank, 'a server')!r}"
             )
         if not self._inside and self._simulation.transport.is_busy:
-            self._fail(f"rank {node.rank} begins collective {tag!r} while a message is on its way")
+            self._fail(f"rank {node.rank} begins collective {tag!r} while a message is in flight")
         rank, first = next(iter(self._calls.items()), (node.rank, None))
         if first is not None and not _are_alike(first, tag, vector):
             raise ProgramError(
-                f"rank {node.rank}: collective {_what(tag, vector)}: expected what rank {rank} has come with, "
+                f"rank {node.rank}: collective {_what(tag, vector)}: expected the same as on rank {rank}, "
                 f"{_what(first.tag, first.vector)}"
             )
 
     async def _settle(self, node: SimNode, chunk: float | None) -> None:
-        """Find out how it goes, now that all have come, and wake each rank when it is done."""
+        """Compute the ring's timing once all ranks have entered, and wake each rank when it finishes."""
         calls, self._calls = [self._calls[rank] for rank in range(self._num)], {}
         course, sent = self._course(calls[0].vector, np.array([call.time for call in calls]), chunk)
         total = await node.compute(ring_model.SUM, [call.vector for call in calls])
@@ -188,9 +205,9 @@ class Collectives:
             call.end.fire_at(end, (total, seconds, nbytes))
 
     def _course(self, vector: Any, starts: Floats, chunk: float | None) -> tuple[ring_model.Course, Ints]:
-        """Find out how it goes for vectors like this one, and book it.
+        """Compute the ring's timing for vectors like this one, and record its link traffic.
 
-        Returned are how it goes, and for each rank the sizes of all frames that it sends and of the tensors in them
+        Returns the timing and, for each rank, the total size of the frames that it sends and of the tensors in them
         [byte].
         """
         found, sent, _ = self._ring(vector, chunk)
@@ -204,20 +221,20 @@ class Collectives:
         return course, sent
 
     async def take_together(self, node: SpmdNode, operation: Collective, vector: Any, *, tag: str) -> Any:
-        """Do what `take` does, for workers that run as one program."""
+        """Like `take`, for workers that run as one program."""
         if self.way_of(operation) is operation or vector.dtype != np.float32 or self._slow_start is not None:
             raise Parted("a collective of many messages")
         wire.check_tag(f"{tag} rs{self._num - 2}")
         if self._simulation.transport.is_busy:
-            raise Parted(f"collective {tag!r} while a message is on its way")
+            raise Parted(f"collective {tag!r} while a message is in flight")
         node.log.enter("wait")
         await node.catch_up()
         chunk = operation.nbytes if isinstance(operation, RingInChunks) else None
         course, sent = self._course(vector, node.times, chunk)
         if node.timeline.is_kept:
-            self._note_messages(node, self._ring(vector, chunk), tag)
+            self._record_messages(node, self._ring(vector, chunk), tag)
         arguments = np.ones(self._num, np.float32), Each(vector, self._num)
-        total = self._simulation.values.call(self._simulation.experiment.task.weighted_sum, arguments)
+        total = node.values.call(self._simulation.experiment.task.weighted_sum, arguments)
         now = node.clock_time
         node.times = now + np.maximum(0.0, course.ends - now)
         node.log.leave("wait")
@@ -225,8 +242,8 @@ class Collectives:
         node.log.count_sent(sent[:, 0], sent[:, 1])  # type: ignore[arg-type]
         return total
 
-    def _note_messages(self, node: SpmdNode, ring: tuple[ring_model.Ring, Ints, Ints], tag: str) -> None:
-        """Note down what `collectives.ring_all_reduce` computes, sends and receives."""
+    def _record_messages(self, node: SpmdNode, ring: tuple[ring_model.Ring, Ints, Ints], tag: str) -> None:
+        """Record the compute, send and receive events of `collectives.ring_all_reduce`."""
         found, _, frames = ring
         ranks, num, step, add = np.arange(self._num), self._num, node.log.step, node.timeline.add
         done, before, after = node.times, (ranks - 1) % num, (ranks + 1) % num
@@ -235,7 +252,7 @@ class Collectives:
         for phase, (begin, end) in enumerate(found.phases(done)):
             name = f"{tag} rs{phase}" if phase < num - 1 else f"{tag} ag{phase - num + 1}"
             add("send", name, begin, end, step, peer=after, nbytes=sizes)
-            arrival, sizes = end[before], sizes[before]  # a rank passes on what it has got
+            arrival, sizes = end[before], sizes[before]  # a rank forwards the chunk that it received
             add("receive", name, begin[before], arrival, step, peer=before, nbytes=sizes)
             done = np.maximum(end, arrival)
             if phase < num - 1:
@@ -243,16 +260,14 @@ class Collectives:
         add("compute", JOIN.name, done, done, step)
 
     def _ring(self, vector: Any, chunk: float | None) -> tuple[ring_model.Ring, Ints, Ints]:
-        """Return what `_find_ring` finds, and remember it."""
+        """Return the cached result of `_find_ring`."""
         key = vector.shape, vector.dtype, chunk
         if key not in self._rings:
             self._rings[key] = self._find_ring(vector, chunk)
         return self._rings[key]
 
     def _find_ring(self, vector: Any, chunk: float | None) -> tuple[ring_model.Ring, Ints, Ints]:
-        """Return the ring of vectors like this one, what each rank sends, as `_course` does, and each chunk's frame."""
-        import jax
-
+        """Return the ring for such vectors, the bytes that each rank sends (see `_course`), and the frame sizes."""
         assert self._ways is not None
         lengths = np.diff(offsets(vector.shape[0], self._num)).tolist()
         make: Any = jax.ShapeDtypeStruct
@@ -260,7 +275,7 @@ class Collectives:
         sizes = {length: self._simulation.sizes.of(chunk) for length, chunk in chunks.items()}
         frames = np.array([sizes[length] for length in lengths])
         overhead = self._simulation.experiment.scenario.network.message_overhead.nbytes
-        # A rank passes on every chunk twice, but for those that its two successors begin with.
+        # A rank sends every chunk twice, except those that its two successors start with.
         sent = 2 * frames.sum(axis=0) - np.roll(frames, -1, axis=0) - np.roll(frames, -2, axis=0)
         nbits = 8.0 * (frames[:, 0] + overhead)
         ring = ring_model.Ring(self._ways, nbits) if chunk is None else ChunkedRing(self._ways, nbits, 8.0 * chunk)

@@ -1,4 +1,4 @@
-"""What a simulation has found out while it is under way; nothing is computed for that but evaluations."""
+"""The intermediate results of a running simulation; reading them computes nothing except evaluations."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
 
 
 class Findings:
-    """What a simulation knows by now (see `trace.Findings`)."""
+    """The results of a simulation so far (see `trace.Findings`)."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
-        self._seen: dict[Any, int] = {}  # by node, how many of its rows have been told
+        self._seen: dict[Any, int] = {}  # the number of rows already reported, per node
 
     def state(self) -> dict[str, Any]:
-        """Return how far the run is."""
+        """Return the run's progress."""
         simulation = self._simulation
         return {
             "steps": simulation.first.step,
@@ -30,21 +30,21 @@ class Findings:
         }
 
     def evals(self) -> Sequence[dict[str, Any]]:
-        """Return the rows of all evaluations whose models are there."""
+        """Return the rows of all evaluations whose models have been computed."""
         return self._simulation.evaluations.known()
 
     def num_rows(self) -> int:
-        """Return how many rows of steps have come since the last time."""
+        """Return the number of step rows that have not been reported yet."""
         return sum((len(node.log.rows) - self._seen.get(node, 0)) * len(ranks) for node, ranks in self._kept())
 
     def _kept(self) -> list[tuple[Any, Sequence[int]]]:
-        """Return the nodes that keep the rows of all steps, and of which ranks they do."""
+        """Return the nodes that keep all step rows, each with the ranks that it keeps them for."""
         is_untraced = self._simulation.experiment.trace == "off"
         nodes = (node for node in dict.fromkeys(self._simulation.nodes) if node.log.keeps_rows)
         return [(node, node.ranks[:1] if is_untraced else node.ranks) for node in nodes]
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
-        """Return the rows of steps since the last time, as far as they are known."""
+        """Yield the step rows since the last call, as far as their values have been computed."""
         for node, ranks in self._kept():
             rows, place = node.log.rows, self._seen.get(node, 0)
             while place < len(rows) and (rows[place]["step"] % every or _is_known(rows[place])):
@@ -59,7 +59,7 @@ def _is_known(row: Mapping[str, Any]) -> bool:
 
 
 def _of_each(row: Mapping[str, Any], ranks: Sequence[int]) -> Iterable[dict[str, Any]]:
-    """Return the row of each rank; what differs between those that run as one program is an array."""
+    """Split a row into one per rank; for ranks that run as one program, per-rank values are arrays."""
     found = {name: value.numbers if isinstance(value, Value) else value for name, value in row.items()}
     if len(ranks) == 1:
         return [

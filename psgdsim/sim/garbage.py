@@ -1,4 +1,4 @@
-"""Less garbage collection: a simulation makes and drops objects by the million, and few of them in cycles."""
+"""Reduce garbage collection: a simulation creates and drops millions of objects, and few of them form cycles."""
 
 from __future__ import annotations
 
@@ -9,16 +9,18 @@ from typing import Final
 
 YOUNG: Final = 100_000
 YOUNG_OF_RANK: Final = 400
-"""So many objects more than before are there when Python looks for garbage among them, all in all and for each rank: a
-rank's round makes and drops a few dozen, and those that live must not be looked through in every round."""
+"""The net allocations that trigger a collection of the youngest generation: the minimum, and the number per rank.
+
+A rank creates and drops a few dozen objects per round, and the live ones should not be scanned in every round.
+"""
 
 OLDER: Final = 20
-"""So often it looks at the young before it looks at the older, too."""
+"""The number of collections of a generation before the next older one is collected too."""
 
 
 @contextmanager
 def rare_collections(num_ranks: int) -> Iterator[None]:
-    """Let Python look for cycles of garbage less often than it would while a block runs."""
+    """Raise the garbage collector's thresholds for the duration of a block."""
     before = gc.get_threshold()
     gc.set_threshold(max(YOUNG, YOUNG_OF_RANK * num_ranks), OLDER, OLDER)
     try:

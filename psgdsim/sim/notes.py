@@ -1,16 +1,16 @@
-"""What happened to ranks and to the network, for the timeline."""
+"""Record faults and network changes for the timeline."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 
-from psgdsim.trace import Event, RankLog
+from psgdsim.core.trace import Event, RankLog
 
 
 class Notes:
-    """Events that are no program's doing; those of the network have no rank.
+    """Events that no program causes; network events belong to no rank.
 
-    Of these, `dropped` were too many to keep.
+    `dropped` counts the network events beyond `max_events`.
     """
 
     def __init__(self, clock: Callable[[], float], max_events: int) -> None:
@@ -20,11 +20,11 @@ class Notes:
         self.dropped = 0
 
     def begin(self, key: Hashable, kind: str, name: str, logs: Sequence[RankLog] = ()) -> None:
-        """Note that a `fault` or `change` begins, which will end by its key; without logs it happens to the network."""
+        """Record the start of a `fault` or `change` under `key`; without logs, it is a network event."""
         self._open[key] = kind, name, self._clock(), logs
 
     def end(self, key: Hashable) -> None:
-        """Note that it ends, if it has begun."""
+        """Record the end of an event, if it has started."""
         if key not in self._open:
             return
         kind, name, start, logs = self._open.pop(key)
@@ -38,6 +38,6 @@ class Notes:
             self.dropped += 1
 
     def end_all(self) -> None:
-        """End what has not ended when the run does."""
+        """End all events that are still open when the run ends."""
         for key in list(self._open):
             self.end(key)

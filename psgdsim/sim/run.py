@@ -1,34 +1,45 @@
-"""Run an experiment in virtual time, in the quickest way that it allows."""
+"""Run an experiment in virtual time, by the fastest method that applies."""
 
 from __future__ import annotations
 
 import gc
+import math
 import zlib
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
-from psgdsim.errors import Interrupted, ScenarioError, Standstill
-from psgdsim.per_rank import Parted
+from psgdsim.base.errors import Interrupted, ScenarioError, Standstill, of_program
+from psgdsim.base.lazy import jax
+from psgdsim.base.log import logger
+from psgdsim.base.per_rank import Parted
+from psgdsim.base.xla.heap import keep_freed_memory
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.task import Task
+from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.async_server.run import can_run as can_run_async_server
+from psgdsim.sim.async_server.run import has_written as is_of_async_server
 from psgdsim.sim.async_server.run import run as run_async_server
+from psgdsim.sim.ranks.resuming import is_of_spmd
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values import processes
+from psgdsim.sim.values import numbers, processes
+from psgdsim.sim.values.devices import Devices
+from psgdsim.sim.values.evaluations import Evaluations
 from psgdsim.sim.values.shapes import Shapes
-from psgdsim.trace import Journal, Outcome, Progress
 
 FEW_GRADIENTS: Final = 1_000
-"""With more, a run that is simulated as a whole pays, also of few ranks: it compiles a handful of programs."""
+"""Above this many gradients, a fast path repays its few compilations even with few ranks."""
 
 FEW_RANKS: Final = 32
-"""With more, a run that is simulated as a whole pays within a few steps."""
+"""Above this many ranks, a fast path pays off within a few steps."""
 
 FEW_VALUES: Final = 2**26
-"""With more parameters over all ranks, it pays in memory: they share one model."""
+"""Above this many parameters over all ranks, a fast path saves memory, because the ranks share one model."""
 
 Shortcut = Callable[[Experiment, Progress | None, Journal | None], Outcome | None]
-"""What runs an experiment as a whole; None if it cannot, after all."""
+"""A fast path, which simulates all workers together; it returns None if it turns out not to apply."""
 
 
 def kind_of(experiment: Experiment) -> str:
@@ -44,7 +55,7 @@ def can_be_in_step(experiment: Experiment) -> bool:
         and experiment.strategy.is_lock_step
         and experiment.world_size > 1
         and kind_of(experiment) == "batched"
-        and not (experiment.faults or experiment.changes)
+        and not (experiment.faults or experiment.changes or experiment.large)
         and not (
             experiment.strategy.num_servers
             and (scenario.codec_rate or scenario.server_rate or schedule.max_time is not None)
@@ -57,13 +68,35 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
 
     Args:
         experiment: what to run.
-        progress: told after every step of the first rank that leads; from the first step again if that was not to be
-            as quick as it seemed.
-        journal: writes down what there is when it is time.
+        progress: called after every step of the first leader; it restarts at the first step if a fast path is
+            abandoned.
+        journal: writes intermediate results periodically.
 
     Returns:
         The outcome; `error` holds what went wrong in a program.
     """
+    outcome = _run_fastest(experiment, progress, journal)
+    if outcome.membership is not None and outcome.membership.num_steps and outcome.error is None:
+        outcome.membership.step_seconds = _pace_without_faults(experiment, outcome)
+    return outcome
+
+
+def _pace_without_faults(experiment: Experiment, outcome: Outcome) -> float | None:
+    """Return the time per step of the same run without faults [s]; None if the clock alone cannot tell."""
+    assert outcome.membership is not None
+    num_steps = outcome.membership.num_steps
+    if not experiment.faults and num_steps == experiment.num_steps(outcome.rows):
+        return outcome.time / num_steps
+    task = replace(experiment.task, schedule=Schedule(experiment.task.schedule.steps_per_epoch, num_steps))
+    scenario = experiment.scenario.model_copy(update={"trace": "off"})
+    calm = Simulation(replace(experiment, scenario=scenario, task=task, faults=(), resumed=None), values=Shapes()).run()
+    return calm.time / num_steps if calm.error is None else None
+
+
+def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
+    keep_freed_memory()
+    if experiment.task.schedule.last_step == 0:
+        return evaluate_only(experiment, journal)
     if processes.are_several():
         return _named("as one", _run_together(experiment, progress, journal))
     if not experiment.task.model.has_values:
@@ -73,18 +106,36 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
         way, run = shortcut
         outcome = run(experiment, progress, journal)
         if outcome is not None and isinstance(outcome.error, Interrupted | Standstill | None):
-            outcome.way = way
-            return outcome
+            return _named(way, outcome)
         del outcome
-        gc.collect()  # what was put off, arrays and all, must not stay beside that of the run that begins
+        gc.collect()  # free the abandoned run's deferred computations and arrays before the next run starts
+        if journal is not None:
+            journal.begin_again()
+    if experiment.resumed is not None and (is_of_spmd(experiment.resumed) or is_of_async_server(experiment.resumed)):
+        logger.info("the engine that wrote the checkpoint cannot continue this run, so it is computed from the start")
+        experiment = replace(experiment, resumed=None)
         if journal is not None:
             journal.begin_again()
     return _named("rank by rank", Simulation(experiment, progress, journal).run())
 
 
+def evaluate_only(experiment: Experiment, journal: Journal | None) -> Outcome:
+    """Return the outcome of a run of no steps, in which no program starts."""
+    processes.leave()
+    reports = [experiment.start_log(rank, lambda: 0.0).report(numbers, "", 0) for rank in range(experiment.num_ranks)]
+    outcome = Outcome(0.0, reports, [], [], devices=Devices(1).names)
+    try:
+        evaluations = Evaluations(experiment, journal)
+        evaluations.begin()
+        outcome.evals, outcome.models = evaluations.rows(), numbers(experiment.initial_models())
+    except Exception as error:  # a user's model may raise anything
+        outcome.error = of_program(error, "in the evaluation of the initial model")
+    return outcome
+
+
 def run_clock(experiment: Experiment) -> Outcome:
     """Run an experiment for its time alone, without values unless something that happens depends on them."""
-    if experiment.scenario.target_accuracy is None:
+    if experiment.task.schedule.last_step and not experiment.task.schedule.has_target:
         outcome = Simulation(experiment, values=Shapes()).run()
         if outcome.error is None:
             return _named("without values", outcome)
@@ -92,36 +143,47 @@ def run_clock(experiment: Experiment) -> Outcome:
 
 
 def _named(way: str, outcome: Outcome) -> Outcome:
-    """Return an outcome that says how it was simulated."""
+    """Return an outcome that says how it was simulated, and on which devices."""
     outcome.way = way
+    outcome.devices = outcome.devices or (["cpu"] if way == "without values" else Devices(1).names)
     return outcome
 
 
-def pays_off(num_ranks: int, num_gradients: float, num_parameters: int = 0) -> bool:
-    """Return whether it pays to compile what simulates a run as a whole."""
-    return num_ranks > FEW_RANKS or num_gradients > FEW_GRADIENTS or num_ranks * num_parameters > FEW_VALUES
+def pays_off(num_ranks: int, num_gradients: float, num_parameters: int = 0, task: Task | None = None) -> bool:
+    """Return whether a fast path is worth compiling; `num_parameters` is a lower bound."""
+    if num_ranks * num_parameters > FEW_VALUES:
+        return True
+    if num_ranks <= FEW_RANKS and num_gradients <= FEW_GRADIENTS:
+        return False
+    if task is None or jax.default_backend() != "cpu" or not task.has_convolutions:
+        return True
+    # In the fast paths' loops, a CPU takes two to five times as long for convolutions; only memory justifies that.
+    return num_ranks * sum(math.prod(leaf.shape) for leaf in jax.tree.leaves(task.backward.shapes)) > FEW_VALUES
 
 
 def _shortcut(experiment: Experiment) -> tuple[str, Shortcut] | None:
-    """Return how it is found out quicker what comes of an experiment, and what does; None if it does not pay.
+    """Return the name and function of the fast path for an experiment; None if none applies or pays off.
 
-    The function returns None if it cannot, after all. An error, too, is told of the rank that it happens to, when ranks
-    are run one by one.
+    The function returns None if it turns out not to apply. After an error, too, the run is repeated rank by rank, so
+    that the error names its rank.
     """
-    if experiment.resumed is not None or experiment.task.schedule.is_saved:
-        return None  # what is saved is what each rank has
+    if experiment.resumed is not None:  # only the engine that wrote a checkpoint can read it
+        if is_of_async_server(experiment.resumed) and can_run_async_server(experiment):
+            return "as they come", run_async_server
+        return ("as one", _run_in_step) if is_of_spmd(experiment.resumed) and can_be_in_step(experiment) else None
+    is_in_step = can_be_in_step(experiment)
+    if experiment.large is not None or not (is_in_step or can_run_async_server(experiment)):
+        return None  # with `timed_as`, each rank runs two programs
     task = experiment.task
-    if not pays_off(experiment.num_ranks, experiment.world_size * task.schedule.last_step, task.model.least_values):
+    # A saved run may be extended, and must then equal a longer one: its length must not decide its engine.
+    num_gradients = 0 if task.schedule.is_saved else experiment.world_size * task.schedule.last_step
+    if not pays_off(experiment.num_ranks, num_gradients, task.model.least_values, task):
         return None
-    if can_be_in_step(experiment):
-        return "as one", _run_in_step
-    return ("as they come", run_async_server) if can_run_async_server(experiment) else None
+    return ("as one", _run_in_step) if is_in_step else ("as they come", run_async_server)
 
 
 def _run_together(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
-    """Run all workers as one program on the devices of several processes, which go on alone afterwards."""
-    import jax
-
+    """Run all workers as one program on the devices of several processes, which disconnect afterwards."""
     if len(set(processes.gather(zlib.crc32(dump(experiment.scenario).encode())))) > 1:
         raise ScenarioError("--distributed: expected the same scenario in all processes, with no measured compute time")
     if experiment.world_size % jax.device_count():
@@ -136,14 +198,16 @@ def _run_together(experiment: Experiment, progress: Progress | None, journal: Jo
     if outcome is None or (outcome.error is not None and isinstance(outcome.error.__cause__, Parted)):
         raise ScenarioError(
             "--distributed: expected workers that all do the same (a synchronous server, a ring or local SGD), with "
-            "execution: batched and without faults, changes or checkpoint; run this scenario in one process"
+            "execution: batched and without faults, changes, checkpoint or timed_as; run it in one process"
         )
     return outcome
 
 
 def _run_in_step(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome | None:
-    """Run all workers as one program; return None if they part."""
+    """Run all workers as one program; return None if their control flow diverges."""
     try:
-        return Simulation(experiment, progress, journal, is_spmd=True).run()
+        outcome = Simulation(experiment, progress, journal, is_spmd=True).run()
     except Parted:
         return None
+    outcome.devices = Devices(experiment.world_size).names
+    return outcome

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import math
 import signal
+from collections import ChainMap
 from collections.abc import Callable
+from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
-from psgdsim import rng
-from psgdsim.errors import Deadlock, Interrupted, PeerLost, RankFailed, of_program
-from psgdsim.node import Message
-from psgdsim.per_rank import Parted
+from psgdsim.base import rng
+from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed, ScenarioError, of_program
+from psgdsim.base.per_rank import Parted
+from psgdsim.base.signals import signals_to
+from psgdsim.core.node import Message
+from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.changes import Background, Course
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.signals import signals_to
+from psgdsim.scenario.quorum import start_quorum
 from psgdsim.sim.clock import Clock
-from psgdsim.sim.collectives import Collectives
+from psgdsim.sim.collectives import Collectives, Crowded, check_ring
 from psgdsim.sim.disturbances.faults import Faults
 from psgdsim.sim.disturbances.link_changes import BackgroundTraffic, Courses, Delays, LinkConditions
 from psgdsim.sim.disturbances.partitions import Partitions
@@ -35,29 +39,34 @@ from psgdsim.sim.ranks.late_checks import LateChecks
 from psgdsim.sim.ranks.node import SimNode
 from psgdsim.sim.ranks.resuming import Resuming
 from psgdsim.sim.ranks.spmd import SpmdNode
+from psgdsim.sim.ranks.timed import pairs_for
+from psgdsim.sim.ranks.views import Views
 from psgdsim.sim.values import Digests, Values, known, numbers, processes
 from psgdsim.sim.values.evaluations import Evaluations
 from psgdsim.sim.values.last_loss import last_loss
-from psgdsim.sim.values.one_by_one import OneByOne
 from psgdsim.sim.values.row_by_row import RowByRow
 from psgdsim.sim.values.shapes import Shapes
-from psgdsim.trace import Journal, Outcome, Progress
+from psgdsim.sim.values.side_by_side import SideBySide
 
 
 class Simulation:
     """One run in virtual time.
 
     Args:
-        experiment: what to run.
-        progress: told after every step of the first rank that leads.
-        journal: writes down what there is when it is time.
+        experiment: the experiment to run.
+        progress: called after every step of the first leading rank.
+        journal: writes intermediate results when they are due.
         is_spmd: whether all workers are run as one program (see `ranks.spmd`).
-        values: who computes the values, if not the usual ones; with `Shapes`, the clock runs without any.
+        values: replaces the default way of computing values; with `Shapes`, only time is simulated.
+        has_shortcuts: whether a ring all-reduce may be computed by a shortcut (see `collectives`).
+        verdict: with `Shapes`, takes the place of each evaluation: `(step, time) -> Schedule.score`.
 
     Attributes:
-        evaluations: of the models.
+        clock_task: the task whose messages and kernels take the time; that of the large model with `timed_as`.
+        evaluations: the evaluations of the models.
         in_step: the ranks that run as one program, if any.
-        nodes: by rank; those that run as one program have one in common.
+        nodes: the node of each rank; ranks that run as one program share one.
+        views: the coordinator, if workers may leave and join.
     """
 
     def __init__(
@@ -68,7 +77,10 @@ class Simulation:
         *,
         is_spmd: bool = False,
         values: Values | None = None,
+        has_shortcuts: bool = True,
+        verdict: Callable[[int, float], float | None] = lambda _step, _time: None,
     ) -> None:
+        check_ring(experiment)
         self.experiment = experiment
         self.in_step = range(experiment.world_size if is_spmd else 0)
         self.env = Clock()
@@ -80,13 +92,15 @@ class Simulation:
             self.env, self.topology, experiment.scenario.network, occupancy=occupancy, server_links=links
         )
         self.link_stats = LinkStats(self.network, occupancy, len(self.bare.links))
-        self.collectives = Collectives(self)
+        self.collectives = Collectives(self, is_enabled=has_shortcuts)
         self.nodes: list[Any] = []
         self.sizes = FrameSizes()
-        self.values: Values = values or (RowByRow(experiment.world_size) if is_spmd else OneByOne())
+        self.values: Values = values or (RowByRow(experiment.world_size) if is_spmd else SideBySide())
         self._has_numbers = not isinstance(self.values, Shapes)
         self.resuming = Resuming(experiment, self.values, journal)
         self.late_checks = LateChecks()
+        self.clock_task = experiment.task if experiment.large is None else experiment.large.task(experiment.task)
+        self._pairs = pairs_for(self) if experiment.large is not None and self._has_numbers else None
         delays = Delays(experiment.changes, virtual, experiment.scenario.seed)
         self.transport = Transport(self.env, self.network, self.nodes, self.deliver, delays if delays.has_any else None)
         self.notes = Notes(lambda: float(self.env.now), experiment.max_events)
@@ -98,8 +112,14 @@ class Simulation:
         if is_spmd:
             self.nodes += [SpmdNode(self, self.in_step)] * len(self.in_step)
         self.nodes += [SimNode(self, rank) for rank in range(len(self.nodes), experiment.num_ranks)]
-        self.evaluations = Evaluations(experiment.task, self.resuming.evals)
-        self._front = experiment.leaders[0]
+        self.views: Views | None = None
+        if (elasticity := experiment.strategy.elasticity) is not None:
+            self.views = Views(self, start_quorum(experiment.scenario, elasticity, experiment.faults))
+        self.evaluations = Evaluations(experiment, journal, self.resuming.evals)
+        self._needs_replicas = self._has_numbers and experiment.task.measures.needs_replicas
+        if self._has_numbers:
+            self.evaluations.begin()
+        self._front, self._verdict = experiment.leaders[0], verdict
         self._progress, self._journal, self._findings = progress, journal, Findings(self)
         self._programs: list[Running] = []
         self._left = len(set(self.nodes))
@@ -107,10 +127,33 @@ class Simulation:
         self._where = ""
         self.ends = Barrier(self)
         self._must_look = False
-        self._signum = 0
+        self._signum = self._evaluated = 0
 
     def run(self) -> Outcome:
-        """Run all programs to their end, or to the first error."""
+        """Run all programs until they end or one fails; rerun message by message if a shortcut proves invalid."""
+        try:
+            outcome = self._run_once()
+            if not isinstance(self._error, Crowded) or self.in_step:
+                return outcome
+        except ScenarioError:
+            if self.experiment.resumed is None or not self.collectives.has_served:
+                raise
+            # A checkpoint can only be resumed the way it was written, which may have been without shortcuts.
+        return self._run_without_shortcuts()
+
+    def _run_without_shortcuts(self) -> Outcome:
+        experiment = self.experiment
+        if isinstance(self._error, Crowded) and self.resuming.has_caught_up:
+            experiment = replace(experiment, resumed=None)  # its checkpoint was written with shortcuts
+        if self._journal is not None:
+            self._journal.begin_again()
+        values = None if self._has_numbers else Shapes()
+        again = Simulation(
+            experiment, self._progress, self._journal, values=values, has_shortcuts=False, verdict=self._verdict
+        )
+        return again._run_once()
+
+    def _run_once(self) -> Outcome:
         with rare_collections(self.experiment.num_ranks):
             with signals_to(self._interrupt):
                 self._run_programs()
@@ -131,23 +174,24 @@ class Simulation:
             self._error = self._deadlock()
         for program in self._programs:
             program.cancel()
+        if self._pairs is not None:
+            self._pairs.finish()
         if not isinstance(self._error, Interrupted | None):
             self.resuming.refuse_if_astray()
         self.notes.end_all()
         try:
             self.late_checks.finish()
             return self._outcome(numbers if self._has_numbers else None)
-        except Exception as error:  # what was put off has failed: say so, and keep what there is without it
+        except Exception as error:  # a deferred computation failed: report it and keep the other results
             self._error = self._error or error
             return self._outcome(None)
 
     def _outcome(self, read: Callable[[Any], Any] | None) -> Outcome:
-        """Return what the run has been; `read` turns values into numbers, unless nothing more can be computed."""
+        """Return the run's outcome; `read` converts values to numbers, or is None if nothing can be computed."""
         digests = None if read is None else Digests()
         reports = [report for node in self._members for report in node.reports(read or known, digests)]
-        last_step = max(report.rows[-1]["time"] if report.rows else 0.0 for report in reports)
         return Outcome(
-            time=last_step if self._error is None else float(self.env.now),
+            time=self.experiment.end_time(reports) if self._error is None else float(self.env.now),
             reports=reports,
             evals=self.evaluations.rows(has_failed=read is None),
             models=[] if read is None else read(list(self.first.models)),
@@ -155,42 +199,57 @@ class Simulation:
             links=self.link_stats.reports(self.env.now),
             link_bins=self.link_stats.bins(self.env.now),
             network_events=self.notes.network,
+            devices=self.values.device_names if isinstance(self.values, SideBySide) else [],
+            membership=None if self.views is None else self.views.quorum.history,
         )
+
+    def values_of(self, node: SimNode) -> Values:
+        """Return the backend that computes a rank's values."""
+        return self.resuming.start(node) if self._pairs is None else self._pairs.shapes
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether an error or a signal has ended the run."""
+        return self._error is not None
 
     @cached_property
     def _members(self) -> list[Any]:
-        """The nodes, each once."""
+        """The distinct nodes."""
         return list(dict.fromkeys(self.nodes))
 
     @property
     def first(self) -> Any:
-        """The first rank that leads and is up, or the first that leads if none is."""
+        """The node of the first leading rank that is up, or of the first leading rank if none is."""
+        if self.views is not None:
+            return self.views.front
         leaders = self.experiment.leaders
         return next((self.nodes[rank] for rank in leaders if self.nodes[rank].is_up), self.nodes[leaders[0]])
 
     @property
     def _is_over(self) -> bool:
-        """Whether the servers have ended a run, and the only ones left have come back too late to be told."""
+        """Whether the servers have ended the run, and all remaining ranks restarted too late to be notified."""
         return self._is_dismissed and all(
             program.is_done or node.is_restarted for node, program in zip(self._members, self._programs, strict=True)
         )
 
     @property
     def _is_dismissed(self) -> bool:
-        """Whether all servers of a run that they lead have ended."""
+        """Whether the run's last step has ended, by the coordinator's word or that of the servers that lead it."""
+        if self.views is not None:
+            return self.views.quorum.is_over
         return self.experiment.is_led_by_servers and self.ends.have_all_ended
 
     def _interrupt(self, signum: int) -> None:
-        """End the run with what it has; a second signal ends the process."""
+        """End the run and keep its results so far; a second signal ends the process."""
         self._signum = signum
-        if not processes.are_several():  # which end after the same step
+        if not processes.are_several():  # several processes must stop after the same step
             self._error = self._error or Interrupted(signum)
         signal.signal(signum, signal.SIG_DFL)
 
     # --- programs ---------------------------------------------------------------------------------------------
 
     def _start_all(self) -> None:
-        """Begin everything; what changes and faults say of time 0 holds before any time passes."""
+        """Start everything; changes and faults at time 0 take effect before any time passes."""
         courses = Courses(self.env, self.bare, self._conditions, self.notes, self.look)
         for i, change in enumerate(self.experiment.changes):
             if isinstance(change, Course):
@@ -221,10 +280,12 @@ class Simulation:
             await program(node, self.experiment.task)
             await node.catch_up()
 
-        return Running(self.env, run() if self.in_step else program(node, self.experiment.task), on_end)
+        if self._pairs is not None:
+            return Running(self.env, self._pairs.run(program, node), on_end)
+        return Running(self.env, run() if self.in_step else program(node, self.clock_task), on_end)
 
     def _forget_absent(self) -> None:
-        """Expect nobody back once the servers that lead a run have ended."""
+        """Cancel pending restarts once the servers that lead the run have ended."""
         for node in self.nodes if self._is_dismissed else ():
             self._left -= node.is_returning
             node.is_returning = False
@@ -234,11 +295,11 @@ class Simulation:
         return not self._programs[rank].is_done
 
     def deliver(self, dst: int, message: Message) -> None:
-        """Hand a message that has arrived to its receiver."""
+        """Put a message that has arrived into its receiver's mailbox."""
         self.nodes[dst].mailbox.put(message)
 
-    def crash(self, rank: int, cause: str, *, returns: bool) -> None:
-        """End a rank's program where it is; others are told the cause."""
+    def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
+        """Stop a rank's program immediately, and report the cause to the others; it may be due back `at_step`."""
         node = self.nodes[rank]
         node.is_returning = returns
         self._programs[rank].cancel()
@@ -246,10 +307,23 @@ class Simulation:
         self.transport.crash(rank, cause)
         if self.experiment.is_led_by_servers and not self.first.is_up:
             self.fail(rank, RankFailed(f"rank {rank} (server)", f"step {node.log.step}", cause))
+        if self.views is not None:
+            self.views.lose(node, at_step)
         self.ends.crash(node)
+        if not any(each.is_up or each.is_returning for each in self.nodes):
+            self.fail(rank, RankFailed(f"rank {rank}", f"step {node.log.step}", f"{cause}, and no rank is left"))
+
+    def freeze(self, rank: int, *, returns: bool) -> None:  # noqa: ARG002 - for an emulated run
+        """Stop a rank's computations and messages, without a word to the others."""
+        self.nodes[rank].thaw = self.env.event()
+
+    def thaw(self, rank: int) -> None:
+        """Let a frozen rank continue."""
+        event, self.nodes[rank].thaw = self.nodes[rank].thaw, None
+        event.succeed()
 
     def restart(self, rank: int) -> None:
-        """Start a rank's program again, from the beginning, unless the run is over by now."""
+        """Restart a rank's program from the beginning, unless the run has ended."""
         node = self.nodes[rank]
         if not node.is_returning:
             return
@@ -260,14 +334,16 @@ class Simulation:
         self.faults.begin_step(rank, 1)
 
     def look(self) -> None:
-        """Take note that something has happened that no program did: it must not keep a run alive that is stuck."""
+        """Request a deadlock check after an external event, so that such events do not keep a stuck run alive."""
         self._must_look = True
 
     def _is_stuck(self) -> bool:
-        """Whether all programs wait for each other, once all that happens at this instant has happened."""
+        """Whether all programs wait for each other, after all events at the current time have been processed."""
         if self.env.peek() <= self.env.now:
             return False
         self._must_look = False
+        if self.views is not None and self.views.quorum.paused_until is not None:
+            return False
         if self.transport.is_busy or any(node.is_returning for node in self.nodes):
             return False
         return all(program.is_done or node.is_idle for node, program in zip(self._members, self._programs, strict=True))
@@ -293,38 +369,70 @@ class Simulation:
                 continue
             waits = [str(waiter) for waiter in node.mailbox.waiters]
             waits += [f"checkpoint(step={node.step})"] * self.ends.is_waiting(node)
-            waits += self.collectives.waits_of(node)
+            waits += self.collectives.waits_of(node) + ([] if self.views is None else self.views.waits_of(node))
             unread = [f"{message.tag!r} from rank {message.src}" for message in node.mailbox.unread[:3]]
             has = f"; unread: {', '.join(unread)}" if unread else ""
             name = f"rank {node.rank}{' (server)' * (node.role == 'server')} (step {node.log.step})"
             lines.append(f"  {name} waits for {' and '.join(waits) or 'nothing'}{has}")
-        head = f"deadlock at {self.env.now:.9g} s of virtual time: nothing is under way, and"
+        head = f"deadlock at {self.env.now:.9g} s of virtual time: nothing is in flight, and"
         return Deadlock("\n".join([head, *lines[:20], *(["  ..."] if len(lines) > 20 else [])]))
 
     # --- the end of a step ------------------------------------------------------------------------------------
 
     async def checkpoint(self, node: Any) -> bool:
-        """Tell a node whether to go on after the step it ended."""
-        if self._error is not None:  # the run is over, which a program that never waits would not notice
+        """Return whether a node continues after the step that it has ended."""
+        if self._error is not None:  # the run is over; a program that never waits would not notice
             await wait(self.env.event())
-        if node is self.nodes[self._front]:
-            if processes.are_several() and (signum := processes.end_step(node.step, self._signum)):
-                self._error = Interrupted(signum)
-            if self._progress is not None:
-                last_step, loss = self.experiment.task.schedule.last_step, last_loss(self.nodes[0].log)
-                self._progress(node.first_time, node.step, last_step, loss, self.sent_nbytes())
-            if self._journal is not None and self._journal.is_due:
-                self._journal.write(self._findings)
-        goes_on = await self.ends.decide(node)
+        if self.views is not None:
+            self.views.end_step(node)
+        if node is (self.nodes[self._front] if self.views is None else self.first):
+            self._report_progress(node)
+        shares_models = self._needs_replicas and self.experiment.strategy.is_lock_step
+        is_evaluation = shares_models and self.experiment.task.schedule.is_evaluation(node.step)
+        if is_evaluation:
+            self.evaluations.add_replicas(node.step, self._models_of(node))
+        continues = await self.ends.decide(node)
+        if shares_models and not (continues or is_evaluation):
+            self.evaluations.add_replicas(node.step, self._models_of(node))
         if node is self.first:
-            self.resuming.end_step(node.step, self._members, self.evaluations.known, is_end=not goes_on)
-        return goes_on
+            self.resuming.end_step(node.step, self._members, self.evaluations.known, is_end=not continues)
+        if self.views is not None and not continues:
+            self.views.end()
+        return continues
+
+    def _report_progress(self, node: Any) -> None:
+        if processes.are_several() and (signum := processes.end_step(node.step, self._signum)):
+            self._error = Interrupted(signum)
+        if self._progress is not None:
+            worker = self.nodes[0] if self.views is None else node
+            last_step = self.experiment.task.schedule.last_step
+            self._progress(node.first_time, node.step, last_step, last_loss(worker.log), self.sent_nbytes())
+        if self._journal is not None and self._journal.is_due:
+            self._journal.write(self._findings)
 
     def sent_nbytes(self) -> int:
-        """Return what all ranks have sent until now [byte]."""
+        """Return the total that all ranks have sent so far [byte]."""
         sent = ((node.log.sent_nbytes, len(node.ranks)) for node in self._members)
         return sum(nbytes * num if isinstance(nbytes, int) else int(nbytes.sum()) for nbytes, num in sent)
 
     def evaluate(self, step: int, time: float) -> float | None:
-        """Evaluate the models of the first rank that leads; return the best test accuracy if it may end the run."""
-        return self.evaluations.add(time, step, self.first.models) if self._has_numbers else None
+        """Evaluate the first leading rank's models; return `Schedule.score` if they may end the run."""
+        if self.views is not None and step <= self._evaluated:  # by a member that was ahead, and has crashed
+            return None
+        experiment, num_awaited, self._evaluated = self.experiment, 0, step
+        if self._needs_replicas and not experiment.strategy.is_lock_step:  # there is no common step: take the latest
+            self.evaluations.add_replicas(step, dict(ChainMap(*map(self._models_of, self._members))))
+        elif self._needs_replicas and not experiment.task.schedule.awaits_verdict(step):
+            workers = self.nodes[: experiment.world_size]
+            num_awaited = (
+                sum(node.is_up for node in workers) if self.views is None else len(self.views.quorum.state.members)
+            )
+        if not self._has_numbers:
+            return self._verdict(step, time)
+        return self.evaluations.add(time, step, self.first.models, num_awaited)
+
+    def _models_of(self, node: Any) -> dict[int, Any]:
+        """Return the latest models of a node's workers, by rank."""
+        if not (node.is_up and node.models and node.ranks[0] < self.experiment.world_size):
+            return {}
+        return dict(zip(node.ranks, node.models_of_each() if self.in_step else [node.models], strict=True))

@@ -1,4 +1,4 @@
-"""What a strategy is: one program per role, plus what the scenario loader and the results need to know of it."""
+"""The `Strategy` interface: one program per role, plus metadata for the scenario loader and the results."""
 
 from __future__ import annotations
 
@@ -6,15 +6,16 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from psgdsim.base.errors import StrategyError, shown
+from psgdsim.base.registry import Family
 from psgdsim.codecs.base import Codec
-from psgdsim.errors import StrategyError, shown
-from psgdsim.node import Node
-from psgdsim.registry import Family
-from psgdsim.strategies.as_they_come import AsTheyCome
-from psgdsim.task import Task
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.core.views.rules import Elasticity
+from psgdsim.strategies.async_updates import AsTheyCome
 
 Program = Callable[[Node, Task], Coroutine[Any, Any, None]]
-"""An `async def` over a node and a task: what one role does."""
+"""The program of one role: an `async def` that takes a node and a task."""
 
 Row = dict[str, Any]
 
@@ -23,13 +24,18 @@ def _accept(_world_size: int, _codec: Codec) -> None:
     """Accept any setting."""
 
 
+def _no_choice(_world_size: int, _codec: Codec) -> Mapping[str, Any]:
+    """Leave all parameters as they are."""
+    return {}
+
+
 def _no_summary(_world_size: int, _rows: Sequence[Row]) -> dict[str, Any]:
     """Add nothing to the summary."""
     return {}
 
 
 def _guarded(program: Program) -> Program:
-    """Return a program that is a coroutine, whatever its author has written."""
+    """Wrap a program so that it always returns a coroutine, even if it raises or is not an `async def`."""
 
     def start(node: Node, task: Task) -> Coroutine[Any, Any, None]:
         try:
@@ -50,14 +56,14 @@ async def _fail(error: Exception) -> None:
 
 @dataclass(frozen=True)
 class Strategy:
-    """A way to train with many workers.
+    """A distributed training algorithm.
 
     Args:
         worker: the program of ranks 0 .. world_size - 1.
-        check: `(world_size, codec)`; raises a `ValueError` that says what to change if they do not fit.
-        num_blocks: `(world_size) -> int`, the number of blocks that the rows of a step are divided into.
-        summarize: `(world_size, step rows of all ranks)` -> entries for `summary.json`; all that is certain to
-            be there is the last row of each rank (`trace: off`), so nothing may depend on others.
+        check: `(world_size, codec)`; raises a `ValueError` that says what to change if either is unsupported.
+        num_blocks: `(world_size) -> int`, the number of blocks that the samples of a step are divided into.
+        summarize: `(world_size, step rows of all ranks)` -> entries for `summary.json`. It may rely only on the last
+            row of each rank, because `trace: off` keeps no others.
         is_replicated: whether all leading ranks with the whole model end with the same parameters, bit for bit; the run
             fails if they do not.
         server: the program of the servers, whose ranks come after those of the workers; None without servers.
@@ -65,25 +71,48 @@ class Strategy:
         is_lock_step: whether all ranks end every step together with `Node.checkpoint`. If not, ranks run freely: the
             servers lead, or all workers if there are none, and each leading rank calls `checkpoint` after its own
             steps; a worker that does not lead calls `Node.end_step`, and continues until a server tells it to stop. A
-            server's step uses as many rows as one step of all workers.
+            server's step uses as many samples as one step of all workers.
         survives_loss: whether the programs continue without a lost worker.
         awaits_lost: whether they wait for a lost worker instead; the run fails if it does not come back.
         needs_all: the reason to show when losing a rank ends the run.
         is_sharded: whether each server has a part of the model, and only workers have all of it.
-        is_bitwise: whether ranks must compute the same bits; simulations then always use `execution: exact`.
-        is_spmd: whether all workers do the same, each with numbers of its own: what they do, and with whom, does not
-            depend on their rank, which they only hand to `SampleOrder.ids`, `pick` or a kernel. Then a simulation may
-            run their program once for all of them (see `per_rank`); it finds out by itself if that is not so, but then
-            it has to begin anew.
-        has_epochs: whether each worker goes through its rows by itself, in batches of which the last may be smaller;
-            then batch_size may be more than there are.
-        as_they_come: says that the programs do nothing but what this stands for, if that is so. Then a simulation may
-            find out what comes of them without running them.
-        evaluates_average: whether `checkpoint` gets what `Task.evaluated` returns, as schedule-free optimizers need it.
-        needs_sgd: whether it keeps an optimizer's moments by itself, so that the scenario's must be `sgd`.
-        averages_state: whether a model's state, such as the statistics of batch normalisation, travels with its
-            parameters; otherwise it stays local. That suits programs that take means of models or of fresh gradients,
-            and step with `Task.apply`: anything else may make a variance negative.
+        is_bitwise: whether ranks must compute bit-identical results; simulations then always use `execution: exact`.
+        is_spmd: whether all workers run the same operations on their own data. Control flow and peers must not depend
+            on the rank, which may only be passed to `SampleOrder.ids`, `pick` or a kernel. A simulation may then run
+            the program once for all workers (see `per_rank`). It detects a violation, but must then restart.
+        has_epochs: whether each worker iterates over its own samples in batches, the last of which may be smaller.
+            batch_size may then exceed the number of samples.
+        as_they_come: set only if the programs do exactly what `AsTheyCome` describes. A simulation may then compute the
+            result without running them.
+        evaluates_average: whether `checkpoint` receives the result of `Task.evaluated`, as schedule-free optimizers
+            need.
+        needs_sgd: whether the strategy keeps its own optimizer moments, so that the scenario's optimizer must be `sgd`.
+        averages_state: whether model state, such as batch normalisation statistics, is exchanged with the parameters;
+            otherwise it stays local. This suits programs that average models or fresh gradients and step with
+            `Task.apply`. Other updates may make a variance negative.
+        choose: `(world_size, codec)` -> values for the parameters that the scenario left at `auto`, by name.
+        check_task: `(task, world_size)`; raises a `ValueError` if the model or the data does not fit. It is called
+            before the run, and by `psgdsim check`.
+        needs_values: whether the programs branch on numbers (`Node.read`), which the model `sized` does not have.
+        needs_stages: whether gradients are computed stage by stage, which rules out dropout and model state.
+        needs_plain_ring: whether the time of its ring is known only when no two messages share a link.
+        needs_matrices: whether it compresses vectors much less than matrices.
+        is_falsifiable: whether workers pass their updates to the scenario's codec, where a byzantine fault changes
+            them.
+        is_summed: whether payloads are summed in transit, as in a ring, instead of being decoded one by one.
+        is_weighted: whether an update is a mean of the same step over workers, weighted by their samples.
+        has_feedback: whether values that the scenario's codec drops are included in a later update even without error
+            feedback.
+        has_downlink_feedback: the same for a codec among the strategy's own parameters.
+        sends_models: whether the codec gets parameters instead of gradients or changes.
+        takes_signed_steps: whether each parameter moves by about the learning rate per step, as with Adam.
+        seed_offsets: `(world_size)` -> the first argument of `Task.init` for each model that is trained, so that the
+            initial models can be evaluated.
+        is_attackable: whether the server's program takes a third argument, the `Attackers`, and forges their updates
+            with an `Aggregator`.
+        depends_on_time: whether times can change the values in a run without faults, as through the order of arrivals
+            or a timeout. If not, a sweep trains once for all networks and compute times.
+        elasticity: set by `elastic`, whose programs consult a coordinator about the members.
 
     Raises:
         ValueError: there is a `server` but no `num_servers`, or the reverse.
@@ -108,6 +137,23 @@ class Strategy:
     evaluates_average: bool = False
     needs_sgd: bool = False
     averages_state: bool = False
+    choose: Callable[[int, Codec], Mapping[str, Any]] = _no_choice
+    check_task: Callable[[Task, int], None] | None = None
+    needs_values: bool = False
+    needs_stages: bool = False
+    needs_plain_ring: bool = False
+    needs_matrices: bool = False
+    is_falsifiable: bool = True
+    is_summed: bool = False
+    is_weighted: bool = True
+    has_feedback: bool = False
+    has_downlink_feedback: bool = True
+    sends_models: bool = False
+    takes_signed_steps: bool = False
+    seed_offsets: Callable[[int], Sequence[int]] = lambda _world_size: (0,)
+    is_attackable: bool = False
+    depends_on_time: bool = True
+    elasticity: Elasticity | None = None
 
     def __post_init__(self) -> None:
         if (self.server is not None) != (self.num_servers > 0):
@@ -115,9 +161,9 @@ class Strategy:
             raise ValueError(f"num_servers: expected {expected}; got {self.num_servers}")
 
     def program(self, rank: int, world_size: int) -> Program:
-        """Return what a rank runs.
+        """Return the program of a rank.
 
-        A program that cannot even be started fails once it runs, as every other that fails.
+        An error in starting the program is raised when it runs, like any other error.
         """
         return _guarded(self.worker if self.server is None or rank < world_size else self.server)
 
@@ -127,15 +173,15 @@ class Strategy:
         return range(first, world_size + self.num_servers)
 
     def replicas(self, world_size: int) -> range:
-        """Return the ranks that must end with the same parameters: those that lead and have the whole model, if any."""
+        """Return the ranks that must end with identical parameters: the leaders that hold the whole model."""
         leaders = self.leaders(world_size) if self.is_replicated else range(0)
         return leaders[:world_size] if self.is_sharded else leaders
 
     def staleness(self, counts: Mapping[int | float, int]) -> dict[str, Any]:
-        """Return how stale the workers' gradients were; where ranks run freely, also how many were by how much.
+        """Return staleness statistics, with a histogram unless the ranks run in lock step.
 
         Args:
-            counts: how many of their steps were by how much.
+            counts: the number of worker steps for each staleness value.
         """
         total = sum(value * count for value, count in sorted(counts.items()))
         summary = {"mean": total / max(1, sum(counts.values())), "max": max(counts, default=0)}

@@ -1,4 +1,4 @@
-"""Delay compensation: correct a stale gradient to first order, by how far the model has moved since it was read."""
+"""Delay compensation: a first-order correction of a stale gradient for the model's movement since it was read."""
 
 from __future__ import annotations
 
@@ -9,21 +9,23 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from psgdsim.compilation import lazy_jit
-from psgdsim.node import Kernel
-from psgdsim.registry import Family
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.registry import Family
+from psgdsim.base.types import Params, PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.node import Kernel
 
 Strength = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 
 
 @dataclass(frozen=True)
 class DelayCompensation:
-    """A way to correct gradients that were computed at parameters of before; a server applies it, nothing is sent.
+    """A correction for gradients computed at older parameters. It runs on the server and sends nothing.
 
     Args:
-        init: `(like) -> memory`: what is kept for each worker, besides the parameters that were sent to it.
-        correct: `(gradient, params, read, memory) -> (gradient, memory)`: about what the gradient would be at `params`,
-            given that at `read`; all are pytrees of the same shapes.
+        init: `(like) -> state`: the state kept for each worker, besides the parameters sent to it.
+        correct: `(gradient, params, read, state) -> (gradient, state)`: estimates the gradient at `params` from the
+            gradient at `read`. All are pytrees of the same shapes.
     """
 
     init: Callable[[Any], Any]
@@ -56,9 +58,7 @@ def constant(lambda0: Strength = 0.04) -> DelayCompensation:
         lambda0: strength of the correction; 0 for none.
     """
 
-    def correct(gradient: Any, params: Any, read: Any, memory: Any) -> tuple[Any, Any]:
-        import jax
-
+    def correct(gradient: Params, params: Params, read: Any, memory: Any) -> tuple[Any, Any]:
         return jax.tree.map(lambda g, now, then: g + lambda0 * g * g * (now - then), gradient, params, read), memory
 
     return DelayCompensation(lambda _like: (), correct)
@@ -78,23 +78,18 @@ def adaptive(
     Source: Zheng et al., ICML 2017, arXiv 1609.08326.
 
     Note:
-        The paper's algorithm has one running mean for all workers; its authors' code, and this, have one for each.
+        The paper's algorithm has one running mean for all workers. As in its authors' code, each worker has one here.
 
     Args:
         lambda0: strength of the correction; 0 for none.
-        decay: how much of the running mean is kept per gradient.
-        eps: added to the running mean below the root.
+        decay: decay rate of the running mean, per gradient.
+        eps: added to the running mean inside the square root.
     """
 
-    def init(like: Any) -> Any:
-        import jax
-        import jax.numpy as jnp
-
+    def init(like: PyTree) -> Any:
         return jax.tree.map(jnp.zeros_like, like)
 
-    def correct(gradient: Any, params: Any, read: Any, memory: Any) -> tuple[Any, Any]:
-        import jax
-
+    def correct(gradient: Params, params: Params, read: Any, memory: Any) -> tuple[Any, Any]:
         squares = jax.tree.map(lambda m, g: decay * m + (1 - decay) * g * g, memory, gradient)
         corrected = jax.tree.map(
             lambda g, now, then, m: g + lambda0 / (m + eps) ** 0.5 * g * g * (now - then),

@@ -1,4 +1,4 @@
-"""The names that the Parallel-SGD platform of 2019 to 2021 gave to strategies; docs/parallel_sgd.md has all of them."""
+"""Strategy names from the Parallel-SGD platform (2019 to 2021). docs/parallel_sgd.md lists them all."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Annotated
 from pydantic import Field
 
 from psgdsim.codecs.base import Codec
-from psgdsim.strategies.all_reduce import all_reduce
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.local_sgd import local_sgd
-from psgdsim.strategies.parameter_server import Servers, parameter_server
+from psgdsim.strategies.local.local_sgd import local_sgd
+from psgdsim.strategies.server.parameter_server import Servers, parameter_server
+from psgdsim.strategies.sync.all_reduce import all_reduce
 
 Count = Annotated[int, Field(ge=1)]
 

@@ -1,4 +1,5 @@
-"""Tests for users' own parts: the laws that every codec and every strategy obeys."""
+"""Checks for user-defined parts: the contracts that every codec and every strategy must satisfy."""
 
 from psgdsim.testing.codecs import check_codec as check_codec
+from psgdsim.testing.faults import search_faults as search_faults
 from psgdsim.testing.strategies import check_strategy as check_strategy

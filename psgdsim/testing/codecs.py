@@ -1,4 +1,4 @@
-"""The laws of codecs, as one function that a user calls on his own: `check_codec(my_codec())`."""
+"""Check that a codec satisfies the codec contract: `check_codec(my_codec())`."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim import trees, wire
-from psgdsim.checkpoint import load, save
+from psgdsim.base import trees
+from psgdsim.base.io.checkpoint import load, save
+from psgdsim.base.lazy import jax, np
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.shapes import returned
+from psgdsim.core import wire
 
 ROUNDING: Final = 2**-6
-"""By how much sums of payloads may be off, relative to the largest addends: some roundings of bfloat16."""
+"""The tolerance for sums of payloads, relative to the largest addends: a few bfloat16 rounding errors."""
 
 
 def example_updates() -> list[Any]:
-    """Return updates of the shapes that trip codecs up: a tree, one value, an odd size."""
-    import numpy as np
-
+    """Return updates with edge-case shapes: a nested tree, a single value, an odd size."""
     generator = np.random.default_rng(0)
     tree = {
         "layers": [
@@ -27,20 +27,21 @@ def example_updates() -> list[Any]:
         ]
     }
     updates = [tree, generator.standard_normal(1), generator.standard_normal(1001)]
-    import jax
 
     return [jax.tree.map(lambda leaf: np.asarray(leaf, np.float32), update) for update in updates]
 
 
 def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: bool = True) -> None:
-    """Check that a codec keeps the contract of `psgdsim.codecs.base`.
+    """Check that a codec satisfies the contract of `psgdsim.codecs.base`.
 
-    For each update: what is decoded has the same tree, shapes and dtypes; a frame of the payload is exactly as long
-    as `wire.nbytes` says from shapes alone, and comes back whole; so does what `pack` makes of it; the same key gives
-    the same bits; states that come from a checkpoint (`psgdsim.checkpoint`) go on, bit for bit, as those that were
-    never saved; zeros decode to zeros; all that compiles once; if payloads may be added (`is_summable`), the sum of
-    two is that of the sum, but for rounding. For the last update also: jitted or not, the payload has the same bits,
-    and decodes to the same values but for rounding.
+    For each update, the decoded update must have the same structure, shapes and dtypes. The payload's frame must have
+    exactly the length that `wire.nbytes` computes from shapes, and both the payload and the output of `pack` must
+    survive a round trip. The same key must give the same bits. States loaded from a checkpoint (`psgdsim.checkpoint`)
+    must resume bit for bit. Zeros must decode to zeros, and each function must compile only once. With `is_summable`,
+    the sum of two payloads must equal the payload of the sum, up to rounding.
+
+    For the last update, jitted and eager calls must also give the same payload bits, and the same decoded values up to
+    rounding.
 
     Args:
         codec: the codec.
@@ -48,9 +49,9 @@ def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: b
         keeps_zero: whether zeros must decode to zeros.
 
     Raises:
-        AssertionError: a law is broken; the message says which, and for which update.
-        CodecError: `init`, `encode` or `decode` fails, or one returns no pair.
-        TypeError: it is no codec.
+        AssertionError: a check fails; the message names the check and the update.
+        CodecError: `init`, `encode` or `decode` fails, or does not return the expected pair.
+        TypeError: the argument is not a codec.
 
     Example:
         >>> from psgdsim.codecs import top_k
@@ -76,18 +77,16 @@ def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: b
 
 
 class _Jitted:
-    """A codec whose functions are compiled for one update, and count how often.
+    """A codec's functions, compiled for one update, with a count of their traces.
 
     Attributes:
         codec: the codec.
         update: the update.
-        start: the state of a new end.
+        start: the initial state of an encoder or decoder.
         num_traces: how often `encode` and `decode` have been traced.
     """
 
     def __init__(self, codec: Codec, update: Any) -> None:
-        import jax
-
         self.codec, self.update, self.num_traces = codec, update, 0
         self._encode, self._decode = jax.jit(self._counted(codec.encode)), jax.jit(self._counted(codec.decode))
         self.start = jax.jit(codec.init)(update)
@@ -100,21 +99,16 @@ class _Jitted:
         return call
 
     def encode(self, update: Any = None, state: Any = None, seed: int = 0) -> tuple[Any, Any]:
-        """Encode the update, or another of its shapes; by default with a new state."""
-        import jax
-
+        """Encode the update, or another with the same shapes; the state defaults to the initial one."""
         given = self.update if update is None else update, self.start if state is None else state
         return self._encode(*given, jax.random.key(seed))  # type: ignore[no-any-return]
 
     def decode(self, payload: Any, state: Any = None) -> tuple[Any, Any]:
-        """Decode a payload, by default with a new state."""
+        """Decode a payload; the state defaults to the initial one."""
         return self._decode(payload, self.start if state is None else state, self.update)  # type: ignore[no-any-return]
 
 
 def _same_bits(a: Any, b: Any) -> bool:
-    import jax
-    import numpy as np
-
     structures: list[Any] = [jax.tree.structure(a), jax.tree.structure(b)]
     if structures[0] != structures[1]:
         return False
@@ -123,9 +117,6 @@ def _same_bits(a: Any, b: Any) -> bool:
 
 
 def _shapes(tree: Any) -> Any:
-    import jax
-    import numpy as np
-
     return jax.tree.map(lambda leaf: (np.shape(leaf), str(getattr(leaf, "dtype", type(leaf).__name__))), tree)
 
 
@@ -135,7 +126,7 @@ def _law(is_kept: bool, law: str, update: Any) -> None:  # noqa: FBT001 - reads 
 
 
 def _check_steps(jitted: _Jitted) -> None:
-    """Encode and decode three times, with the states of the time before."""
+    """Encode and decode three times, carrying the states forward."""
     update, start = jitted.update, jitted.start
     encoder = decoder = start
     for seed in range(3):
@@ -150,9 +141,6 @@ def _check_steps(jitted: _Jitted) -> None:
 
 
 def _check_wire(jitted: _Jitted) -> None:
-    import jax
-    import numpy as np
-
     codec, update = jitted.codec, jitted.update
     expected, _ = jax.eval_shape(codec.encode, update, jitted.start, jax.random.key(0))
     sent = jax.tree.map(np.asarray, jitted.encode()[0])
@@ -165,9 +153,6 @@ def _check_wire(jitted: _Jitted) -> None:
 
 
 def _check_pack(jitted: _Jitted) -> None:
-    import jax
-    import numpy as np
-
     codec, update = jitted.codec, jitted.update
     _law(codec.pack is not None and codec.unpack is not None, "`pack` and `unpack` come together", update)
     payload = jax.tree.map(np.asarray, jitted.encode()[0])
@@ -178,7 +163,7 @@ def _check_pack(jitted: _Jitted) -> None:
 
 
 def _check_resume(jitted: _Jitted) -> None:
-    """Save the states of both ends after two steps, and compare going on from the file with going on without it."""
+    """Save both states after two steps, and compare resuming from the file with an uninterrupted run."""
     ends, _ = _two_steps(jitted, (jitted.start, jitted.start), 0)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "states.safetensors"
@@ -188,11 +173,11 @@ def _check_resume(jitted: _Jitted) -> None:
     after, seen = _two_steps(jitted, ends, 2)
     resumed, seen_again = _two_steps(jitted, loaded, 2)
     is_same = _same_bits((after, seen), (resumed, seen_again))
-    _law(is_same, "what goes on from a checkpoint gives the same bits as what was never interrupted", jitted.update)
+    _law(is_same, "resuming from a checkpoint gives the same bits as an uninterrupted run", jitted.update)
 
 
 def _two_steps(jitted: _Jitted, ends: tuple[Any, Any], first: int) -> tuple[tuple[Any, Any], list[Any]]:
-    """Return the states of encoder and decoder after two more steps, and what crossed the wire and what was decoded."""
+    """Run two more steps; return the encoder and decoder states, and each packed payload and decoded update."""
     codec, seen = jitted.codec, []
     for seed in (first, first + 1):
         payload, encoder = jitted.encode(state=ends[0], seed=seed)
@@ -206,9 +191,6 @@ def _two_steps(jitted: _Jitted, ends: tuple[Any, Any], first: int) -> tuple[tupl
 
 
 def _check_zero(jitted: _Jitted) -> None:
-    import jax
-    import numpy as np
-
     payload, _ = jitted.encode(jax.tree.map(np.zeros_like, jitted.update))
     decoded, _ = jitted.decode(payload)
     is_zero = all(not np.any(leaf) for leaf in jax.tree.leaves(decoded))
@@ -216,10 +198,7 @@ def _check_zero(jitted: _Jitted) -> None:
 
 
 def _check_plain(jitted: _Jitted) -> None:
-    """Compare what is compiled with what is not."""
-    import jax
-    import numpy as np
-
+    """Compare jitted with eager execution."""
     codec, update = jitted.codec, jitted.update
     plain, _ = codec.encode(update, jitted.start, jax.random.key(0))
     _law(_same_bits(plain, jitted.encode()[0]), "jitted and plain encode give the same bits", update)
@@ -230,9 +209,6 @@ def _check_plain(jitted: _Jitted) -> None:
 
 
 def _check_sum(jitted: _Jitted) -> None:
-    import jax
-    import numpy as np
-
     generator = np.random.default_rng(1)
     other = jax.tree.map(lambda leaf: generator.standard_normal(leaf.shape).astype(leaf.dtype), jitted.update)
     both = jax.tree.map(lambda a, b: a + b, jitted.update, other)

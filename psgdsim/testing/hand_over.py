@@ -1,4 +1,4 @@
-"""Simulations that are resumed as real runs are: from nothing but what programs have handed to `Node.checkpoint`."""
+"""Resume simulations as real runs are resumed: only from the state that programs pass to `Node.checkpoint`."""
 
 from __future__ import annotations
 
@@ -7,21 +7,22 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, cast
 
-from psgdsim import run_states, trees
-from psgdsim.errors import PsgdsimError
-from psgdsim.node import Node
+from psgdsim.base import trees
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.core import run_checkpoints
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import unwrap, wrap
-from psgdsim.task import Task
 
 
 def flaw_of_hand_over(experiment: Experiment, steps: Sequence[int]) -> str | None:
-    """Return what goes wrong if a run is resumed; None if nothing does, or if its programs hand over nothing at all.
+    """Describe what fails when a run is resumed; return None if nothing fails or the programs save no state.
 
     Args:
-        experiment: what to run, with `execution: exact`.
-        steps: after each of which it is resumed.
+        experiment: the experiment to run, with `execution: exact`.
+        steps: the steps after which to resume.
     """
     try:
         whole = _run(experiment, 1, {}, steps)
@@ -36,7 +37,7 @@ def flaw_of_hand_over(experiment: Experiment, steps: Sequence[int]) -> str | Non
 def _flaw_after(step: int, experiment: Experiment, whole: dict[int, _Handing]) -> str | None:
     for rank, node in whole.items():
         if step not in node.states:
-            return f"rank {rank} has handed no state to node.checkpoint"
+            return f"rank {rank} has passed no state to node.checkpoint"
     try:
         resumed = _run(experiment, step + 1, {rank: node.states[step] for rank, node in whole.items()}, ())
     except PsgdsimError as error:
@@ -53,14 +54,14 @@ def _flaw_after(step: int, experiment: Experiment, whole: dict[int, _Handing]) -
 
 
 def _run(experiment: Experiment, first_step: int, saved: dict[int, bytes], steps: Sequence[int]) -> dict[int, _Handing]:
-    """Simulate from a step on; return the ranks that lead."""
+    """Simulate from `first_step`; return the nodes of the leading ranks."""
     strategy, nodes = experiment.strategy, {}
 
     async def program(node: Node, task: Task) -> None:
         nodes[node.rank] = _Handing(node, saved.get(node.rank), steps)
         await strategy.program(node.rank, node.world_size)(cast("Node", nodes[node.rank]), task)
 
-    task = copy.copy(experiment.task)  # with the very same kernels: nothing is compiled again
+    task = copy.copy(experiment.task)  # shares the kernels, so nothing is recompiled
     object.__setattr__(task, "first_step", first_step)
     handing = replace(strategy, worker=program, server=program if strategy.num_servers else None)
     outcome = Simulation(replace(experiment, task=task, strategy=handing)).run()
@@ -70,7 +71,7 @@ def _run(experiment: Experiment, first_step: int, saved: dict[int, bytes], steps
 
 
 class _Handing:
-    """A node that keeps the states of some steps, and gives back one of another run."""
+    """A node wrapper that saves the state at chosen steps, and restores a state from another run."""
 
     def __init__(self, node: Node, saved: bytes | None, steps: Sequence[int]) -> None:
         self._node, self._saved, self._steps = node, saved, steps
@@ -85,10 +86,10 @@ class _Handing:
         self.has_restored = True
         if self._saved is None:
             return state
-        return wrap(run_states.restored(run_states.loads("the state", self._saved), state))
+        return wrap(run_checkpoints.restored(run_checkpoints.loads("the state", self._saved), state))
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         self.digests[step] = trees.digest(unwrap(list(models)))
         if state is not None and step in self._steps:
-            self.states[step] = run_states.dumps(unwrap(state))
+            self.states[step] = run_checkpoints.dumps(unwrap(state))
         return await self._node.checkpoint(step, models, state)

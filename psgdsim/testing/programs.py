@@ -1,4 +1,4 @@
-"""Run programs by themselves, without a training run around them: for tests of what goes over the network."""
+"""Run programs outside a training run, to test their communication."""
 
 from __future__ import annotations
 
@@ -7,30 +7,31 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from psgdsim import wire
-from psgdsim.network_model import NetworkModel
-from psgdsim.node import Kernel, Node
+from psgdsim.base.lazy import jax, np
+from psgdsim.core import wire
+from psgdsim.core.network_model import NetworkModel
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task
+from psgdsim.core.trace import RankReport
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.ranks.node import SimNode
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Computed, Value, unwrap, wrap
 from psgdsim.strategies.base import Strategy
-from psgdsim.task import Task
 from psgdsim.topologies.base import TopologyPart
-from psgdsim.trace import RankReport
 
 Program = Callable[[Node], Coroutine[Any, Any, Any]]
-"""What every rank runs."""
+"""The program that every rank runs."""
 
 
 class ProgramRun(NamedTuple):
-    """What came of a program.
+    """The result of running a program.
 
     Attributes:
-        time: until the last rank has ended [s].
-        results: what the program returned on each rank.
-        reports: what each rank did.
+        time: the time at which the last rank ended [s].
+        results: the program's return value on each rank.
+        reports: the report of each rank.
     """
 
     time: float
@@ -49,16 +50,16 @@ def run_program(
     """Run a program on every rank in the simulator; kernels take no time.
 
     Args:
-        program: an `async def` over a node.
-        num_ranks: how many ranks run it.
-        topology: the network; rank i lives on its host i.
-        model: how messages share it; plain max-min fairness by default.
+        program: an `async def` that takes a node.
+        num_ranks: the number of ranks.
+        topology: the network; rank i runs on host i.
+        model: how messages share the network; plain max-min fairness by default.
 
     Returns:
-        The run; tensors in its results are handles with the array inside (`array`).
+        The run; tensors in its results are handles that hold the array (`array`).
 
     Raises:
-        PsgdsimError: the program fails, or waits for what nobody sends.
+        PsgdsimError: the program fails, or waits for a message that no rank sends.
     """
     return _run(program, num_ranks, topology, model, SimNode)
 
@@ -66,19 +67,19 @@ def run_program(
 def time_program(
     program: Program, num_ranks: int, topology: TopologyPart, model: NetworkModel | None = None
 ) -> ProgramRun:
-    """Run a program on every rank by sizes alone, with vectors from `sized` in the place of numbers.
+    """Time a program on every rank using only sizes, with vectors from `sized` instead of real values.
 
-    Kernels take no time and compute nothing; a message is as large as its vectors, without any header, so that times
-    and bytes are exactly those of a formula in the size of the vectors.
+    Kernels take no time and compute nothing. A message is as large as its vectors and has no header, so times and bytes
+    exactly match formulas in the vector size.
 
     Args:
         program: as in `run_program`.
-        num_ranks: likewise.
-        topology: likewise.
-        model: likewise.
+        num_ranks: as in `run_program`.
+        topology: as in `run_program`.
+        model: as in `run_program`.
 
     Raises:
-        PsgdsimError: likewise.
+        PsgdsimError: as in `run_program`.
 
     Example:
         >>> from psgdsim import collectives
@@ -94,10 +95,7 @@ def time_program(
 
 
 def sized(nbytes: int) -> Value:
-    """Return a vector of so many bytes that has no numbers."""
-    import jax
-    import numpy as np
-
+    """Return a placeholder vector of `nbytes` bytes that holds no data."""
     shape: Any = jax.ShapeDtypeStruct
     return Computed(shape((nbytes,), np.uint8))
 
@@ -122,26 +120,22 @@ def _run(
 
 
 class _SizedNode(SimNode):
-    """A rank in virtual time whose values have shapes alone."""
+    """A simulated rank whose values have only shapes."""
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        """Return the shapes of what the kernel would return."""
-        import jax
-
+        """Return the shapes of the kernel's result."""
         leaves, structure = jax.tree.flatten(unwrap(arguments))
         shapes = ((tuple(leaf.shape), leaf.dtype) if hasattr(leaf, "dtype") else leaf for leaf in leaves)
         return wrap(_shapes_of(kernel, structure, tuple(shapes)))
 
     def frame_sizes(self, payload: Any) -> tuple[int, int]:
-        """Return the size of the tensors alone."""
+        """Return the size of the tensors, without a header."""
         return (wire.tensor_nbytes(payload),) * 2
 
 
 @functools.lru_cache(4096)
 def _shapes_of(kernel: Kernel, structure: Any, leaves: tuple[Any, ...]) -> Any:
-    """Return the shapes of what a kernel returns for arguments whose arrays are given as `(shape, dtype)`."""
-    import jax
-
+    """Return the shapes of a kernel's result, for arguments whose arrays are given as `(shape, dtype)`."""
     arrays = {i: jax.ShapeDtypeStruct(*leaf) for i, leaf in enumerate(leaves) if isinstance(leaf, tuple)}  # type: ignore[no-untyped-call]
 
     def call(*values: Any) -> Any:
@@ -152,7 +146,7 @@ def _shapes_of(kernel: Kernel, structure: Any, leaves: tuple[Any, ...]) -> Any:
 
 
 def _experiment(num_ranks: int) -> Experiment:
-    """Return an experiment of which nothing but the number of ranks matters."""
+    """Return a placeholder experiment in which only the number of ranks matters."""
     return build(
         from_dict(
             {

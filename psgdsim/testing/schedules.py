@@ -1,7 +1,7 @@
-"""Random schedules: a strategy run again and again, each time with other compute times and message delays.
+"""Random schedules: run a strategy many times, each with different compute times and message delays.
 
-Whatever a program assumes about who is fast, which message comes first or where a run ends, some schedule breaks.
-A schedule follows from its seed alone, so that the one that broke can be run again.
+If a program assumes which rank is faster, which message arrives first or when a run ends, some schedule will break it.
+A schedule depends only on its seed, so a failure can be reproduced.
 """
 
 from __future__ import annotations
@@ -11,45 +11,42 @@ import functools
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from psgdsim import rng
-from psgdsim.compute_times import ComputeTime
-from psgdsim.errors import Interrupted
+from psgdsim.base import rng
+from psgdsim.base.errors import Interrupted
+from psgdsim.base.lazy import np
+from psgdsim.core.compute_times import ComputeTime
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.task import Task
+from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.changes import Jitter
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.schedule import Schedule
-from psgdsim.task import Task
 from psgdsim.testing.watched import CancelledRunError, WatchedSimulation
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart
-from psgdsim.trace import Outcome
-
-if TYPE_CHECKING:
-    import numpy as np
 
 Spec = str | Mapping[str, Any]
-"""A strategy as a scenario names it, such as `{"kind": "sgp", "tau": 1}`; a name alone takes all defaults."""
+"""A strategy as written in a scenario, such as `{"kind": "sgp", "tau": 1}`; a bare name uses all defaults."""
 
 Draw = Callable[["np.random.Generator"], float]
 
 MULTICASTS: Final[tuple[Multicast, ...]] = ("unicast", "native", "relay")
 MAX_STEPS: Final = 4
 LONGEST: Final = 1000.0
-"""No computation and no delay takes longer [s]."""
+"""The upper bound on every compute time and delay [s]."""
 
 
 @dataclass(frozen=True)
 class RandomSchedules:
     """A strategy at a tiny scale, ready to be run with random schedules.
 
-    Of a schedule are random: how long each computation takes (all alike, exponential or heavy-tailed, with ranks of
-    very different speeds), by how much each message is late, independently of the others (not at all, all alike,
-    exponential, or a few by very much), how multicasts are copied, how many steps there are, and whether time ends
-    the run.
+    A schedule randomizes the compute times (constant, exponential or heavy-tailed, with ranks of very different
+    speeds), the independent delay of each message (none, constant, exponential, or rare and very long), the multicast
+    mode, the number of steps, and whether a time limit ends the run.
 
     Args:
-        experiment: what to run; its network, its compute times and its stop rule count for nothing.
+        experiment: the experiment to run; its network, compute times and stopping rule are ignored.
 
     Example:
         >>> schedules = RandomSchedules.of("all_reduce", world_size=2)
@@ -61,7 +58,7 @@ class RandomSchedules:
 
     @classmethod
     def of(cls, strategy: Spec, world_size: int = 4, **changes: Any) -> RandomSchedules:
-        """Return the schedules of a strategy on a noisy bowl with two parameters.
+        """Return the schedules of a strategy on a noisy quadratic with two parameters.
 
         Args:
             strategy: as in a scenario.
@@ -69,7 +66,7 @@ class RandomSchedules:
             changes: other keys of the scenario.
 
         Raises:
-            ScenarioError: there is no such strategy, or it cannot run so.
+            ScenarioError: the strategy does not exist or does not support these settings.
         """
         experiment = build(from_dict({**tiny_scenario(strategy, world_size), **changes}))
         task = _with_kernels(experiment.task) if changes else _tiny_task(world_size)
@@ -79,8 +76,8 @@ class RandomSchedules:
         """Return the experiment with the schedule of a seed.
 
         Args:
-            seed: the schedule's.
-            stop: when the run ends, if that is not to be random.
+            seed: the seed of the schedule.
+            stop: a fixed stopping rule; random by default.
         """
         generator = rng.stream(seed, "random schedule")
         times, delays = _times(generator, self.experiment.num_ranks), _delays(generator)
@@ -95,20 +92,20 @@ class RandomSchedules:
         return replace(self.experiment, scenario=scenario, task=task, topology=network, compute=times, changes=changes)
 
     def run(self, seed: int, *, cancel_at: float = math.inf, stop: Schedule | None = None) -> Outcome:
-        """Run one schedule, and check that it comes to its end.
+        """Run one schedule, and check that it terminates cleanly.
 
         Args:
-            seed: the schedule's.
-            cancel_at: when to cancel the programs, if they go on for so long [s of virtual time].
-            stop: when the run ends, if that is not to be random.
+            seed: the seed of the schedule.
+            cancel_at: the time at which to cancel programs that are still running [s of virtual time].
+            stop: a fixed stopping rule; random by default.
 
         Returns:
             The outcome.
 
         Raises:
-            Interrupted: the user ends it.
-            AssertionError: a program failed, or waits for what nobody sends; a message was not received; something
-                goes on that should have ended; or ranks that must agree do not. The message says which seed it was.
+            Interrupted: the user interrupts the run.
+            AssertionError: a program failed or waits for a message that no rank sends, a message was not received, a
+                coroutine outlived the run, or replicas differ. The message names the seed.
         """
         simulation = WatchedSimulation(self.draw(seed, stop), cancel_at)
         outcome = simulation.run()
@@ -133,7 +130,7 @@ class RandomSchedules:
         return [f"rank {odd[0]} ends with other parameters than rank {replicas[0]}, which `is_replicated` rules out"]
 
     def failures(self, seeds: Iterable[int]) -> Iterator[str]:
-        """Run many schedules; yield what went wrong in each that failed."""
+        """Run many schedules; yield the error message of each one that fails."""
         for seed in seeds:
             try:
                 self.run(seed)
@@ -142,7 +139,7 @@ class RandomSchedules:
 
 
 def tiny_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:
-    """Return a scenario as small as can be: a noisy bowl, no network to speak of.
+    """Return a minimal scenario: a noisy quadratic on a network without delays.
 
     Args:
         strategy: as in a scenario.
@@ -168,12 +165,12 @@ def tiny_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:
 
 @functools.cache
 def _tiny_task(world_size: int) -> Task:
-    """Return the task of the tiny scenario; strategies share it, so that its kernels are compiled once for all."""
+    """Return the task of the tiny scenario; strategies share it, so its kernels are compiled only once."""
     return _with_kernels(build(from_dict(tiny_scenario("all_reduce", world_size))).task)
 
 
 def _with_kernels(task: Task) -> Task:
-    """Return a task whose kernels have been made: its copies have the very same."""
+    """Create a task's cached kernels, so that its copies share them, and return the task."""
     for name, member in vars(Task).items():
         if isinstance(member, functools.cached_property):
             getattr(task, name)
@@ -181,14 +178,14 @@ def _with_kernels(task: Task) -> Task:
 
 
 def _with_schedule(task: Task, schedule: Schedule) -> Task:
-    """Return a copy of a task with another schedule and the very same kernels: nothing is compiled again."""
+    """Return a copy of a task with another schedule; it shares the kernels, so nothing is recompiled."""
     other = copy.copy(task)
     object.__setattr__(other, "schedule", schedule)
     return other
 
 
 def _build(num_hosts: int, multicast: Multicast) -> Topology:
-    """Build a network of one link that never fills: the delays of messages are all there is."""
+    """Build a network of one link with infinite bandwidth, so that only message delays take time."""
     hosts = tuple(f"host{i}" for i in range(num_hosts))
     return Topology(
         hosts, (Link("net", math.inf, 0.0),), lambda src, dst: (0,) * (src != dst), multicast, lambda _host, _up: (0,)
@@ -196,7 +193,7 @@ def _build(num_hosts: int, multicast: Multicast) -> Topology:
 
 
 def _times(generator: np.random.Generator, num_ranks: int) -> ComputeTime:
-    """Draw how long computations take."""
+    """Draw a model of compute times."""
     draws: tuple[Draw, ...] = (
         lambda _: 1.0,
         lambda stream: float(stream.exponential()),
@@ -210,7 +207,7 @@ def _times(generator: np.random.Generator, num_ranks: int) -> ComputeTime:
 
 
 def _delays(generator: np.random.Generator) -> Draw | None:
-    """Draw by how much messages are late, or None if they are not."""
+    """Draw a distribution of message delays, or None for no delays."""
     scale = float(generator.choice([0.01, 1.0, 10.0]))
     draws: tuple[Draw | None, ...] = (
         None,

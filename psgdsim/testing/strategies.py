@@ -1,4 +1,4 @@
-"""The laws of strategies, as one function that a user calls on his own: `check_strategy("my_strategy")`."""
+"""Check that a strategy satisfies the strategy contract: `check_strategy("my_strategy")`."""
 
 from __future__ import annotations
 
@@ -6,21 +6,30 @@ import functools
 import itertools
 import tempfile
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim import rng
+from psgdsim.base import rng
+from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.lazy import jax, np
+from psgdsim.core.task import Task
 from psgdsim.data.order import SampleOrder
-from psgdsim.errors import PsgdsimError
+from psgdsim.scenario import from_dict
 from psgdsim.strategies.base import strategies
-from psgdsim.task import Task
+from psgdsim.testing.faults import churn_scenario, search_faults
 from psgdsim.testing.hand_over import flaw_of_hand_over
 from psgdsim.testing.schedules import RandomSchedules, Spec, tiny_scenario
 from psgdsim.testing.training import run_scenario
 
 SINGLE: Final = 2e-6
-"""How far float32 sums of a few numbers of about 1 may differ when they are added in another order: some 2^-23 each."""
+"""The tolerance for reordered float32 sums of a few numbers near 1: a few times 2^-23 for each."""
+
+NUM_SCRIPTS: Final = 100
+
+TWIN_STEPS: Final = 7
+"""A prime, so that the run ends in the middle of a round of most periods."""
 
 
 def check_strategy(
@@ -31,27 +40,30 @@ def check_strategy(
     alone: Spec | None = None,
     is_symmetric: bool = False,
     has_twin: bool = False,
+    faults: bool | int = False,
 ) -> None:
-    """Check that a strategy keeps the contract of `psgdsim.strategies`, and what it promises besides.
+    """Check that a strategy satisfies the contract of `psgdsim.strategies`, and optional further properties.
 
-    Always, on a noisy bowl with two parameters: under random compute times and message delays (see
-    `psgdsim.testing.schedules`) it comes to its end, no message is lost or left unread, and with `is_replicated` all
-    ranks that lead end with the same bits; cancelled at random times, it leaves nothing behind; in lock step, times do
-    not change what is computed. If it hands a state to `Node.checkpoint`, it goes on from that as a resumed run of real
-    mode would: in lock step with the same bits, also with an optimizer that has a memory.
+    The basic checks use a noisy quadratic with two parameters. Under random compute times and message delays (see
+    `psgdsim.testing.schedules`), the run must terminate with no message lost or unread, and with `is_replicated` all
+    leading ranks must end with the same bits. A run cancelled at a random time must leave nothing running. In lock
+    step, timing must not change the result. If the strategy passes a state to `Node.checkpoint`, it must resume from
+    that state as in real mode; in lock step it must reach the same bits, also with a stateful optimizer.
 
     Args:
-        strategy: its name, or a spec with its parameters such as `{"kind": "my_strategy", "fan_out": 2}`.
-        world_size: with how many workers to try it.
-        num_schedules: how many random schedules there are; a tenth as many runs are cancelled.
-        alone: the same for one worker, if it is plain SGD then.
-        is_symmetric: whether it promises that it does not matter which worker has which rows.
-        has_twin: whether to run it for real, too, as processes over TCP: it must end with the same bits and bytes. That
-            takes some seconds; the module that registers it must be importable.
+        strategy: the strategy's name, or a spec with its parameters such as `{"kind": "my_strategy", "fan_out": 2}`.
+        world_size: the number of workers.
+        num_schedules: the number of random schedules; a tenth as many runs are cancelled.
+        alone: the strategy's name or spec for one worker, if it then reduces to plain SGD.
+        is_symmetric: whether the result must not depend on which worker has which samples.
+        has_twin: whether to also run it in real mode, as processes over TCP, and require the same bits and bytes. This
+            takes a few seconds, and the module that registers the strategy must be importable.
+        faults: whether to search for faults that break it (see `search_faults`), or with how many scripts instead of
+            100. The error has a scenario with the smallest script that was found. This needs the extra `faults`.
 
     Raises:
-        AssertionError: a law is broken; the message says which, and how to see it again.
-        PsgdsimError: there is no such strategy, or it cannot run so.
+        AssertionError: a check fails; the message says which, and how to reproduce it.
+        PsgdsimError: the strategy does not exist or does not support these settings.
 
     Example:
         >>> from psgdsim.testing import check_strategy
@@ -70,6 +82,8 @@ def check_strategy(
         _check_symmetry(strategy, world_size)
     if has_twin:
         _check_twin(strategy, world_size)
+    if faults:
+        _check_faults(strategy, world_size, NUM_SCRIPTS if faults is True else faults)
 
 
 def _law(is_kept: bool, law: str, what: object) -> None:  # noqa: FBT001 - reads as a sentence at the call
@@ -82,7 +96,7 @@ def _law(is_kept: bool, law: str, what: object) -> None:  # noqa: FBT001 - reads
 
 def _check_schedules(schedules: RandomSchedules, num: int) -> None:
     failure = next(iter(schedules.failures(range(num))), None)
-    law = "it comes to its end with every message received, and replicas equal, whatever takes how long"
+    law = "it terminates with every message received and all replicas equal, under any timing"
     _law(failure is None, law, failure)
 
 
@@ -107,15 +121,24 @@ def _check_hand_over(schedules: RandomSchedules) -> None:
     experiment = schedules.experiment
     with_momentum = replace(experiment, task=_task_with_momentum(experiment.world_size))
     flaw = flaw_of_hand_over(with_momentum, (2, 3))
-    if flaw is not None and flaw_of_hand_over(with_momentum, ()) is not None:  # it refuses such an optimizer
+    if flaw is not None and flaw_of_hand_over(with_momentum, ()) is not None:  # it rejects stateful optimizers
         flaw = flaw_of_hand_over(experiment, (2, 3))
-    _law(flaw is None, "it goes on from the state that it hands over", flaw)
+    _law(flaw is None, "it resumes from the state that it saves", flaw)
 
 
 @functools.cache
 def _task_with_momentum(world_size: int) -> Task:
     optimizer = {"kind": "momentum", "learning_rate": 0.1}
     return RandomSchedules.of("all_reduce", world_size, optimizer=optimizer, max_steps=5).experiment.task
+
+
+def _check_faults(strategy: Spec, world_size: int, num_scripts: int) -> None:
+    scenarios = [churn_scenario(strategy, world_size)]
+    with suppress(ScenarioError):  # fewer events bring out a flaw with two workers, if the strategy allows so few
+        from_dict(smallest := churn_scenario(strategy, 2))
+        scenarios[:0] = [smallest] * (world_size > 2)
+    find = search_faults(scenarios, num_scripts)
+    _law(find is None, "faults leave it consistent", find)
 
 
 # --- limits and symmetries ----------------------------------------------------------------------------------------
@@ -134,13 +157,13 @@ def _check_alone(strategy: Spec) -> None:
 def _check_symmetry(strategy: Spec, world_size: int) -> None:
     experiment = RandomSchedules.of(strategy, world_size).experiment
     turned = _TurnedTask(**{field.name: getattr(experiment.task, field.name) for field in fields(Task)})
-    vars(turned).update(vars(experiment.task))  # the very same kernels: nothing is compiled again
+    vars(turned).update(vars(experiment.task))  # shares the kernels, so nothing is recompiled
     models = [run_scenario(each).models for each in (replace(experiment, task=turned), experiment)]
-    _compare("it does not matter which worker has which rows", *models)
+    _compare("it does not matter which worker has which samples", *models)
 
 
 class _TurnedTask(Task):
-    """A task whose blocks have changed their places."""
+    """A task whose blocks are rotated by one position."""
 
     def blocks(self, num_blocks: int) -> SampleOrder:
         """Return the order with block i + 1 in the place of block i."""
@@ -160,9 +183,6 @@ class _TurnedOrder(SampleOrder):
 
 
 def _compare(law: str, got: Sequence[Any], expected: Sequence[Any]) -> None:
-    import jax
-    import numpy as np
-
     leaves: list[list[Any]] = [jax.tree.leaves(list(models)) for models in (got, expected)]
     for one, other in itertools.zip_longest(*leaves):
         is_close = one is not None and other is not None and np.allclose(one, other, rtol=SINGLE, atol=SINGLE)
@@ -180,7 +200,7 @@ def _check_twin(strategy: Spec, world_size: int) -> None:
     if module == "__main__":
         raise PsgdsimError(f"strategy {kind!r}: expected it in a module that other processes can import; got __main__")
     plugins = [] if module.startswith("psgdsim.") else [module]
-    scenario: Mapping[str, Any] = {**tiny_scenario(strategy, world_size), "plugins": plugins}
+    scenario: Mapping[str, Any] = {**tiny_scenario(strategy, world_size), "plugins": plugins, "max_steps": TWIN_STEPS}
     with tempfile.TemporaryDirectory() as folder:
         sim, real = (psgdsim.run(scenario, mode=mode, out=Path(folder) / mode) for mode in ("sim", "real"))
         law = "both modes end with the same bits and bytes"

@@ -1,18 +1,16 @@
-"""Small training runs in the simulator, without a run folder: what the checks of strategies are made of."""
+"""Small simulated training runs without a run folder, used by the strategy checks."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from psgdsim.base.lazy import jax, np
+from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
-from psgdsim.trace import Outcome
-
-if TYPE_CHECKING:
-    import numpy as np
 
 APART: Final[dict[str, Any]] = {
     "model": {"kind": "quadratic", "dim": 4, "noise": 50.0},
@@ -23,14 +21,14 @@ APART: Final[dict[str, Any]] = {
         "schedule": {"kind": "step_decay", "every_steps": 1, "factor": 1e-12},
     },
 }
-"""Noise sets the ranks apart in the first step; after it, they only mix."""
+"""Scenario keys with which noise separates the ranks in the first step; later steps only mix their models."""
 
 
 def run_scenario(scenario: Mapping[str, Any] | Experiment) -> Outcome:
-    """Run a scenario, or what was built of one.
+    """Run a scenario, or an experiment built from one.
 
     Raises:
-        PsgdsimError: it fails.
+        PsgdsimError: the run fails.
     """
     outcome = run_sim(scenario if isinstance(scenario, Experiment) else build(from_dict(scenario)))
     if outcome.error is not None:
@@ -39,13 +37,11 @@ def run_scenario(scenario: Mapping[str, Any] | Experiment) -> Outcome:
 
 
 def run_ranks(scenario: Mapping[str, Any]) -> tuple[np.ndarray, Outcome]:
-    """Run a scenario; return the parameters that each rank ends with, `(rank, parameter)`, and the outcome.
+    """Run a scenario; return each rank's final parameters, `(rank, parameter)`, and the outcome.
 
     Raises:
-        PsgdsimError: it fails.
+        PsgdsimError: the run fails.
     """
-    import numpy as np
-
     simulation = Simulation(build(from_dict(scenario)))
     outcome = simulation.run()
     if outcome.error is not None:
@@ -54,8 +50,5 @@ def run_ranks(scenario: Mapping[str, Any]) -> tuple[np.ndarray, Outcome]:
 
 
 def vector_of(values: Any) -> np.ndarray:
-    """Return the values of a simulation that computes exactly, such as a rank's parameters, as one vector."""
-    import jax
-    import numpy as np
-
+    """Flatten values of an exact simulation, such as a rank's parameters, into one vector."""
     return np.concatenate([np.ravel(leaf.numbers) for leaf in jax.tree.leaves(values)])

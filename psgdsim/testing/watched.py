@@ -1,4 +1,4 @@
-"""A simulation that can be cancelled, and that says what its programs have left behind."""
+"""A simulation that can be cancelled and that reports leftover coroutines and messages."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from psgdsim.errors import StrategyError
-from psgdsim.node import Message
+from psgdsim.base.errors import StrategyError
+from psgdsim.core.node import Message
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import OrderedMailbox
 from psgdsim.sim.ranks.node import SimNode
 from psgdsim.sim.simulation import Simulation
 
 TIME_LIMIT: Final = 1e7
-"""A run that goes on for so long [s of virtual time] never ends."""
+"""A run that lasts this long [s of virtual time] is assumed never to end."""
 
 
 class CancelledRunError(StrategyError):
@@ -22,18 +22,18 @@ class CancelledRunError(StrategyError):
 
 
 class WatchedSimulation(Simulation):
-    """A simulation that says what its programs have left behind.
+    """A simulation that reports leftover coroutines and messages.
 
     Args:
-        experiment: what to run.
-        cancel_at: when all programs are cancelled, if they have not ended [s].
+        experiment: the experiment to run.
+        cancel_at: the time at which all programs that are still running are cancelled [s].
     """
 
     def __init__(self, experiment: Experiment, cancel_at: float = math.inf) -> None:
         super().__init__(experiment)
         self._watched = [_WatchedNode(self, rank) for rank in range(experiment.num_ranks)]
         self.nodes[:] = self._watched
-        self.link_stats.series.edge = math.inf  # what links carry over time takes a third of a run, and nobody looks
+        self.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
         self._call_at(TIME_LIMIT, self._look_closely)
         self.was_cancelled = False
         if cancel_at < math.inf:
@@ -43,8 +43,8 @@ class WatchedSimulation(Simulation):
         self.env.timeout(delay).callbacks.append(lambda _: action())
 
     def _look_closely(self) -> None:
-        self.look()  # finds out whether they all wait for each other; if not, they go on for ever
-        self._call_at(TIME_LIMIT, lambda: self.fail(0, StrategyError("it goes on for ever")))
+        self.look()  # detects a deadlock; without one, the programs loop forever
+        self._call_at(TIME_LIMIT, lambda: self.fail(0, StrategyError("the run never ends")))
 
     def _cancel(self) -> None:
         """End the run as an error does."""
@@ -52,17 +52,17 @@ class WatchedSimulation(Simulation):
         self.fail(0, CancelledRunError("cancelled on purpose"))
 
     def unfinished(self) -> list[str]:
-        """Return what goes on that should have ended with the run."""
-        found = [f"rank {node.rank}: {node.num_left} coroutines go on" for node in self._watched if node.num_left]
+        """Describe the coroutines that should have ended with the run but did not."""
+        found = [f"rank {node.rank}: {node.num_left} coroutines still run" for node in self._watched if node.num_left]
         return found + [str(each.error) for each in self._programs if each.is_cancelled and each.error is not None]
 
     def unreceived(self) -> dict[int, list[str]]:
-        """Return, for each rank, the messages that it was sent and has not received."""
+        """Return, for each rank, the messages that were sent to it but not received."""
         return {node.rank: node.unreceived() for node in self._watched if node.unreceived()}
 
 
 class _WatchedNode(SimNode):
-    """A rank that can be asked what it has left behind."""
+    """A rank that reports its leftover coroutines and messages."""
 
     def __init__(self, simulation: Simulation, rank: int) -> None:
         super().__init__(simulation, rank)
@@ -70,20 +70,20 @@ class _WatchedNode(SimNode):
 
     @property
     def num_left(self) -> int:
-        """How many coroutines have not ended."""
+        """The number of coroutines still running."""
         return len(self._jobs) + len(self.mailbox.waiters)
 
     def unreceived(self) -> list[str]:
-        """Return the messages that have come and were not received, or are still under way."""
+        """Describe the messages that arrived but were not received, and those still in flight."""
         come = [(message, "not received") for message in self.mailbox.unread]
-        due = [(message, "still under way") for message in self._watched_mailbox.due]
+        due = [(message, "still in flight") for message in self._watched_mailbox.due]
         return [f"{message.tag!r} from rank {message.src} {fate}" for message, fate in come + due]
 
 
 class _WatchedMailbox(OrderedMailbox):
-    """A mailbox that can be asked what is under way."""
+    """A mailbox that exposes the messages in flight."""
 
     @property
     def due(self) -> list[Message]:
-        """What was sent and has not been delivered."""
+        """The messages sent but not yet delivered."""
         return [due.message for due in self._dues.values()]

@@ -1,4 +1,4 @@
-"""Networks: hosts, switches, links and routes. `base` says what a topology is."""
+"""Network topologies: hosts, switches, links and routes. `base` defines the interface."""
 
 from psgdsim.topologies.base import Link as Link
 from psgdsim.topologies.base import Topology as Topology

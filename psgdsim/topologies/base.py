@@ -1,4 +1,4 @@
-"""What a network is: hosts and switches joined by directed links, and a route between any two hosts."""
+"""The topology interface: hosts and switches joined by directed links, with a route between any two hosts."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Literal
 
-from psgdsim.registry import Family
+from psgdsim.base.registry import Family
 from psgdsim.topologies.link_names import LinkNames
 
 Multicast = Literal["native", "relay", "unicast"]
 """How one payload reaches several ranks.
 
-- `native`: the network copies it on the way, each link of the tree carries it once.
+- `native`: the network copies it in transit, so each link of the tree carries it once.
 - `relay`: it is uploaded once, whole, and a relay in the network sends the copies.
 - `unicast`: the sender sends a copy to each receiver, all at the same time.
 """
@@ -26,10 +26,10 @@ class Link:
 
     Args:
         name: its name in reports.
-        bandwidth: its capacity [bit/s]; infinite where there is no limit.
-        latency: the time a bit needs from end to end [s].
-        src: the host or switch that it leaves; the medium's own name where many share it.
-        dst: the host or switch that it enters; the medium's own name where many share it.
+        bandwidth: its capacity [bit/s]; infinite if there is no limit.
+        latency: its one-way propagation delay [s].
+        src: the host or switch that it leaves; for a shared medium, the medium's name.
+        dst: the host or switch that it enters; for a shared medium, the medium's name.
     """
 
     name: str
@@ -45,19 +45,19 @@ def _same(rank: int) -> int:
 
 @dataclass(frozen=True)
 class Topology:
-    """A network; rank i lives on host i unless `host_of` says otherwise.
+    """A network. Rank i runs on host i unless `host_of` says otherwise.
 
     Args:
         hosts: the names of the hosts.
-        links: all links; routes name them by their index here.
+        links: all links; routes refer to them by index.
         route: `(src, dst)` hosts by index -> the links that a message crosses, in order; from a host to itself the
             links of its loopback, or none.
         multicast: how one payload reaches several hosts.
         relay_route: `(host, is_upload)` -> the links between a host and the relay; needed for `relay`.
         switches: the names of the switches.
-        grid: the sizes of the grid that the hosts form, the last dimension fastest; empty if they form none.
-        host_of: rank -> the host it lives on, by index.
-        speeds: how fast each host computes, against one of speed 1; empty if all have speed 1.
+        grid: the dimensions of the grid of hosts, in row-major order; empty if they form no grid.
+        host_of: rank -> the index of its host.
+        speeds: the relative compute speed of each host; empty if all have speed 1.
     """
 
     hosts: tuple[str, ...]
@@ -72,18 +72,18 @@ class Topology:
 
     @cached_property
     def names(self) -> LinkNames:
-        """What the links are called."""
+        """The index of links by name."""
         return LinkNames(link.name for link in self.links)
 
     def speed(self, rank: int) -> float:
-        """Return how fast a rank computes, against one of speed 1."""
+        """Return the relative compute speed of a rank."""
         return self.speeds[self.host_of(rank)] if self.speeds else 1.0
 
     def tree(self, src: int, dsts: Iterable[int]) -> tuple[int, ...]:
         """Return the links that a native multicast crosses, each once.
 
-        They are the union of the routes, but a host or switch that one route reaches already is not entered again by
-        another: a payload is copied where the routes part, and equal-cost routes do not double it.
+        The result is the union of the routes, except that each host or switch is entered only once. The payload is
+        copied where the routes diverge, and equal-cost routes do not duplicate it.
         """
         crossed: dict[int, None] = {}
         reached: set[str] = set()
@@ -96,7 +96,7 @@ class Topology:
         return tuple(crossed)
 
     def entered(self, src: int, route: Iterable[int]) -> list[str]:
-        """Return what each link of a route leads into: a host, a switch, a medium, or "" where the link does not say.
+        """Return the node that each link of a route enters: a host, a switch, a medium, or "" if the link names none.
 
         Args:
             src: the host where the route begins, by index.
@@ -113,19 +113,20 @@ class Topology:
         return sum(self.links[link].latency for link in route)
 
     def bandwidth(self, route: Iterable[int]) -> float:
-        """Return what a message alone on a route gets [bit/s]; infinite without a limit."""
+        """Return the bottleneck bandwidth of a route [bit/s]; infinite without a limit."""
         return min((self.links[link].bandwidth for link in route), default=math.inf)
 
 
 @dataclass(frozen=True)
 class TopologyPart:
-    """What a topology's factory returns: it becomes a `Topology` once the number of hosts is known.
+    """The product of a topology's factory; it builds a `Topology` once the number of hosts is known.
 
     Args:
         build: number of hosts -> the network.
         multicast: as in `Topology`; real mode starts a relay for `native` and `relay`.
-        max_hosts: the most hosts it has room for, or None for any number.
-        limit: where that is any number, the most for which it is built at all; None if nothing grows faster than hosts.
+        max_hosts: the maximum number of hosts, or None for any number.
+        limit: if `max_hosts` is None, the largest number of hosts that may be built; None if the topology's size grows
+            only linearly with the hosts.
     """
 
     build: Callable[[int], Topology]

@@ -1,4 +1,4 @@
-"""Links as people write them: a row for each cable, or one for each direction of it."""
+"""Links as users write them: one row per cable, or one row per direction."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from psgdsim.topologies.base import Link
 
 
 class Row(NamedTuple):
-    """What somebody has written about a link.
+    """The description of a link in the user's input.
 
     Args:
         src: one end.
         dst: the other end.
-        bandwidth: from `src` to `dst` [bit/s]; infinite where there is no limit.
-        latency: from `src` to `dst` [s].
+        bandwidth: the bandwidth from `src` to `dst` [bit/s]; infinite if there is no limit.
+        latency: the latency from `src` to `dst` [s].
         is_shared: whether both directions share the bandwidth.
-        is_undirected: whether it says itself that it is both directions, as an undirected edge of a graph does; then no
-            other row is one of them.
-        is_one_way: whether it says itself that it is one direction, as a directed edge of a graph does; then there is
-            no other unless another row is it.
-        place: where it is written; messages begin with it.
+        is_undirected: whether the row explicitly describes both directions, like an undirected edge of a graph; it is
+            then never paired with another row.
+        is_one_way: whether the row explicitly describes one direction, like a directed edge of a graph; the reverse
+            link then exists only if another row describes it.
+        place: its location in the input, which prefixes error messages.
     """
 
     src: str
@@ -38,11 +38,11 @@ class Row(NamedTuple):
 
 
 class Cable(NamedTuple):
-    """What joins two places.
+    """The connection between two nodes.
 
     Args:
-        links: one for each direction, the first there, or one that both directions share.
-        is_shared: whether they do.
+        links: one link per direction, the forward one first, or a single link that both directions share.
+        is_shared: whether both directions share one link.
     """
 
     links: tuple[Link, ...]
@@ -50,18 +50,17 @@ class Cable(NamedTuple):
 
 
 def cables(rows: Iterable[Row]) -> list[Cable]:
-    """Return the cables that rows stand for.
+    """Pair rows into cables.
 
-    A row from a to b and one from b to a are the two directions of one cable; a row alone is a cable that is alike both
-    ways; and two rows from a to b are two cables. So of many rows between a and b the first one way belongs to the
-    first the other way, the second to the second, and what is left over is alike both ways.
+    A row from a to b and a row from b to a are the two directions of one cable. An unpaired row is a symmetric cable,
+    and two rows from a to b are two cables. With several rows between a and b, the n-th row in one direction is paired
+    with the n-th row in the other, and the remaining rows are symmetric cables.
 
     Args:
-        rows: in the order in which they are written.
+        rows: the rows in input order.
 
     Returns:
-        The cables in the order in which they are first written. No two links have one name: those of parallel cables
-        end in `#1`, `#2`, ...
+        The cables in order of first appearance. Link names are unique: those of parallel cables end in `#1`, `#2`, ...
 
     Example:
         >>> down, up = Row("cloud", "home", 1e8, 0.01), Row("home", "cloud", 1e7, 0.01)
@@ -71,7 +70,7 @@ def cables(rows: Iterable[Row]) -> list[Cable]:
     alone: dict[object, deque[list[Row]]] = defaultdict(deque)
     found: list[list[Row]] = []
     for row in rows:
-        alike = row[2:4] if row.is_shared else None  # what both directions share cannot be unlike
+        alike = row[2:4] if row.is_shared else None  # shared rows pair only if their values are equal
         if not row.is_undirected and alone[row.dst, row.src, alike]:
             alone[row.dst, row.src, alike].popleft().append(row)
             continue
@@ -93,7 +92,7 @@ def _links(there: Row, back: Row | None = None) -> tuple[Link, ...]:
 
 
 def _named(found: list[Cable]) -> Iterator[Cable]:
-    """Yield the cables; names that several links would have get numbers."""
+    """Yield the cables, with duplicate link names numbered."""
     num = Counter(link.name for cable in found for link in cable.links)
     numbers = {name: itertools.count(1) for name, times in num.items() if times > 1}
 

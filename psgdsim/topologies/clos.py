@@ -1,4 +1,4 @@
-"""Networks of data centres, in which many equal ways join two hosts: leaf-spine and fat-tree."""
+"""Data-centre networks with many equal-cost routes between two hosts: leaf-spine and fat-tree."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import Annotated
 
 from pydantic import Field
 
+from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import Path, Wiring, capacity, host_names, pick, room
-from psgdsim.units import Bandwidth, Duration
 
 Count = Annotated[int, Field(ge=1, le=10_000)]
 Oversubscription = Annotated[float, Field(ge=1, le=1000)]
@@ -117,7 +117,7 @@ def _fat_tree(half: int, rates: tuple[float, float], latency: float, multicast: 
             wiring.join(aggregations[i], cores[i % half * half + j], rates[1], latency)
 
     def up(host: int, lane: int) -> Path:
-        """Return the way from a host to the aggregation switch that its pod has in a lane."""
+        """Return the path from a host to its pod's aggregation switch with index `lane`."""
         return (hosts[host], edges[host // half], aggregations[host // pod * half + lane])
 
     def path(src: int, dst: int) -> Path:

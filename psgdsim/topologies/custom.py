@@ -7,6 +7,7 @@ from typing import Annotated
 
 from pydantic import Field
 
+from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.cables import Row
 from psgdsim.topologies.graph import Cable, Graph
@@ -14,7 +15,6 @@ from psgdsim.topologies.names import Name
 from psgdsim.topologies.network_file import Network, read_network
 from psgdsim.topologies.wiring import capacity
 from psgdsim.topologies.written import Defaults, link
-from psgdsim.units import Bandwidth, Duration
 
 
 @register_topology("custom")
@@ -46,7 +46,7 @@ def custom(
       is none.
     - An edge list (`.edges`, `.edgelist`, `.csv`, `.tsv`, `.txt`): a table with the columns `src`, `dst`, `bandwidth`,
       `latency` and, if both directions share the bandwidth, `duplex` with the value `shared`; or what networkx writes.
-      Hosts are ordered by their first occurrence.
+      Any other column is an error, except for notes. Hosts are ordered by their first occurrence.
 
     Args:
         hosts: names of the hosts.

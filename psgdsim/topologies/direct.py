@@ -1,4 +1,4 @@
-"""Hosts joined to each other without switches: ring, full mesh, torus. Hosts on the way forward messages."""
+"""Direct networks without switches: ring, full mesh and torus. Intermediate hosts forward messages."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
+from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import Path, Wiring, capacity, host_names, pick, room
-from psgdsim.units import Bandwidth, Duration
 
 Extent = Annotated[int, Field(ge=1, le=100_000)]
 
 MAX_MESHED: Final = 2000
-"""Hosts of a full mesh: 4 million links, which need 1 to 2 GB."""
+"""The maximum number of hosts in a full mesh: 4 million links, which need 1 to 2 GB."""
 
 
 @register_topology("ring")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import Path, Wiring, capacity, host_names
-from psgdsim.units import Bandwidth, Duration
 
 
 @register_topology("dumbbell")

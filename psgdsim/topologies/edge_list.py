@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from typing import Any, Final
 
-from psgdsim.errors import shown
-from psgdsim.input_files import decode
-from psgdsim.input_tables import Column, parse_table
+from psgdsim.base.errors import shown
+from psgdsim.base.io.files import decode
+from psgdsim.base.tables.schema import Column, parse_table
+from psgdsim.base.units import TIME
 from psgdsim.topologies.names import checked_name
 from psgdsim.topologies.wiring import MAX_HOSTS, room
 from psgdsim.topologies.written import LINK, Defaults, Written, bandwidth, is_shared, link, said
-from psgdsim.units import TIME
 
 _COLUMNS: Final = (
     Column("src", checked_name, ("source", "from", "node1", "u"), has_numbers=False),
@@ -22,8 +23,14 @@ _COLUMNS: Final = (
     Column("duplex", is_shared, has_numbers=False, default=None),
 )
 
+_MEANT: Final = {
+    "bandwidth": re.compile(r"(bandwidth|capacity|rate|speed|throughput|bw|[kmg]bps)(\b|_)", re.IGNORECASE),
+    "latency": re.compile(r"(latency|delay|lat|rtt|ping)(\b|_)", re.IGNORECASE),
+}
+"""Attributes of networkx that a default must not silently replace."""
+
 _HEAD: Final = 50
-"""Comments above the first link are no longer than that."""
+"""The number of lines searched for the first link, below any comments."""
 
 _MAX_ATTRIBUTES: Final = 10_000
 
@@ -32,9 +39,9 @@ def read_edge_list(source: str, data: bytes, defaults: Defaults) -> Written:
     """Return the network in an edge list.
 
     Args:
-        source: where it stands; messages begin with it.
+        source: the file's name; messages begin with it.
         data: what is in the file.
-        defaults: for links of which less is said.
+        defaults: the values for attributes that a link omits.
 
     Raises:
         ValueError: it is not valid; the message names the line.
@@ -70,7 +77,12 @@ def _from_networkx(source: str, text: str) -> _Rows:
             src, dst, values = checked_name(parts[0]), checked_name(parts[1]), _attributes(parts[2])
         except ValueError as error:
             raise ValueError(f"{source}:{line}: {error}") from None
-        yield line, src, dst, said(f"{source}:{line}: {src} to {dst}", values, LINK)
+        place = f"{source}:{line}: {src} to {dst}"
+        known = said(place, values, LINK)
+        for key, form in _MEANT.items():
+            if key not in known and (odd := next(filter(form.match, values), None)):
+                raise ValueError(f"{place}: unknown attribute {shown(odd)}; expected {key!r}, a text with its unit")
+        yield line, src, dst, known
 
 
 def _parts(row: str) -> tuple[str, str, str] | None:
@@ -81,7 +93,7 @@ def _parts(row: str) -> tuple[str, str, str] | None:
 
 
 def _attributes(text: str) -> dict[str, object]:
-    """Return what is in a dictionary of constants; nothing is computed."""
+    """Parse a dictionary of literals without evaluating any code."""
     if len(text) > _MAX_ATTRIBUTES:
         raise ValueError(f"expected attributes of at most {_MAX_ATTRIBUTES} characters; got {len(text)}")
     try:

@@ -11,18 +11,18 @@ from typing import Annotated, Final, Literal, NotRequired
 from pydantic import ConfigDict, Field, with_config
 from typing_extensions import TypedDict
 
-from psgdsim.errors import nearest, shown
+from psgdsim.base.errors import nearest, shown
+from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link
 from psgdsim.topologies.cables import Row, cables
 from psgdsim.topologies.names import Name
 from psgdsim.topologies.shortest import Shortest
 from psgdsim.topologies.wiring import capacity
-from psgdsim.units import Bandwidth, Duration
 
 _LISTED: Final = 12
 _AT_ONCE: Final = 4096
 _USUAL_NBITS: Final = 8e6
-"""Of messages that routes are chosen for: 1 MB."""
+"""The message size that routes are optimised for: 1 MB."""
 
 
 @with_config(ConfigDict(extra="forbid", strict=True))
@@ -45,16 +45,16 @@ class Graph:
     """Hosts and switches joined by links, with shortest routes.
 
     Args:
-        names: of all hosts and switches, the hosts first.
-        rows: what is written about the links (see `cables`).
-        source: where names and links are written, if it is one place; messages begin with it.
+        names: the names of all hosts and switches, the hosts first.
+        rows: the descriptions of the links (see `cables`).
+        source: the location of the names and links, if they share one; it prefixes error messages.
 
     Attributes:
-        links: of each cable one for each direction, or one that both share.
+        links: for each cable, one link per direction or one shared link.
         route: `(src, dst)`, by name -> the links of the shortest route.
 
     Raises:
-        ValueError: a name is there twice or not at all, a link has no two ends, or a bandwidth is 0.
+        ValueError: a name is duplicated or unknown, a link joins a node to itself, or a bandwidth is 0.
     """
 
     def __init__(self, names: Sequence[str], rows: Iterable[Row], source: str | None = None) -> None:
@@ -102,10 +102,10 @@ class Graph:
                 )
 
     def centre(self, candidates: Sequence[str], hosts: Sequence[str]) -> str:
-        """Return the candidate with the fewest links to all hosts together."""
+        """Return the candidate with the smallest total hop count to all hosts."""
         nearness = dict.fromkeys(candidates, 0)
         for start in range(0, len(hosts), _AT_ONCE):
-            # For each place the hosts within 0, 1, 2, ... links of it, as bits: one step for all places at once.
+            # For each node, a bit set of the hosts within 0, 1, 2, ... hops; each step advances all nodes at once.
             within = dict.fromkeys(self._names, 0)
             within |= {host: 1 << i for i, host in enumerate(hosts[start : start + _AT_ONCE])}
             before: dict[str, int] = {}
@@ -121,7 +121,7 @@ class Graph:
 
 
 def _reached(start: str, near: Mapping[str, Iterable[str]]) -> dict[str, None]:
-    """Return all places that can be reached from one."""
+    """Return all nodes that are reachable from `start`."""
     reached = {start: None}
     todo = [start]
     while todo:
@@ -132,16 +132,16 @@ def _reached(start: str, near: Mapping[str, Iterable[str]]) -> dict[str, None]:
 
 
 def _cost(link: Link) -> int:
-    """Return how long a message of a usual size takes to cross a link, in whole femtoseconds, whose sums are exact."""
+    """Return the time for a typical message to cross a link, in whole femtoseconds so that sums are exact."""
     return round((link.latency + _USUAL_NBITS / link.bandwidth) * 1e15)
 
 
 def hint(wrong: str, names: Collection[str]) -> str:
-    """Return a hint at the name that was meant; of many names only the nearest.
+    """Return a hint at the intended name; if there are many names, mention only the closest.
 
     Args:
-        wrong: what was written.
-        names: those that there are.
+        wrong: the name that the user wrote.
+        names: the valid names.
     """
     text = nearest(wrong, names)
     if len(names) <= _LISTED:

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from io import BytesIO
 from typing import Any, Final
 
-from psgdsim.errors import shown
-from psgdsim.input_files import decode
+from psgdsim.base.errors import shown
+from psgdsim.base.io.files import decode
 from psgdsim.topologies.cables import Row
 from psgdsim.topologies.graphml_outline import Edges, outline
 from psgdsim.topologies.names import checked_name
@@ -26,12 +26,12 @@ def read_graphml(source: str, data: bytes, defaults: Defaults) -> Written:
     """Return the network in a GraphML document.
 
     Args:
-        source: where it stands; messages begin with it.
-        data: what is in the file.
-        defaults: for links of which less is said.
+        source: the document's location, which prefixes error messages.
+        data: the content of the file.
+        defaults: the values for links that omit them.
 
     Raises:
-        ValueError: it is not valid; the message names the line.
+        ValueError: the document is invalid; the message names the line.
     """
     data = _as_declared(data)
     nodes, edges = outline(source, data)
@@ -46,7 +46,7 @@ def read_graphml(source: str, data: bytes, defaults: Defaults) -> Written:
 
 
 def _as_declared(data: bytes) -> bytes:
-    """Return a document whose byte-order mark says UTF-16 in UTF-8: editors change the one and not the declaration."""
+    """Convert a document with a UTF-16 byte-order mark to UTF-8; editors often leave the declared encoding stale."""
     if not data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return data
     try:
@@ -56,7 +56,7 @@ def _as_declared(data: bytes) -> bytes:
 
 
 def _links(source: str, edges: Edges, graph: Any, defaults: Defaults) -> Iterator[Row]:
-    """Yield the links in the order of the file, which networkx keeps only between the same two ends."""
+    """Yield the links in file order, which networkx preserves only among parallel edges."""
     usual = said(source, graph.graph["edge_default"], LINK)
     parallel: dict[object, Iterator[dict[str, Any]]] = {}
     for line, src, dst, is_directed in edges:
@@ -78,13 +78,13 @@ def _name(source: str, line: int, text: str) -> str:
 
 
 def _graph(source: str, data: bytes) -> Any:
-    """Return the graph in a document that `outline` has looked through; one with parallel edges."""
+    """Parse a document that `outline` has validated into a multigraph."""
     import networkx as nx
 
     try:
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # of what networkx leaves out, such as ports, nothing matters here
+            warnings.simplefilter("ignore")  # networkx warns of features it skips, such as ports; none matter here
             return nx.read_graphml(BytesIO(data), force_multigraph=True)
-    # It takes texts for numbers and names for types without asking whether they are any.
+    # networkx converts numbers and looks up type names without validating them first.
     except (nx.NetworkXError, LookupError, ValueError, TypeError, AttributeError) as error:
         raise ValueError(f"{source}: not valid GraphML: {shown(str(error))}") from None

@@ -1,4 +1,4 @@
-"""A first look at a GraphML document: is it safe to parse, and on which line does what stand?"""
+"""A first pass over a GraphML document, which checks that it is safe to parse and records line numbers."""
 
 from __future__ import annotations
 
@@ -6,23 +6,23 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from xml.parsers import expat
 
-from psgdsim.errors import shown
+from psgdsim.base.errors import shown
 from psgdsim.topologies.wiring import room
 
 MAX_DEPTH: Final = 32
 
 _ENCODINGS: Final = ("utf-8", "utf-16", "us-ascii", "iso-8859-1")
-"""Those that the parser knows by itself."""
+"""The encodings that the parser supports natively."""
 
 _GRAPH: Final = 2
-"""The level of the graph: inside `graphml`, which is the first."""
+"""The nesting depth of the `graph` element; `graphml` has depth 1."""
 
 Nodes = list[tuple[int, str]]
 """Line and name of each node, in the order of the file."""
 
 
 class Edge(NamedTuple):
-    """An edge: its line, its two ends, and whether it leads from the first to the second alone."""
+    """An edge: its line, its two ends, and whether it is directed."""
 
     line: int
     src: str
@@ -31,33 +31,33 @@ class Edge(NamedTuple):
 
 
 Edges = list[Edge]
-"""In the order of the file."""
+"""The edges in file order."""
 
 
 def outline(source: str, data: bytes) -> tuple[Nodes, Edges]:
-    """Return the nodes and edges of a GraphML document, without what is said about them.
+    """Return the nodes and edges of a GraphML document, without their attributes.
 
     Args:
-        source: where the document stands; messages begin with it.
+        source: the document's location, which prefixes error messages.
         data: the document.
 
     Raises:
-        ValueError: it is no GraphML document with one graph, declares a document type (which may declare
-            entities that grow without bound), or is too large.
+        ValueError: the document is not GraphML with exactly one graph, declares a document type (whose entities could
+            expand without bound), or is too large.
     """
-    look = _Look(source)
+    scanner = _Scanner(source)
     try:
-        look.parser.Parse(data, True)
+        scanner.parser.Parse(data, True)
     except expat.ExpatError as error:
         reason = expat.errors.messages.get(error.code, "not well-formed")
         raise ValueError(f"{source}:{error.lineno}: expected XML: {reason}") from None
-    if not look.has_graph:
+    if not scanner.has_graph:
         raise ValueError(f"{source}: expected GraphML with a graph; there is none")
-    return look.nodes, look.edges
+    return scanner.nodes, scanner.edges
 
 
-class _Look:
-    """Pass over a document once and remember nothing but nodes and edges."""
+class _Scanner:
+    """A single-pass scanner that keeps only the nodes and edges of a document."""
 
     def __init__(self, source: str) -> None:
         self.nodes: Nodes = []
@@ -90,7 +90,7 @@ class _Look:
             self._namespace = namespace
             if element != "graphml":
                 raise self._fail(f"expected the element graphml; got {shown(element)}")
-        if namespace != self._namespace:  # what drawing tools add
+        if namespace != self._namespace:  # extensions of drawing tools
             return
         if element == "graph":
             self._enter_graph(attributes)

@@ -1,4 +1,4 @@
-"""Links by the names and patterns that people use for them."""
+"""Lookup of links by name or pattern."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ class LinkNames:
     """The names of a network's links.
 
     Args:
-        names: in the order of the links.
+        names: the names, in the order of the links.
 
     Attributes:
-        matching: a name, or a pattern such as `host3.*` -> the links that it means, by index; none if there are none.
-            The name of parallel links without their numbers means all of them.
+        matching: a name, or a pattern such as `host3.*` -> the indices of the matching links, possibly none. The name
+            of parallel links without their number matches all of them.
     """
 
     def __init__(self, names: Iterable[str]) -> None:

@@ -1,4 +1,4 @@
-"""Names of hosts and switches: one rule, wherever they are written."""
+"""Validation of host and switch names, the same for every input format."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from typing import Annotated, Final
 
 from pydantic import AfterValidator, Field
 
-from psgdsim.errors import shown
+from psgdsim.base.errors import shown
 
 MAX_NAME: Final = 80
 
 
 def checked_name(text: str) -> str:
-    """Return a name, in the one form that Unicode has for letters with accents (NFC).
+    """Validate a name and return it in Unicode normal form NFC.
 
     Raises:
-        ValueError: it is empty, too long, or has characters that cannot be seen.
+        ValueError: the name is empty, too long, or contains unprintable characters.
     """
     name = unicodedata.normalize("NFC", text)
     if not (0 < len(name) <= MAX_NAME and name.isprintable()):

@@ -1,6 +1,6 @@
 """Networks in files: GraphML, and edge lists with a link on each line.
 
-A file may come from anybody: what it may hold is bounded, and XML may not declare entities.
+Files are untrusted: their size is bounded, and XML may not declare entities.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from psgdsim.errors import shown
-from psgdsim.input_files import read_bounded
+from psgdsim.base.errors import shown
+from psgdsim.base.io.files import read_bounded
 from psgdsim.topologies.cables import Row
 from psgdsim.topologies.edge_list import read_edge_list
 from psgdsim.topologies.graph import hint
@@ -29,12 +29,12 @@ _READERS: Final[dict[str, Callable[[str, bytes, Defaults], Written]]] = {
 
 
 class Network(NamedTuple):
-    """What is written about a network.
+    """The description of a network.
 
     Args:
         hosts: their names.
         switches: their names.
-        rows: what is written about the links.
+        rows: the descriptions of the links.
         source: where all of it is written, if it is one place.
     """
 
@@ -51,7 +51,7 @@ def read_network(path: str, switches: tuple[str, ...] = (), defaults: Defaults =
         path: a GraphML file (`.graphml`) or an edge list (`.edges`, `.edgelist`, `.csv`, `.tsv`, `.txt`) of at most
             8 MiB; a relative one is looked for in the working directory.
         switches: names, or patterns such as `leaf*`, of switches that the file does not call so.
-        defaults: what holds for links of which the file says less.
+        defaults: the values for attributes that a link omits.
 
     Raises:
         ValueError: it cannot be read, or says what is not valid; the message names the line.

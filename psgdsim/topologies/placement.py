@@ -1,4 +1,4 @@
-"""Which rank lives on which host, how fast the hosts are, and what joins the ranks of one host."""
+"""Placement of ranks on hosts, host speeds, and the loopback between the ranks of one host."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, Strict
 
+from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Topology, TopologyPart
-from psgdsim.units import Bandwidth, Duration
 
 _Count = Annotated[int, Field(ge=1, le=100_000)]
 
 
 class _Settings(BaseModel):
-    """Nothing is converted silently, nothing is ignored, nothing changes."""
+    """The base class of strict, frozen settings: no implicit conversions and no unknown keys."""
 
     model_config: ClassVar[ConfigDict] = ConfigDict(
         strict=True, frozen=True, extra="forbid", allow_inf_nan=False, validate_default=True
@@ -24,16 +24,16 @@ class _Settings(BaseModel):
 
 
 class Loopback(_Settings):
-    """What joins the ranks of one host."""
+    """The link between the ranks of one host."""
 
     bandwidth: Annotated[Bandwidth, Field(gt=0)] | None = Field(
-        default=None, description="what all messages inside one host share; null for no limit"
+        default=None, description="bandwidth shared by all messages within one host; null for no limit"
     )
-    latency: Duration = Field(default="0 s", description="of a message inside one host, one way")
+    latency: Duration = Field(default="0 s", description="one-way latency within one host")
 
 
 class HostKind(_Settings):
-    """Some hosts that are alike."""
+    """A group of identical hosts."""
 
     count: _Count = Field(description="the number of such hosts")
     speed: Annotated[float, Field(gt=0)] = Field(
@@ -42,21 +42,21 @@ class HostKind(_Settings):
 
 
 class Hosts(_Settings):
-    """The machines: what lives on each of them, and how fast they are.
+    """The machines: which ranks run on each, and how fast they are.
 
-    Worker i lives on host `i // ranks_per_host`, beside the others but with a processor of its own, so ranks of one
-    host compute at full speed at once; they share the host's links to the network. A message between two of them
-    crosses only the loopback. A strategy's servers live on hosts of their own after the workers', one on each, or
-    `beside` the workers: server j on host j, beginning again with host 0 if there are more servers than hosts.
+    Worker i runs on host `i // ranks_per_host`. Each worker has its own CPU, so the ranks of one host compute
+    concurrently at full speed, but they share the host's links to the network. A message between two of them crosses
+    only the loopback. A strategy's servers run either on their own hosts, one each after the workers' hosts, or
+    `beside` the workers: server j on host j, wrapping around to host 0 if there are more servers than hosts.
     """
 
     ranks_per_host: _Count = Field(default=1, description="workers on each host; the last of these may have fewer")
     servers: Literal["own", "beside"] = Field(
-        default="own", description="where servers live: on hosts of their own, or beside workers, the first on host 0"
+        default="own", description="where servers run: on their own hosts, or beside workers starting at host 0"
     )
-    loopback: Loopback = Field(default=Loopback(), description="what joins the ranks of one host")
+    loopback: Loopback = Field(default=Loopback(), description="the link between the ranks of one host")
     kinds: Annotated[tuple[HostKind, ...], Strict(strict=False)] = Field(
-        default=(), description="the first hosts, the next ones, ...; hosts beyond them have speed 1"
+        default=(), description="groups of identical hosts, in order; the remaining hosts have speed 1"
     )
 
     def num_hosts(self, num_ranks: int, num_servers: int = 0) -> int:
@@ -67,7 +67,7 @@ class Hosts(_Settings):
         return -(-num_workers // self.ranks_per_host)
 
     def check(self, part: TopologyPart, num_ranks: int, num_servers: int = 0) -> None:
-        """Raise `ValueError` if the ranks do not fit; the message begins with the key to blame."""
+        """Raise `ValueError` if the ranks do not fit; the message begins with the offending key."""
         needed = self.num_hosts(num_ranks, num_servers)
         beside = " beside them" if self.servers == "beside" else ""
         servers = f" and {num_servers} server{'s' if num_servers > 1 else ''}{beside}" if num_servers else ""
@@ -84,7 +84,7 @@ class Hosts(_Settings):
 
         Args:
             part: the network.
-            num_servers: how many of the ranks, the last, are servers.
+            num_servers: the number of servers, which are the last ranks.
         """
         return replace(part, build=functools.partial(self._build, part, num_servers), max_hosts=None)
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import capacity, host_names
-from psgdsim.units import Bandwidth, Duration
 
 _MEDIUM = "medium"
 

@@ -1,4 +1,4 @@
-"""Shortest routes through a network, each found from both of its ends, so that it costs what lies between them."""
+"""Shortest routes by bidirectional search, whose cost depends only on the region between the two ends."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 Near = Mapping[str, Mapping[str, int]]
-"""For each place its neighbours, and the link between them."""
+"""For each node, its neighbours and the links to them."""
 
 MAX_CACHED: Final = 2**16
-"""So many routes are remembered."""
+"""The maximum number of cached routes."""
 
 _MAX_FOUND: Final = 2**21
-"""So many places, counted once for each search, are remembered in either direction."""
+"""The maximum number of cached nodes per direction, summed over all searches."""
 
 
-class _Way(NamedTuple):
-    """The way to a place: how many links, what they cost together, and the place before it with the link from there."""
+class _Route(NamedTuple):
+    """The route to a node: its number of links, its total cost, the previous node and the link from that node."""
 
     num_links: int
     cost: int
@@ -26,40 +26,40 @@ class _Way(NamedTuple):
 
 
 class _Search:
-    """The shortest ways from one place, or to it, as far as anybody has asked.
+    """A breadth-first search from or to one node, expanded on demand.
 
     Args:
-        root: the place.
-        near: where links lead from each place, or come from.
-        cost: of each link.
+        root: the node at which the search starts.
+        near: the outgoing or incoming links of each node.
+        cost: the cost of each link.
 
     Attributes:
-        ways: to each place that has been found.
-        edge: those that were found last: all that are as many links away.
-        num_asked: how often it was of use.
+        ways: the best route to each node found so far.
+        edge: the frontier: all nodes at the greatest distance reached.
+        num_asked: the number of queries that used this search.
     """
 
     def __init__(self, root: str, near: Near, cost: Sequence[int]) -> None:
-        self.ways = {root: _Way(0, 0, root, -1)}
+        self.ways = {root: _Route(0, 0, root, -1)}
         self.edge = [root]
         self.num_asked = 0
         self._near, self._cost = near, cost
 
     def grow(self) -> None:
-        """Find the places that are one link further away."""
-        found: dict[str, _Way] = {}
+        """Expand the frontier by one link."""
+        found: dict[str, _Route] = {}
         for name in self.edge:
             num_links, cost = self.ways[name][:2]
             for other, link in self._near[name].items():
                 if other not in self.ways:
-                    way = _Way(num_links + 1, cost + self._cost[link], name, link)
+                    way = _Route(num_links + 1, cost + self._cost[link], name, link)
                     if other not in found or self._is_better(way, found[other]):
                         found[other] = way
         self.ways |= found
         self.edge = list(found)
 
-    def _is_better(self, way: _Way, than: _Way) -> bool:
-        """Whether a way costs less than another of as many links, or as much and has the link that is listed first."""
+    def _is_better(self, way: _Route, than: _Route) -> bool:
+        """Compare two routes of equal length: the lower cost wins, then the one with the link listed first."""
         if way.cost != than.cost:
             return way.cost < than.cost
         first, other = way.link, than.link
@@ -69,7 +69,7 @@ class _Search:
         return first < other
 
     def links(self, name: str) -> tuple[int, ...]:
-        """Return the links between a place that has been found and the root, from there on."""
+        """Return the links from a node that has been found back to the root."""
         links = []
         while (way := self.ways[name]).num_links:
             links.append(way.link)
@@ -78,15 +78,16 @@ class _Search:
 
 
 class Shortest:
-    """Shortest routes: those of the fewest links; among them, of the least cost; then, with the link listed first.
+    """Shortest routes: fewest links first, then lowest cost, then the route with the link listed first.
 
-    That is an order of all routes between two places which parts of a route keep, so it does not matter from which end
-    and how far one has searched. Hosts with one neighbour are on nobody's way but their own; searches leave them out.
+    This totally orders the routes between two nodes, and every part of a best route is itself a best route. The result
+    therefore does not depend on the direction or depth of earlier searches. Hosts with a single neighbour never forward
+    traffic, so searches skip them.
 
     Args:
-        out: for each place those that a link leads to, and that link; whoever is joined one way is joined back.
-            Between any two places that are asked for there must be a way.
-        cost: of each link; whole numbers, so that sums do not depend on their order.
+        out: for each node, its neighbours and the links to them; every connection must exist in both directions. Any
+            two nodes that are queried must be connected.
+        cost: the cost of each link; integers, so that sums do not depend on their order.
     """
 
     def __init__(self, out: Near, cost: Sequence[int]) -> None:
@@ -101,7 +102,7 @@ class Shortest:
         self.route = functools.lru_cache(MAX_CACHED)(self._route)
 
     def _route(self, src: str, dst: str) -> tuple[int, ...]:
-        """Return the links from one place to another."""
+        """Return the links from one node to another."""
         near = self._out[src]
         if src == dst:
             return ()
@@ -116,7 +117,7 @@ class Shortest:
         return self._meet(self._from(src), self._to(dst), src, dst)
 
     def _meet(self, ahead: _Search, back: _Search, src: str, dst: str) -> tuple[int, ...]:
-        """Return the links between the roots of two searches that grow until they meet."""
+        """Expand two searches until they meet, and return the links between their roots."""
         ahead.num_asked += 1
         back.num_asked += 1
         while True:
@@ -127,12 +128,12 @@ class Shortest:
             near, far = (ahead, back) if len(ahead.edge) < len(back.edge) else (back, ahead)
             if common := [name for name in near.edge if name in far.ways]:
                 return _best(ahead, back, common)
-            # What many ask is worth a larger search.
+            # Prefer to expand a search that many queries reuse.
             min(ahead, back, key=lambda search: len(search.edge) / search.num_asked).grow()
 
 
 def _best(ahead: _Search, back: _Search, common: Sequence[str]) -> tuple[int, ...]:
-    """Return the links of the best route over any of the places where two searches meet."""
+    """Return the links of the best route through any of the nodes where two searches meet."""
 
     def total(name: str) -> tuple[int, int]:
         one, other = ahead.ways[name], back.ways[name]

@@ -6,9 +6,9 @@ from typing import Annotated
 
 from pydantic import Field
 
+from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import Path, Wiring, capacity, host_names, room
-from psgdsim.units import Bandwidth, Duration
 
 
 @register_topology("tree")

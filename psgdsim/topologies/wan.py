@@ -1,4 +1,4 @@
-"""Several sites, far from each other."""
+"""A wide-area network of several sites."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Annotated, TypeVar
 
 from pydantic import Field
 
+from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import Path, Wiring, capacity, room
-from psgdsim.units import Bandwidth, Duration
 
 Count = Annotated[int, Field(ge=1, le=10_000)]
 Entry = TypeVar("Entry")
@@ -60,7 +60,7 @@ def wan(
 
 
 def _names(sites: Sequence[str]) -> tuple[str, ...]:
-    """Return the sites' names if they can name hosts and links."""
+    """Check that the site names are valid in host and link names, and return them."""
     for site in sites:
         if re.fullmatch(r"[A-Za-z0-9_-]{1,40}", site) is None:
             raise ValueError(f"sites: expected names of 1 to 40 of the characters A-Z a-z 0-9 _ -; got {site[:60]!r}")
@@ -70,7 +70,7 @@ def _names(sites: Sequence[str]) -> tuple[str, ...]:
 
 
 def _matrix(name: str, rows: Sequence[Sequence[Entry]], size: int) -> Sequence[Sequence[Entry]]:
-    """Return a matrix if it is square and of the right size."""
+    """Check that a matrix is `size` by `size`, and return it."""
     lengths = [len(row) for row in rows]
     if lengths != [size] * size:
         raise ValueError(f"{name}: expected {size} rows of {size}, one for each site; got rows of {lengths}")
@@ -84,7 +84,7 @@ def _wan(
     local: tuple[float, float],
     multicast: Multicast,
 ) -> Topology:
-    """Return the network; `links` and `local` are bandwidths and latencies, by sites (from, to) and inside a site."""
+    """Return the network; `links` has (bandwidth, latency) by (from, to) site, and `local` those within a site."""
     hosts = tuple(f"{site}.host{i}" for site, count in zip(sites, counts, strict=True) for i in range(count))
     routers = [f"{site}.router" for site in sites]
     home = [router for router, count in zip(routers, counts, strict=True) for _ in range(count)]

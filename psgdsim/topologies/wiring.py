@@ -1,4 +1,4 @@
-"""What the factories share: cables between named hosts and switches, and routes written as the names on the way."""
+"""Helpers for topology factories: cables between named hosts and switches, and routes given as lists of names."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def capacity(bandwidth: float | None, name: str = "bandwidth") -> float:
     """Return a capacity [bit/s], infinite for None.
 
     Args:
-        bandwidth: what the scenario says [bit/s].
-        name: the parameter's name, for the message.
+        bandwidth: the scenario's value [bit/s].
+        name: the parameter's name, for the error message.
 
     Raises:
-        ValueError: it is 0.
+        ValueError: the bandwidth is 0.
     """
     if bandwidth == 0:
         raise ValueError(f"{name}: expected more than 0 bit/s, or null for no limit; got 0 bit/s")
@@ -34,15 +34,15 @@ def capacity(bandwidth: float | None, name: str = "bandwidth") -> float:
 
 
 def room(count: int, name: str, what: str = "hosts in all") -> int:
-    """Return a number of hosts, or of what `what` says, if it is within bounds.
+    """Check that a number of hosts, or of the things that `what` names, is within bounds, and return it.
 
     Args:
         count: the number.
-        name: the parameter to blame.
-        what: what is counted, for the message.
+        name: the parameter's name, for the error message.
+        what: the things that are counted, for the error message.
 
     Raises:
-        ValueError: it is more than `MAX_HOSTS`.
+        ValueError: `count` exceeds `MAX_HOSTS`.
     """
     if count > MAX_HOSTS:
         raise ValueError(f"{name}: expected at most {MAX_HOSTS} {what}; got {count}")
@@ -50,16 +50,16 @@ def room(count: int, name: str, what: str = "hosts in all") -> int:
 
 
 def pick(count: int, src: int, dst: int, salt: int = 0) -> int:
-    """Choose one of several equal routes by a hash of the two ends: always the same one, evenly over many pairs.
+    """Choose one of several equal-cost routes by hashing the two ends; deterministic, and uniform over many pairs.
 
     The hash is SplitMix64 (Steele, Lea and Flood, OOPSLA 2014), as a switch hashes a flow's addresses (equal-cost
     multipath, RFC 2992).
 
     Args:
-        count: how many there are to choose from.
+        count: the number of routes.
         src: the sending host, by index.
         dst: the receiving host, by index.
-        salt: tells several choices for the same pair apart.
+        salt: distinguishes several choices for the same pair.
 
     Returns:
         A number in [0, count).
@@ -90,19 +90,19 @@ class Wiring:
         self._index: dict[tuple[str, str], int] = {}
 
     def join(self, a: str, b: str, bandwidth: float, latency: float) -> None:
-        """Lay a full-duplex cable: a link from `a` to `b` and one back; nothing if there is one already.
+        """Add a full-duplex cable: a link from `a` to `b` and one back. Existing links are kept.
 
         Args:
             a: a host or switch.
-            b: another.
-            bandwidth: of each direction [bit/s].
-            latency: of each direction [s].
+            b: another host or switch.
+            bandwidth: the bandwidth of each direction [bit/s].
+            latency: the latency of each direction [s].
         """
         for src, dst in ((a, b), (b, a)):
             self.connect(src, dst, bandwidth, latency)
 
     def connect(self, src: str, dst: str, bandwidth: float, latency: float) -> None:
-        """Lay one direction; nothing if there is a link already."""
+        """Add a link in one direction, unless it already exists."""
         if (src, dst) not in self._index:
             self._index[src, dst] = len(self.links)
             self.links.append(Link(f"{src}->{dst}", bandwidth, latency, src, dst))
@@ -123,11 +123,11 @@ class Wiring:
         """Return the finished network.
 
         Args:
-            hosts: their names.
-            switches: their names.
-            path: `(src, dst)`, two different hosts by index -> the names on the way.
+            hosts: the names of the hosts.
+            switches: the names of the switches.
+            path: `(src, dst)`, two different hosts by index -> the names along the route.
             multicast: how one payload reaches several hosts.
-            relay_path: host by index -> the names on the way to the relay.
+            relay_path: host by index -> the names along the route to the relay.
             grid: as in `Topology`.
         """
 

@@ -1,4 +1,4 @@
-"""What files say about a network, whatever their format."""
+"""The description of a network in a file, independent of the file's format."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from psgdsim.errors import nearest, shown
+from psgdsim.base.errors import nearest, shown
+from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.topologies.cables import Row
-from psgdsim.units import BANDWIDTH, TIME
 
 _ALIKE: Final = 0.8
 """How similar an attribute's name must be to one of ours to be a misspelling of it, as `difflib` measures it."""
 
 
 class Written(NamedTuple):
-    """A network as a file says it.
+    """A network as described in a file.
 
     Args:
         places: hosts and switches by name, with whether they are switches.
@@ -29,7 +29,7 @@ class Written(NamedTuple):
 
 
 class Defaults(NamedTuple):
-    """What holds for a link of which nothing else is said: bandwidth [bit/s] and latency [s], or None."""
+    """The default bandwidth [bit/s] and latency [s] of links, or None."""
 
     bandwidth: float | None = None
     latency: float | None = None
@@ -66,16 +66,16 @@ LINK: Final[Mapping[str, Callable[[object], Any]]] = {
     "latency": TIME.parse,
     "duplex": is_shared,
 }
-"""What may be said about a link, and what reads it."""
+"""The attributes of a link, and their parsers."""
 
 
 def said(place: str, values: Mapping[str, object], known: Mapping[str, Callable[[object], Any]]) -> dict[str, Any]:
-    """Return the attributes that mean something here; drawing tools add many others, which are fine.
+    """Parse the known attributes, and ignore the many others that drawing tools add.
 
     Args:
         place: where they are written; messages begin with it.
         values: all attributes, in any letter case.
-        known: which matter, and what reads them.
+        known: the known attributes, and their parsers.
 
     Raises:
         ValueError: one is misspelt, or its value is not valid.
@@ -103,7 +103,7 @@ def link(place: str, ends: tuple[str, str], values: Mapping[str, Any], defaults:
     """Return a link of which these values are known.
 
     Raises:
-        ValueError: its bandwidth or latency is nowhere.
+        ValueError: its bandwidth or latency is missing and has no default.
     """
     known = {key: value for key, value in defaults._asdict().items() if value is not None} | dict(values)
     for key in ("bandwidth", "latency"):

@@ -11,18 +11,27 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim import results
+from psgdsim.base.errors import ProgramError, PsgdsimError, ScenarioError
+from psgdsim.base.registry import Part
 from psgdsim.codecs import codecs, stateless
-from psgdsim.entry import _early_end
-from psgdsim.errors import ProgramError, PsgdsimError, ScenarioError
-from psgdsim.registry import Part
+from psgdsim.core.trace import Outcome, RankLog
+from psgdsim.runs import results
+from psgdsim.runs.judge import _early_end
 from psgdsim.scenario import load
 from psgdsim.scenario.experiment import build
-from psgdsim.strategies.coded_placement import MAX_BLOCKS
-from psgdsim.trace import Outcome, RankLog
+from psgdsim.strategies.coded.placement import MAX_BLOCKS
 
 TABLES = {"steps.csv", "evals.csv", "links.csv", "link_series.csv"}
-RUN_FILES = {"scenario.yaml", "summary.json", "trace.json", "params.npz", "log.txt", *TABLES}
+RUN_FILES = {
+    "scenario.yaml",
+    "as_written.yaml",
+    "fingerprint.json",
+    "summary.json",
+    "trace.json",
+    "params.npz",
+    "log.txt",
+    *TABLES,
+}
 
 
 @pytest.mark.slow
@@ -85,7 +94,7 @@ def test_a_full_disk_costs_only_the_files_that_find_no_room(too_large, tmp_path,
         write(path, content)
 
     monkeypatch.setattr(results, "write_whole", write_if_there_is_room)
-    reason = rf"run: what the run had cannot be written: No space left on device \(missing: {too_large}\)"
+    reason = rf"run: cannot write the run's results: No space left on device \(missing: {too_large}\)"
     with pytest.raises(PsgdsimError, match=reason):
         psgdsim.run("scenarios/ring_8nodes.yaml", out=tmp_path / "run", overrides="max_steps=1")
     left = {path.name for path in (tmp_path / "run").iterdir()}

@@ -8,15 +8,26 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from scenario_figures import FIGURES, MEASURES, RUNS, figures_in, numbers_in, see_lines, settings_in, summary_of
 from scenario_results import FILE as RESULTS
 from scenario_results import STEPS, results_of
 from scenario_rows import SCENARIOS, rows
 
 import psgdsim
+from psgdsim.runs.dry_run import dry_run
 from psgdsim.scenario import load
 
 TABLES = {"steps.csv", "evals.csv", "links.csv", "link_series.csv"}
-FILES = {"scenario.yaml", "summary.json", "trace.json", "params.npz", "log.txt", *TABLES}
+FILES = {
+    "scenario.yaml",
+    "as_written.yaml",
+    "fingerprint.json",
+    "summary.json",
+    "trace.json",
+    "params.npz",
+    "log.txt",
+    *TABLES,
+}
 SUMMARY = {
     "status",
     "mode",
@@ -36,8 +47,8 @@ SUMMARY = {
 REPEATED = ("params_sha256", "time_s", "bytes")
 
 
-def test_there_are_scenarios() -> None:
-    assert SCENARIOS
+def test_every_scenario_has_its_figures() -> None:
+    assert {path.stem for path in SCENARIOS} == FIGURES.keys()
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
@@ -45,6 +56,24 @@ def test_scenario_says_what_it_asks_and_what_to_see(path: Path) -> None:
     lines = path.read_text(encoding="utf-8").splitlines()
     assert lines[0].startswith("# Question: ")
     assert lines[1].startswith("# See: ")
+
+
+@pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
+def test_the_figures_that_a_scenario_states_are_those_that_are_checked(path: Path) -> None:
+    texts = [FIGURES[name][run] for name, run in RUNS if name == path.stem]
+    checked = {figure.number for text in texts for figure in figures_in(text)}
+    stated = numbers_in(see_lines(path))
+    assert stated - settings_in(path) - checked == set(), "add them to scenario_figures.yaml"
+    assert checked - stated == set(), "the scenario no longer states them"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "run"), RUNS)
+def test_a_run_gives_the_figures_that_its_scenario_states(name: str, run: str, tmp_path: Path) -> None:
+    summary = summary_of(next(path for path in SCENARIOS if path.stem == name), run, tmp_path / "run")
+    assert summary["status"] == "completed"
+    found = {figure: MEASURES[figure.measure](summary) for figure in figures_in(FIGURES[name][run])}
+    assert {figure: value for figure, value in found.items() if not figure.holds(value)} == {}
 
 
 def assert_as_before(name: str, found: dict[str, Any]) -> None:
@@ -63,7 +92,8 @@ def test_scenario_runs(path: Path, tmp_path: Path) -> None:
     assert_as_before(path.stem, results_of(result))
     summary = json.loads((tmp_path / "run" / "summary.json").read_text(encoding="utf-8"))
     has_values = load(path).model.build().has_values
-    assert {file.name for file in result.folder.iterdir()} == FILES - (set() if has_values else {"params.npz"})
+    files = FILES | ({"worker_evals.csv"} if load(path).evaluate.per_worker else set())
+    assert {file.name for file in result.folder.iterdir()} == files - (set() if has_values else {"params.npz"})
     assert summary.keys() >= SUMMARY
     assert (summary["status"], summary["mode"], summary["steps"]) == ("completed", "sim", 2)
     assert (summary["ended_by"], summary["time_s"] > 0) == ("max_steps", True)
@@ -80,7 +110,7 @@ def test_scenario_runs(path: Path, tmp_path: Path) -> None:
         # gradients than there are workers, the last one may use some more than it takes to end.
         made = sum(rank < num_workers for rank, _ in ended)
         is_more = path.stem in ("easgd_8nodes", "backup_16nodes")
-        num_active = 5 if path.stem == "fedavg_20clients" else num_workers  # a quarter of them is drawn in each step
+        num_active = 5 if path.stem.endswith("_20clients") else num_workers  # a quarter is drawn in each step
         assert made > 2 * num_workers if is_more else made == 2 * num_active
         ended = [place for place in ended if place[0] in leaders]
     else:
@@ -91,17 +121,23 @@ def test_scenario_runs(path: Path, tmp_path: Path) -> None:
     assert [again[key] for key in REPEATED] == [summary[key] for key in REPEATED]
 
 
-ROWS = [(path, row) for path in SCENARIOS for row in rows(path)]
+# Rows with figures have run above.
+WITH_FIGURES = {(name, run.partition(";")[0]) for name, run in RUNS}
+ROWS = [
+    (path, row)
+    for path in SCENARIOS
+    for number, row in enumerate(rows(path), 1)
+    if (path.stem, f"row {number}") not in WITH_FIGURES
+]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("path", "row"), ROWS, ids=[f"{path.stem}: {' '.join(row)}" for path, row in ROWS])
-def test_every_row_of_a_scenario_runs(path: Path, row: list[str], tmp_path: Path) -> None:
+def test_check_accepts_every_row_of_a_scenario(path: Path, row: list[str]) -> None:
     if "compressed" in row[0]:
         pytest.importorskip("zstandard")
-    summary = psgdsim.run(path, out=tmp_path / "run", overrides=[*row, "max_steps=1", "batch_size=2"]).summary
-    assert (summary["status"], summary["steps"]) == ("completed", 1)
-    assert min(summary["time_s"], summary["bytes"]["total"]) > 0
+    resolved = load(path, row)
+    assert dry_run(resolved).world_size == resolved.world_size
 
 
 @pytest.mark.slow

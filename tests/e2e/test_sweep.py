@@ -13,12 +13,12 @@ from types import SimpleNamespace
 import pytest
 
 import psgdsim
-from psgdsim.errors import PsgdsimError
-from psgdsim.results import aside
-from psgdsim.sweeps import load_sweep
-from psgdsim.sweeps.plan import plan
-from psgdsim.sweeps.run import _find
-from psgdsim.sweeps.table import Record
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.runs.results import backup
+from psgdsim.runs.sweeps import load_sweep
+from psgdsim.runs.sweeps.plan import plan
+from psgdsim.runs.sweeps.reuse import find
+from psgdsim.runs.sweeps.table import Record
 
 
 @pytest.mark.slow
@@ -67,6 +67,7 @@ def test_a_sweep_that_is_killed_goes_on(tiny, tmp_path):
     assert set(load_sweep(tmp_path / "s").table["status"]) == {"completed"}
 
 
+@pytest.mark.slow
 def test_what_is_left_of_a_run_that_was_cut_off_is_in_no_ones_way(tiny, tmp_path):
     for name in ("seed=1", "seed=2"):
         (tmp_path / "s" / name / "live").mkdir(parents=True)
@@ -77,7 +78,7 @@ def test_what_is_left_of_a_run_that_was_cut_off_is_in_no_ones_way(tiny, tmp_path
 
 @pytest.mark.slow
 def test_two_sweeps_do_not_write_into_one_folder(tiny, tmp_path, monkeypatch):
-    monkeypatch.setattr("psgdsim.sweeps.run.PATIENCE", 0.1)
+    monkeypatch.setattr("psgdsim.runs.sweeps.run.LOCK_TIMEOUT", 0.1)
 
     def second(_line):
         with pytest.raises(PsgdsimError, match="another sweep is running in this folder"):
@@ -145,7 +146,7 @@ def test_what_a_cluster_loses_is_a_row(tiny, tmp_path, dask):
 
 def test_without_a_cluster_nothing_is_started(tiny, tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "distributed", None)
-    with pytest.raises(PsgdsimError, match=r"needs Dask: pip install 'psgdsim\[dask\]'"):
+    with pytest.raises(PsgdsimError, match=r'needs Dask: pip install -e "\.\[dask\]"'):
         psgdsim.sweep(tiny, out=tmp_path / "s", executor="dask")
 
     def current():
@@ -158,13 +159,14 @@ def test_without_a_cluster_nothing_is_started(tiny, tmp_path, monkeypatch):
     assert not (tmp_path / "s").exists()
 
 
+@pytest.mark.slow
 def test_a_run_on_a_cluster_ends_with_its_sweep(tiny, tmp_path):
     from psgdsim import scenario
 
     (tmp_path / ".lock").touch()  # and nobody holds it
     text = scenario.dump(scenario.from_dict({**tiny, "max_steps": 10**9}))
-    asked = json.dumps({"text": text, "mode": "sim", "out": str(tmp_path / "run")})
-    command = [sys.executable, "-m", "psgdsim.sweeps.worker", str(tmp_path / ".lock")]
+    asked = json.dumps({"text": text, "written": text, "mode": "sim", "out": str(tmp_path / "run")})
+    command = [sys.executable, "-m", "psgdsim.runs.worker", str(tmp_path / ".lock")]
     assert subprocess.run(command, input=asked, text=True, timeout=120, check=False).returncode == 1
 
 
@@ -176,7 +178,8 @@ def labelled(tiny, *labels):
 def test_runs_are_found_whatever_they_were_called(tiny, tmp_path):
     for job in labelled(tiny, "short", "long"):
         Record(tmp_path / job.name, job.key, job.settings, None).write()
-    jobs, kept = _find(labelled(tiny, "long", "longer", "short"), tmp_path)
+        (tmp_path / job.name / "summary.json").write_text("{}")
+    jobs, kept = find(labelled(tiny, "long", "longer", "short"), tmp_path, "sim", is_here=True)
     assert [job.name for job in jobs] == ["length=short", "length=long", "length=short-2"]
     assert [kept[job.name].settings["length"] for job in jobs[:2]] == ["long", "longer"]
     assert json.loads((tmp_path / "length=short" / "sweep.json").read_text())["settings"]["length"] == "long"
@@ -202,5 +205,5 @@ def test_a_run_that_was_resumed_keeps_its_folder(tiny, tmp_path):
     [job], _ = plan(tiny, {"world_size": ["2"]}, None, "sim", None)
     Record(tmp_path / job.name, job.key, job.settings, None).write()
     (tmp_path / job.name / "checkpoints").mkdir()
-    aside.set_aside(tmp_path / job.name)
-    assert _find([job], tmp_path) == ([job._replace(name=f"{job.name}-2")], {})
+    backup.set_aside(tmp_path / job.name)
+    assert find([job], tmp_path, "sim", is_here=True) == ([job._replace(name=f"{job.name}-2")], {})

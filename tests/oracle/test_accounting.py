@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim.node import Kernel
+from psgdsim.core.node import Kernel
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation

@@ -12,12 +12,12 @@ import pytest
 
 from psgdsim.cli.verify.checks import compare
 from psgdsim.cli.verify.servers import four_errors
-from psgdsim.compute_times import ComputeTime
-from psgdsim.node import Message, Node
+from psgdsim.core.compute_times import ComputeTime
+from psgdsim.core.node import Message, Node
+from psgdsim.core.task import Task
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.strategies.ad_psgd import Active, Passive
-from psgdsim.task import Task
+from psgdsim.strategies.gossip.ad_psgd import Active, Passive
 from psgdsim.testing.schedules import tiny_scenario
 from psgdsim.testing.training import APART, run_scenario, vector_of
 

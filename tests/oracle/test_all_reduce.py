@@ -7,7 +7,8 @@ import numpy as np
 import optax
 import pytest
 
-from psgdsim import rng, trees, wire
+from psgdsim.base import rng, trees
+from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim

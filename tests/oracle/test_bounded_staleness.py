@@ -7,7 +7,7 @@ import heapq
 import numpy as np
 import pytest
 
-from psgdsim import rng
+from psgdsim.base import rng
 from psgdsim.cli.verify.checks import compare
 from psgdsim.cli.verify.servers import SEED, OrderStatistic, four_errors, run_server
 

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 from by_hand import RATE, STEPS, agree, gradients, start, trained
 
-from psgdsim.scenario.faults import FALSIFIABLE
-from psgdsim.strategies.aggregation import krum, median, trimmed_mean
+from psgdsim.strategies.base import strategies
+from psgdsim.strategies.common.aggregation import krum, median, trimmed_mean
 
 pytestmark = pytest.mark.slow
 
@@ -75,8 +75,12 @@ def test_noise_is_independent_between_workers_and_steps():
     assert trained({"kind": "ssgd"}, **changes).std() == pytest.approx(RATE * 3 * np.sqrt(STEPS / 2), rel=0.05)
 
 
-@pytest.mark.parametrize("kind", FALSIFIABLE)
+SETTINGS = {"gradient_coding": {"stragglers": 0}, "easgd": {"period": 1}, "coded_shuffle": {"redundancy": 1}}
+BUILT_IN = [part.name for part in strategies if part.module.startswith("psgdsim.")]
+
+
+@pytest.mark.parametrize("kind", [k for k in BUILT_IN if strategies[k].build(**SETTINGS.get(k, {})).is_falsifiable])
 def test_every_strategy_that_accepts_faulty_workers_is_hurt_by_them(kind):
-    settings = {"gradient_coding": {"stragglers": 0}, "easgd": {"period": 1}}.get(kind, {})
+    settings = SETTINGS.get(kind, {})
     fault = {"kind": "byzantine", "ranks": [0, 1], "noise": 1e4}
     assert abs(trained({"kind": kind, **settings}, **BOWL, world_size=2, max_steps=2, faults=[fault])).max() > 10

@@ -11,13 +11,13 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim.errors import Deadlock, ScenarioError, StrategyError
+from psgdsim.base.errors import Deadlock, ScenarioError, StrategyError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Computed, one_by_one
-from psgdsim.strategies.coded_placement import ccdc, cdc, expected_load, uncoded_sends
+from psgdsim.strategies.coded.placement import ccdc, cdc, expected_load, uncoded_sends
 
 SETTINGS = [(k, r) for k in range(2, 7) for r in range(1, k)]
 
@@ -161,7 +161,7 @@ def test_a_lost_packet_stops_the_run_and_is_named(monkeypatch):
 
 @pytest.mark.slow
 def test_replicas_that_differ_are_named(monkeypatch):
-    monkeypatch.setattr(one_by_one, "PATIENCE", 0)  # each rank makes its own calls, as on machines of their own
+    monkeypatch.setattr(one_by_one, "MAX_MISSES", 0)  # each rank makes its own calls, as on machines of their own
     experiment = build(from_dict(scenario(4, {"code": "ccdc", "redundancy": 3})))
     function = experiment.task.gradients.function
     calls = itertools.count()

@@ -8,10 +8,10 @@ from functools import partial
 import numpy as np
 import pytest
 
-from psgdsim import collectives, wire
+from psgdsim.base.errors import ProgramError
 from psgdsim.cli.verify.collectives import LAWS, NUM_SERVERS, run_law
-from psgdsim.errors import ProgramError
-from psgdsim.network_model import NetworkModel
+from psgdsim.core import collectives, wire
+from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.values import Computed
 from psgdsim.testing.programs import run_program, sized, time_program
 from psgdsim.topologies import star

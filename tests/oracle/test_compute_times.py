@@ -14,8 +14,9 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim import rng
-from psgdsim.compute_times import (
+from psgdsim.base import rng
+from psgdsim.base.errors import ScenarioError
+from psgdsim.core.compute_times import (
     bernoulli_slowdown,
     constant,
     exponential,
@@ -27,8 +28,7 @@ from psgdsim.compute_times import (
     shifted_exponential,
     trace_file,
 )
-from psgdsim.errors import ScenarioError
-from psgdsim.results import load_run
+from psgdsim.runs.results import load_run
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.calibration import TaskOnThisMachine
 from psgdsim.scenario.experiment import build

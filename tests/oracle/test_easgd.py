@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 from fault_cases import BASE
 
-from psgdsim import wire
-from psgdsim.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError
+from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from by_hand import RATE, STEPS, N, agree, batch, gradient, run, shard, start, task, trained, vector
 
-from psgdsim import rng
+from psgdsim.base import rng
 from psgdsim.cli.verify.checks import at_least, at_most, compare
 
 pytestmark = pytest.mark.slow

@@ -8,9 +8,10 @@ import numpy as np
 import pytest
 from coding import Ends, normals
 
-from psgdsim import codecs, wire
+from psgdsim import codecs
+from psgdsim.base.errors import CodecError
 from psgdsim.codecs import dgc, diana, ef21, error_feedback, identity, momentum_correction, random_k, top_k
-from psgdsim.errors import CodecError
+from psgdsim.core import wire
 
 STEPS = 40
 

@@ -23,7 +23,7 @@ from by_hand import (
     vector,
 )
 
-from psgdsim import rng
+from psgdsim.base import rng
 from psgdsim.cli.verify.checks import at_most, compare
 from psgdsim.testing.training import APART, run_ranks
 

@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from psgdsim.cli.app import app
-from psgdsim.fidelity import Measurement, Outcome, published, simulate
+from psgdsim.report.fidelity import Measurement, Outcome, published, simulate
 
 
 def _all() -> dict[str, Measurement]:
@@ -32,7 +32,7 @@ def test_rows_take_the_time_of_the_formula_and_come_close_to_what_was_measured()
 
 
 def test_the_command_tells_measured_simulated_error_and_source(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("psgdsim.fidelity.simulate", lambda rows: [Outcome(rows[0], 0.333)])
+    monkeypatch.setattr("psgdsim.report.fidelity.simulate", lambda rows: [Outcome(rows[0], 0.333)])
     out = CliRunner().invoke(app, ["fidelity", "--published"]).output
     assert re.search(r"0\.329 s +0\.333 s +\+1\.2%  nccl all-reduce, 4 nodes, 128 MiB", out)
     assert "measured by github.com/BinhangYuan/tc_cluster_setting" in out

@@ -10,7 +10,7 @@ import psgdsim
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
-from psgdsim.strategies.graphs import MixingGraph, directed, second_eigenvalue
+from psgdsim.strategies.gossip.graphs import MixingGraph, directed, second_eigenvalue
 from psgdsim.testing.training import APART, vector_of
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
@@ -124,7 +124,7 @@ def test_late_shares_lead_to_the_same_mean(tau):
     assert weights[-1] == pytest.approx(16 / (2 + tau), rel=1e-5)  # what is under way: half as much, tau times
 
 
-@pytest.mark.slow(but=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("tau", [0, 1, 2, 5])
 @pytest.mark.parametrize("strategy", [{"kind": "sgp"}, {"kind": "sgp", "graph": "exponential"}, IRREGULAR])
 def test_weights_with_those_under_way_add_up_to_the_number_of_ranks(strategy, tau):

@@ -9,13 +9,13 @@ import pytest
 from fault_cases import BASE
 
 import psgdsim
-from psgdsim import rng
-from psgdsim.compute_times import ComputeTime, register_compute_time
+from psgdsim.base import rng
+from psgdsim.core.compute_times import ComputeTime, register_compute_time
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
-from psgdsim.strategies.gradient_codes import make_code
-from psgdsim.strategies.gradient_codes_approximate import BernoulliCode, StochasticCode
+from psgdsim.strategies.coded.approximate_codes import BernoulliCode, StochasticCode
+from psgdsim.strategies.coded.codes import make_code
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
 SYNC = {"kind": "parameter_server"}

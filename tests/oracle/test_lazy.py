@@ -12,15 +12,16 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from psgdsim import rng, wire
+from psgdsim.base import rng
 from psgdsim.cli.verify.checks import at_most
+from psgdsim.core import wire
+from psgdsim.core.trace import Outcome
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.models.base import Model
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.testing.schedules import Spec, tiny_scenario
 from psgdsim.testing.training import run_scenario
-from psgdsim.trace import Outcome
 
 NUM = 9
 DIM = 20

@@ -6,7 +6,7 @@ import numpy as np
 import optax
 import pytest
 
-from psgdsim import optimizers as opt
+from psgdsim.core import optimizers as opt
 
 STEPS = 40
 """Twice as many as any schedule here takes to come to its end."""

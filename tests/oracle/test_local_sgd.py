@@ -8,7 +8,7 @@ import optax
 import pytest
 from fault_cases import BASE
 
-from psgdsim import wire
+from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
@@ -104,6 +104,7 @@ def test_a_period_of_one_is_synchronous_sgd_with_momentum(buffers):
     assert_same(local, train("all_reduce", **changes))
 
 
+@pytest.mark.slow
 def test_a_period_of_one_without_memory_is_synchronous_sgd_without_momentum():
     momentum = {"kind": "momentum", "learning_rate": 0.3, "momentum": 0.8}
     local = train("local_sgd", {"period": 1, "buffers": "reset"}, **{**NETWORK, "optimizer": momentum})

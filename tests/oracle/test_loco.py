@@ -9,8 +9,8 @@ import pytest
 from loco_runs import RATE, ROWS, STEPS, WORKERS, agreement, gradient, local_steps, matrices, start, trained
 from scipy.fft import dctn, idctn
 
-from psgdsim.strategies.loco.no_loco import groups
-from psgdsim.strategies.loco.sparta import draw_kernel
+from psgdsim.strategies.local.no_loco import groups
+from psgdsim.strategies.local.sparta import draw_kernel
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ from scenario_rows import rows
 from psgdsim.cli.verify.checks import compare
 from psgdsim.scenario import load
 from psgdsim.scenario.experiment import build
-from psgdsim.strategies.loco.chunks import TopOfChunks
+from psgdsim.strategies.local.chunked_top_k import TopOfChunks
 from psgdsim.testing.training import run_scenario
 
 OLMO = {(50304, 1024): 1, (3072, 1024): 16, (1024, 1024): 16, (8192, 1024): 16, (1024, 4096): 16}

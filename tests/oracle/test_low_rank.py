@@ -10,10 +10,10 @@ import pytest
 from coding import Ends, normals
 
 import psgdsim
-from psgdsim import wire
 from psgdsim.codecs import count_sketch, error_feedback, fetch_sgd, leafwise, power_sgd
 from psgdsim.codecs.base import flat
 from psgdsim.codecs.low_rank import orthonormal
+from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 
 

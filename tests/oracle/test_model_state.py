@@ -11,13 +11,14 @@ import pytest
 
 import psgdsim
 from psgdsim import models
+from psgdsim.base.errors import ScenarioError
 from psgdsim.cli.verify.checks import compare
-from psgdsim.errors import ScenarioError
+from psgdsim.models import from_flax
 from psgdsim.models.layers import cross_entropy
 from psgdsim.models.plain import plain
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.remarks import remarks
+from psgdsim.scenario.warnings import remarks
 
 DATA = {"kind": "synthetic_classification", "num_features": 4, "num_samples": 96}
 SOURCE = "a loop over the batches"
@@ -157,6 +158,24 @@ MEANS = {
     "equinox": "state/1",
     "haiku": "state/batch_norm/~/mean_ema/hidden",
 }
+
+
+@pytest.mark.slow
+def test_modules_of_libraries_may_have_their_flag_as_a_field():
+    warnings.simplefilter("ignore", DeprecationWarning)
+    linen = pytest.importorskip("flax.linen")
+
+    class Net(linen.Module):
+        training: bool = False
+
+        @linen.compact
+        def __call__(self, rows):
+            return linen.Dropout(0.5, deterministic=not self.training)(rows + 0 * linen.Dense(64)(rows))
+
+    model, ones = from_flax(lambda _: Net()), np.ones((1, 64), np.float32)
+    params = model.init(jax.random.key(0), (64,), 64)
+    assert set(model.apply(params, ones)[0].tolist()) == {1.0}
+    assert set(model.stateful_apply(params, ones, jax.random.key(1))[0][0].tolist()) == {0.0, 2.0}
 
 
 @pytest.mark.slow

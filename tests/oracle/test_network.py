@@ -11,7 +11,7 @@ import simpy
 from queueing import mean_value_analysis
 
 from psgdsim.cli.verify.checks import compare
-from psgdsim.network_model import NetworkModel
+from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows
 from psgdsim.sim.network.network import Network
 from psgdsim.topologies import Link, Topology, star

@@ -7,9 +7,10 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim import optimizers, trees
+from psgdsim.base import trees
+from psgdsim.base.errors import ScenarioError
 from psgdsim.cli.verify.checks import compare
-from psgdsim.errors import ScenarioError
+from psgdsim.core import optimizers
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 

@@ -8,7 +8,7 @@ import jax
 import numpy as np
 import pytest
 
-from psgdsim import wire
+from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
@@ -190,7 +190,7 @@ def pipeline(num, buckets):
     return end
 
 
-@pytest.mark.slow(but=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("bucket_size", BUCKETS)
 @pytest.mark.parametrize("num", [2, 4])
 def test_buckets_take_the_time_of_a_pipeline(num, bucket_size):
@@ -212,7 +212,7 @@ def test_overlap_takes_no_longer_than_one_after_the_other(megabit):
             assert step == pytest.approx(COMPUTE + sums)
 
 
-@pytest.mark.slow(but=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["exponential", "bernoulli_slowdown", "markov"])
 def test_a_gradient_in_parts_takes_the_time_of_a_whole_one(kind):
     """Its time is drawn once, whatever the law; nothing else takes time here."""

@@ -10,9 +10,10 @@ import pytest
 from codec_table import QUANTIZERS, z_score
 from coding import coded, decoded, vector_of
 
-from psgdsim import codecs, wire
+from psgdsim import codecs
+from psgdsim.base.errors import CodecError
 from psgdsim.cli.verify.codecs import decode_many, elias_bits, gaussian
-from psgdsim.errors import CodecError
+from psgdsim.core import wire
 
 # --- QSGD and its kin -----------------------------------------------------------------------------------------
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from psgdsim.optimizers import LearningRateSchedule, register_schedule
+from psgdsim.core.optimizers import LearningRateSchedule, register_schedule
 from psgdsim.testing.schedules import tiny_scenario
 from psgdsim.testing.training import run_scenario
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 import psgdsim
-from psgdsim import run_states
-from psgdsim.errors import PsgdsimError, ScenarioError
-from psgdsim.results import aside
+from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.core import run_checkpoints
+from psgdsim.runs.results import backup
 
 SCENARIO: dict[str, Any] = {
     "name": "interrupted",
@@ -75,9 +75,9 @@ def interrupted(whole: Path, after: int) -> Path:
     """Return a copy of a run folder as it was when the run had been saved after a step."""
     part = whole.with_name(f"after-{after}")
     shutil.copytree(whole, part)
-    for step in run_states.saved_steps(part):
+    for step in run_checkpoints.saved_steps(part):
         if step > after:
-            (part / run_states.FOLDER / f"step-{step}.safetensors").unlink()
+            (part / run_checkpoints.FOLDER / f"step-{step}.safetensors").unlink()
     return part
 
 
@@ -90,6 +90,48 @@ def test_goes_on_bit_for_bit(name: str, tmp_path: Path) -> None:
     assert again.summary["steps"] == 12
     for file in FILES:
         assert (part / file).read_bytes() == (tmp_path / "whole" / file).read_bytes(), file
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["ring", "server", "downlink", "local"])
+def test_the_vectorized_engine_resumes_bit_for_bit(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
+    scenario = {**SCENARIO, **CHANGES[name], "codec_rate": None, "checkpoint": {"every": "2 steps", "keep": 10}}
+    psgdsim.run(scenario | {"checkpoint": None}, out=tmp_path / "unsaved")
+    psgdsim.run(scenario, out=tmp_path / "whole")
+    part = interrupted(tmp_path / "whole", 6)  # within a round of local SGD
+    psgdsim.resume(part)
+    twice = interrupted(part, 10)
+    assert psgdsim.resume(twice).summary["way"] == "as one"
+    for file in FILES:
+        assert len({(folder / file).read_bytes() for folder in (tmp_path / "unsaved", part, twice)}) == 1, file
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("trace", ["full", "off"])
+def test_arrivals_first_resumes_bit_for_bit(trace: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
+    scenario, short = {**SCENARIO, **CHANGES["asynchronous"], "codec_rate": None, "trace": trace}, tmp_path / "short"
+    psgdsim.run(scenario | {"checkpoint": None}, out=tmp_path / "unsaved")
+    psgdsim.run(scenario | {"max_steps": 5}, out=short)
+    psgdsim.resume(short, overrides="max_steps=12")
+    twice = interrupted(short, 8)
+    assert psgdsim.resume(twice).summary["engine"] == "arrivals first"
+    assert "computed from the start" not in (twice / "log.txt").read_text(encoding="utf-8")
+    for file in (file for file in FILES if (tmp_path / "unsaved" / file).exists()):
+        assert len({(folder / file).read_bytes() for folder in (tmp_path / "unsaved", short, twice)}) == 1, file
+
+
+@pytest.mark.slow
+def test_a_vectorized_run_is_extended_or_computed_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
+    scenario, short = {**SCENARIO, **CHANGES["server"], "codec_rate": None}, tmp_path / "short"
+    whole = psgdsim.run(scenario, out=tmp_path / "whole")
+    psgdsim.run(scenario | {"max_steps": 5}, out=short)
+    assert psgdsim.resume(short, overrides="max_steps=12").summary["params_sha256"] == whole.summary["params_sha256"]
+    longer = psgdsim.resume(short, overrides=["max_steps=13", "max_time=100 s"])
+    assert (longer.summary["way"], longer.summary["steps"]) == ("rank by rank", 13)
+    assert "computed from the start" in (short / "log.txt").read_text(encoding="utf-8")
 
 
 @pytest.mark.slow
@@ -133,34 +175,36 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_says_what_is_wrong(run: Path, tmp_path: Path) -> None:
-    with pytest.raises(PsgdsimError, match="the run has ended after step 4; to go on, --set epochs or max_steps"):
+    with pytest.raises(PsgdsimError, match="the run has ended after step 4; to continue, --set epochs or max_steps"):
         psgdsim.resume(run)
     assert psgdsim.load_run(run).summary["status"] == "completed"
-    with pytest.raises(ScenarioError, match="batch_size: a run goes on as it began; expected a change of checkpoint, "):
+    with pytest.raises(
+        ScenarioError, match="batch_size: a resumed run keeps its settings; expected a change of checkpoint, "
+    ):
         psgdsim.resume(run, overrides=["max_steps=9", "batch_size=3"])
     unsaved = {name: value for name, value in SCENARIO.items() if name != "checkpoint"}
     psgdsim.run({**unsaved, "max_steps": 1, "world_size": 2}, out=tmp_path / "unsaved")
-    with pytest.raises(PsgdsimError, match="no checkpoint to go on from; a scenario with `checkpoint: "):
+    with pytest.raises(PsgdsimError, match="no checkpoint to resume from; a scenario with `checkpoint: "):
         psgdsim.resume(tmp_path / "unsaved")
 
 
 def test_a_run_that_was_killed_before_it_went_on_is_as_it_was(run: Path, tmp_path: Path) -> None:
     shutil.copytree(run, tmp_path / "run")
     (tmp_path / "run" / "notes.txt").write_text("mine")
-    aside.set_aside(tmp_path / "run")
+    backup.set_aside(tmp_path / "run")
     assert {path.name for path in (tmp_path / "run").iterdir()} == {"before", "checkpoints", "notes.txt"}
     assert psgdsim.resume(tmp_path / "run", overrides="max_steps=5").summary["steps"] == 5
-    assert not (tmp_path / "run" / aside.BEFORE).exists()
+    assert not (tmp_path / "run" / backup.BEFORE).exists()
     assert (tmp_path / "run" / "notes.txt").exists()
 
 
 def test_a_damaged_checkpoint_is_passed_over(run: Path, tmp_path: Path) -> None:
     shutil.copytree(run, tmp_path / "run")
     psgdsim.resume(tmp_path / "run", overrides="max_steps=8")
-    last = tmp_path / "run" / run_states.FOLDER / "step-8.safetensors"
+    last = tmp_path / "run" / run_checkpoints.FOLDER / "step-8.safetensors"
     last.write_bytes(last.read_bytes()[:-1])
     said: list[str] = []
     again = psgdsim.resume(tmp_path / "run", overrides="max_steps=9", announce=said.append)
     assert again.summary["steps"] == 9
     assert said[0].endswith("the one before is used")
-    assert said[1].endswith("goes on after step 4")
+    assert said[1].endswith("resumes after step 4")

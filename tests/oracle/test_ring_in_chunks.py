@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.sim.network.paths import Paths
 from psgdsim.sim.network.ring_in_chunks import ChunkedRing
 from psgdsim.sim.network.ring_model import Ring, Ways

@@ -6,8 +6,8 @@ import jax
 import numpy as np
 import pytest
 
+from psgdsim.base.errors import ScenarioError
 from psgdsim.codecs import error_feedback, terngrad
-from psgdsim.errors import ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.testing.schedules import tiny_scenario
 
@@ -71,4 +71,5 @@ def test_more_ranks_than_eight_bits_can_count_are_refused():
     scenario = {**tiny_scenario({"kind": "all_reduce"}, 127), "codec": {"kind": "terngrad"}, "batch_size": 1}
     assert from_dict(scenario).world_size == 127
     with pytest.raises(ScenarioError, match=r"'ring' adds payloads of this codec for at most 127 ranks"):
-        from_dict({**scenario, "world_size": 128})
+        from_dict({**scenario, "world_size": 128, "strategy": {"kind": "all_reduce", "algorithm": "ring"}})
+    assert from_dict({**scenario, "world_size": 128}).strategy.parameters["algorithm"] == "broadcast"

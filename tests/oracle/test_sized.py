@@ -5,10 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import jax
 import pytest
 
 import psgdsim
-from psgdsim.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError
+from psgdsim.models.sized import sized
+from psgdsim.scenario import read
+from psgdsim.scenario.experiment import build
 
 NUM, SIZE, BANDWIDTH, LATENCY, COMPUTE = 16, 10**9, 1e9, 5e-4, 0.1
 
@@ -75,3 +79,32 @@ def test_with_a_width_chunks_are_those_of_matrices(tmp_path: Path) -> None:
 def test_coded_packets_need_no_values(tmp_path: Path) -> None:
     changes = ["world_size=3", "max_steps=1", "batch_size=2", "strategy={kind: coded_shuffle, redundancy: 2}"]
     assert psgdsim.run(SCENARIO, out=tmp_path, overrides=changes).summary["steps"] == 1
+
+
+@pytest.mark.parametrize(("parameters", "layers", "width"), [(124_000_000, 12, 1024), (1001, 3, 10), (600, 3, 10)])
+def test_any_number_of_parameters_fills_matrices(parameters: int, layers: int, width: int) -> None:
+    leaves = jax.eval_shape(lambda: sized(parameters, "float32", layers, width).init(None, (), 1))["layers"]
+    assert sum(leaf.size for leaf in leaves) == parameters
+    assert {leaf.shape[1] for leaf in leaves[:layers]} == {width}
+    assert sum(leaf.size for leaf in leaves[layers:]) < parameters / 100
+
+
+@pytest.mark.parametrize(("given", "tokens"), [({"tokens": 4096}, 4096), ({}, 1)])
+def test_a_step_takes_six_operations_per_parameter_and_token(given: dict[str, int], tokens: int) -> None:
+    compute = {"kind": "flops", "device": "h100", "utilisation": 0.5, **given}
+    experiment = build(read({**SCENARIO, "compute": compute}, ()))
+    assert experiment.compute.mean == pytest.approx(6 * SIZE * tokens / (0.5 * 989e12))
+    assert ("set compute.tokens" in experiment.assumptions[0]) == (not given)
+
+
+@pytest.mark.parametrize(
+    ("given", "message"),
+    [
+        ({}, "expected a rate"),
+        ({"rate": "1 TFLOP/s", "device": "t4"}, "got both"),
+        ({"rate": "1 TFLOP/s", "utilisation": 0.5}, "utilisation: expected it with device"),
+    ],
+)
+def test_flops_need_one_speed(given: dict[str, Any], message: str) -> None:
+    with pytest.raises(ScenarioError, match=message):
+        read({**SCENARIO, "compute": {"kind": "flops", **given}}, ())

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 from coding import Ends, normals
 
-from psgdsim import wire
 from psgdsim.codecs import random_k, selection, threshold, top_k
 from psgdsim.codecs.indices import Coding
 from psgdsim.codecs.sparse_packing import num_kept
+from psgdsim.core import wire
 
 CODINGS = [each for each in Coding.__args__ if each != "raw"]
 

@@ -13,7 +13,7 @@ from psgdsim.cli.verify.checks import at_most
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
-from psgdsim.strategies.streaming import deal
+from psgdsim.strategies.local.streaming_diloco import deal
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
 

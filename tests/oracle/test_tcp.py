@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import psgdsim
-from psgdsim.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.scenario import load
 from psgdsim.scenario.examples import copy_example
 from psgdsim.sim import simulate_flows

@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 
 import psgdsim
+from psgdsim.base.errors import DatasetError, ScenarioError
 from psgdsim.data.text import text
-from psgdsim.errors import DatasetError, ScenarioError
 from psgdsim.models import transformer
 
 WIDTH, HEADS, CONTEXT, TOKENS = 12, 3, 7, 11

@@ -13,7 +13,7 @@ import simpy
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from psgdsim.network_model import NetworkModel
+from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network import network
 from psgdsim.sim.network.batches import Aggregate
 from psgdsim.sim.network.network import Network

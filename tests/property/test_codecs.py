@@ -103,7 +103,7 @@ def counting():
         ),
         (stateless(lambda u, k: u * abs(u), lambda p, like: p, is_summable=True), "the sum of two is the payload of"),
         (stateless(lambda u, k: u, lambda p, like: p, pack=lambda p, like: p), "`pack` and `unpack` come together"),
-        (counting(), "what goes on from a checkpoint gives the same bits as what was never interrupted"),
+        (counting(), "resuming from a checkpoint gives the same bits as an uninterrupted run"),
     ],
 )
 def test_check_codec_finds_what_is_broken(broken, law):

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from psgdsim import collectives
-from psgdsim.collectives.base import offsets
-from psgdsim.collectives.pipelined import two_trees
+from psgdsim.core import collectives
+from psgdsim.core.collectives.base import offsets
+from psgdsim.core.collectives.pipelined import two_trees
 from psgdsim.sim.values import Computed
 from psgdsim.testing.programs import run_program, sized, time_program
 from psgdsim.topologies import star

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from psgdsim.base.errors import CodecError
 from psgdsim.codecs import entropy
 from psgdsim.codecs.bits import CHUNK, BitReader, BitWriter
 from psgdsim.codecs.indices import pack_indices, unpack_indices
 from psgdsim.codecs.sparse_packing import sparse_unpack
-from psgdsim.errors import CodecError
 
 CODINGS = ("raw", "bitmap", "rice", "delta", "auto")
 
@@ -126,6 +126,7 @@ def test_indices_round_trip(coding, given_places):
     assert unpack_indices(data, len(indices), size, coding).tolist() == indices
 
 
+@pytest.mark.slow
 @given(given_places=places)
 def test_auto_takes_the_shortest(given_places):
     size, indices = given_places

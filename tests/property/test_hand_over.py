@@ -3,7 +3,7 @@
 import handing_over  # noqa: F401 - registers it
 import pytest
 
-from psgdsim import run_states
+from psgdsim.core import run_checkpoints
 from psgdsim.testing import check_strategy
 from psgdsim.testing.hand_over import _run, flaw_of_hand_over
 from psgdsim.testing.schedules import RandomSchedules
@@ -20,11 +20,11 @@ REMEMBERING = {"codec": {"kind": "error_feedback", "codec": {"kind": "random_k",
         ("forgets the optimizer", "rank 0 has other parameters after step 3"),
         ("counts by itself", "begins with step 1; expected 3"),
         ("hands over a set", "cannot be saved"),
-        ("rank 0 alone", "rank 1 has handed no state"),
+        ("rank 0 alone", "rank 1 has passed no state"),
     ],
 )
 def test_a_flaw_is_found_out(flaw, message):
-    with pytest.raises(AssertionError, match=f"goes on from the state that it hands over: .*{message}"):
+    with pytest.raises(AssertionError, match=f"resumes from the state that it saves: .*{message}"):
         check_strategy({"kind": "handing_over", "flaw": flaw}, world_size=2, num_schedules=1)
 
 
@@ -49,9 +49,9 @@ def test_it_goes_on_whatever_is_under_way(strategy, changes):
 def test_the_workers_of_easgd_begin_at_the_centre():
     still = {"kind": "sgd", "learning_rate": 1e-30}
     experiment = RandomSchedules.of({"kind": "easgd", "period": 1}, 2, optimizer=still).experiment
-    params, version = run_states.loads("", _run(experiment, 1, {}, [2])[2].states[2])
+    params, version = run_checkpoints.loads("", _run(experiment, 1, {}, [2])[2].states[2])
     far = {name: leaf + 100 for name, leaf in params.items()}
-    resumed = _run(experiment, 3, {2: run_states.dumps((far, version))}, [4])
-    centre, version = run_states.loads("", resumed[2].states[4])
+    resumed = _run(experiment, 3, {2: run_checkpoints.dumps((far, version))}, [4])
+    centre, version = run_checkpoints.loads("", resumed[2].states[4])
     assert version == 8
     assert all((centre[name] == far[name]).all() for name in far)

@@ -17,7 +17,7 @@ from fair_rates import maxmin
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from psgdsim.network_model import NetworkModel
+from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows
 from psgdsim.sim.network import flows as flows_module
 from psgdsim.sim.network import fluid
@@ -63,7 +63,7 @@ def traffic(topology, num, seed, spread):
 
 def naive(topology, flows, tcp):
     """When each flow arrives, with all rates computed anew for every event."""
-    from psgdsim.network_model import tcp_model
+    from psgdsim.core.network_model import tcp_model
 
     capacity = [link.bandwidth for link in topology.links]
     paths = Paths(capacity, [link.latency for link in topology.links], tcp_model(tcp))

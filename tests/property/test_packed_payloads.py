@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from psgdsim import codecs
+from psgdsim.base.errors import CodecError
 from psgdsim.codecs import chain, compressed, dgc, error_feedback, layers, leafwise, threshold, top_k
-from psgdsim.errors import CodecError
 
 LIKE = {"bias": normals(30), "weight": normals((10, 9))}
 
@@ -61,7 +61,7 @@ def vectors_of(sent):
     return [i for i, leaf in enumerate(jax.tree.leaves(sent)) if leaf.ndim == 1 and leaf.size]
 
 
-@pytest.mark.slow(but=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PACKED)
 def test_what_is_cut_short_or_too_long_is_refused(packed, name):
     _, sent = packed[name]
@@ -77,7 +77,7 @@ def test_what_is_cut_short_or_too_long_is_refused(packed, name):
                 PACKED[name].unpack(damaged, LIKE)
 
 
-@pytest.mark.slow(but=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PACKED)
 @settings(max_examples=60)
 @given(data=st.data())
@@ -162,5 +162,5 @@ def test_compression_pays_where_values_repeat():
 
 def test_without_the_library_the_codec_is_refused(monkeypatch):
     monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
-    with pytest.raises(ValueError, match=r"the package zstandard is missing; `pip install 'psgdsim\[zstd\]'`"):
+    with pytest.raises(ValueError, match=r'the package zstandard is missing: pip install -e "\.\[zstd\]"'):
         compressed(codecs.identity())

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from psgdsim.base.errors import CodecError
 from psgdsim.codecs import noise, packing
-from psgdsim.errors import CodecError
 
 SIZES = (0, 1, 4, 5, 8, 37, 64)
 

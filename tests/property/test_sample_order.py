@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from psgdsim import rng
+from psgdsim.base import rng
+from psgdsim.base.per_rank import PerRank
 from psgdsim.data import SampleOrder, split_rows
-from psgdsim.per_rank import PerRank
 
 LENGTHS = st.integers(1, 12) | st.sampled_from([85, 128, 129, 256, 257])
 """Shards of which one draw holds many passes, three, two or one."""

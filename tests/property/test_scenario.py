@@ -10,10 +10,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from psgdsim.errors import ScenarioError
+from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import Scenario, dump, from_dict, loads
-from psgdsim.scenario.yaml_text import parse, write
-from psgdsim.scenario.yaml_writer import write_flow
+from psgdsim.scenario.yaml.reader import parse, write
+from psgdsim.scenario.yaml.writer import write_flow
 
 BASE = """\
 name: base
@@ -47,14 +47,13 @@ VALUES = st.recursive(
 )
 
 
-def is_valid_or_one_error(document: dict[str, Any]) -> None:
-    """Fail on anything but a scenario that survives a round trip, or readable lines."""
+def is_valid_or_one_error(document: dict[str, Any]) -> bool:
+    """Whether a document gives a scenario that survives a round trip, or readable lines."""
     try:
         scenario = from_dict(document)
     except ScenarioError as error:
-        assert all(line.isprintable() and line for line in str(error).split("\n"))  # noqa: PT017
-    else:
-        assert loads(dump(scenario)) == scenario
+        return all(line.isprintable() and line for line in str(error).split("\n"))
+    return loads(dump(scenario)) == scenario
 
 
 @pytest.mark.slow
@@ -65,15 +64,16 @@ def test_one_value_replaced_by_anything(path: tuple[str | int, ...], value: Any)
     for part in path[:-1]:
         inner = inner[part]
     inner[path[-1]] = value
-    is_valid_or_one_error(document)
+    assert is_valid_or_one_error(document)
 
 
 @pytest.mark.slow
 @given(st.dictionaries(st.text(max_size=8) | st.sampled_from(sorted(Scenario.model_fields)), VALUES, max_size=6))
 def test_any_mapping(document: dict[str, Any]) -> None:
-    is_valid_or_one_error(document)
+    assert is_valid_or_one_error(document)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=200) | st.text(alphabet="ab:{}[]&*!'\"#-\n |>%,?", max_size=60))
 def test_any_text(text: str) -> None:
     try:

@@ -11,7 +11,7 @@ import simpy
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from psgdsim.network_model import NetworkModel
+from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.link_stats import Series
 from psgdsim.sim.network.network import Network
 from psgdsim.topologies import star

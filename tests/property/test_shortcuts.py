@@ -14,9 +14,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from psgdsim import collectives, scenario
-from psgdsim.errors import Deadlock, ProgramError, SimulationError
-from psgdsim.node import Kernel
+from psgdsim import scenario
+from psgdsim.base.errors import Deadlock, ProgramError
+from psgdsim.core import collectives
+from psgdsim.core.node import Kernel
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.network import ring_model as ring
 from psgdsim.sim.simulation import Simulation
@@ -204,23 +205,17 @@ async def total(node, tag="sum", length=100):
     return await node.collective(collectives.ring_all_reduce, vector, tag=tag)
 
 
-def test_a_message_during_a_collective_ends_the_run():
+@pytest.mark.parametrize("delay", [0.0, 0.001], ids=["before", "during"])
+def test_a_message_beside_a_collective_is_simulated_with_all_its_messages(delay):
     async def gossip(node):
         if node.rank == 0:
-            await node.sleep(0.001)
-            await node.send(1, None, tag="gossip")
-        return await total(node)
-
-    raises(SimulationError, gossip, r"^rank 0 sends 'gossip' while rank 1 is in collective 'sum': .*trace: full")
-
-
-def test_a_message_under_way_when_a_collective_begins_ends_the_run():
-    async def gossip(node):
-        if node.rank == 0:
+            await node.sleep(delay)
             node.spawn(node.send(1, None, tag="gossip"))
         return await total(node)
 
-    raises(SimulationError, gossip, r"^rank 0 begins collective 'sum' while a message is on its way: .*trace: full")
+    (sums, slow, _), (twins, quick, _) = (run(gossip, 4, star(4, 1), trace=trace) for trace in ("full", "steps"))
+    np.testing.assert_array_equal(twins, sums)
+    assert (quick.time, quick.links) == (slow.time, slow.links)
 
 
 def test_ranks_that_do_not_call_it_together_are_told():
@@ -230,7 +225,7 @@ def test_ranks_that_do_not_call_it_together_are_told():
     async def twice(node):
         return await node.gather(total(node), total(node))
 
-    raises(ProgramError, others, r"^rank 2: .* 'other' of float32\[100\]: expected what rank 0 has come with, 'sum'")
+    raises(ProgramError, others, r"^rank 2: .* 'other' of float32\[100\]: expected the same as on rank 0, 'sum'")
     raises(ProgramError, lambda node: total(node, length=100 + node.rank), r"float32\[101\]: expected .*float32\[100\]")
     raises(ProgramError, twice, r"^rank 0: collective 'sum': expected a worker that is in no other collective")
 

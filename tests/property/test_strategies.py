@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from variants import built_in_variants
 
-from psgdsim.errors import Interrupted
+from psgdsim.base.errors import Interrupted
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.testing import check_strategy
 from psgdsim.testing.schedules import RandomSchedules
@@ -94,12 +94,12 @@ def test_the_strategy_without_a_flaw_keeps_the_laws():
 @pytest.mark.parametrize(
     ("flaw", "law"),
     [
-        ("no step in its tags", r"comes to its end.*schedule of seed \d+: "),
-        ("forgets a message", r"comes to its end.*rank \d: 'gradients 2' from rank \d not received"),
-        ("waits once too often", "comes to its end.*deadlock"),
-        ("adds up as they come", r"comes to its end.*ends with other parameters than rank 0"),
-        ("is no mean", r"comes to its end.*ends with other parameters than rank 0"),
-        ("favours rank 0", r"(one worker alone is plain SGD|which worker has which rows): expected .*; got"),
+        ("no step in its tags", r"terminates.*schedule of seed \d+: "),
+        ("forgets a message", r"terminates.*rank \d: 'gradients 2' from rank \d not received"),
+        ("waits once too often", "terminates.*deadlock"),
+        ("adds up as they come", r"terminates.*ends with other parameters than rank 0"),
+        ("is no mean", r"terminates.*ends with other parameters than rank 0"),
+        ("favours rank 0", r"(one worker alone is plain SGD|which worker has which samples): expected .*; got"),
         ("does not let itself be cancelled", "a run that is cancelled leaves nothing behind: .*cannot be cancelled"),
     ],
 )

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from psgdsim.units import BANDWIDTH, FLOP_RATE, SIZE, THROUGHPUT, TIME, Dimension
+from psgdsim.base.units import BANDWIDTH, FLOP_RATE, SIZE, THROUGHPUT, TIME, Dimension
 
 DIMENSIONS = st.sampled_from([TIME, BANDWIDTH, SIZE])
 

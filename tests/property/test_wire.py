@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
-from psgdsim import wire
-from psgdsim.errors import ProtocolError
+from psgdsim.base.errors import ProtocolError
+from psgdsim.core import wire
 
 DTYPES = [
     "?",

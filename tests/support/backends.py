@@ -7,7 +7,7 @@ from scenario_rows import SCENARIOS, rows
 
 from psgdsim import scenario
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.remarks import remarks
+from psgdsim.scenario.warnings import remarks
 
 for path in SCENARIOS:
     for overrides in ([], *rows(path)):

@@ -14,12 +14,14 @@ from typing import Any
 import jax
 import numpy as np
 
-from psgdsim import codecs, trees, wire
+from psgdsim import codecs
+from psgdsim.base import trees
 from psgdsim.cli.verify.checks import Check, at_most, compare
 from psgdsim.cli.verify.codecs import decode_many
 from psgdsim.codecs import Codec, cast, error_feedback, identity, top_k
 from psgdsim.codecs.levels import variance_bound
 from psgdsim.codecs.shapes import check_functions
+from psgdsim.core import wire
 
 
 @dataclass(frozen=True)

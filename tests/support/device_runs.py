@@ -5,17 +5,21 @@ from __future__ import annotations
 import json
 import sys
 from typing import Any
+from unittest import mock
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 
-from psgdsim.node import Kernel
-from psgdsim.per_rank import Each, PerRank
+from psgdsim.base import trees
+from psgdsim.base.per_rank import Each, PerRank
+from psgdsim.core.node import Kernel
+from psgdsim.core.trace import Outcome, RankLog
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import numbers
+from psgdsim.sim.values.chains import Pending
 from psgdsim.sim.values.row_by_row import RowByRow
 
 TOP_K = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
@@ -27,6 +31,13 @@ RUNS: dict[str, dict[str, Any]] = {
     "local_sgd": {"strategy": {"kind": "local_sgd", "period": 3}},
     "odd": {"strategy": {"kind": "parameter_server"}, "world_size": 35},
 }
+LARGE = {"world_size": 5, "max_steps": 4, "model": {"kind": "mlp", "hidden": [250, 200], "dropout": 0.1}}
+ONE_BY_ONE: dict[str, dict[str, Any]] = {
+    "local steps": {**LARGE, "strategy": {"kind": "local_sgd", "period": 3}},
+    "a server": {**LARGE, "strategy": {"kind": "parameter_server", "sync": "async"}},
+}
+"""Runs of the event-driven engine."""
+
 NUM = 12
 """Rows."""
 
@@ -34,8 +45,8 @@ GRADIENT = Kernel("gradient", lambda p, x: jnp.sin(p * x), "gradient")
 SUM = Kernel("sum", lambda weights, trees: jnp.tensordot(weights, jnp.stack(trees), 1), is_weighted_sum=True)
 
 
-def model_of(name: str, kind: str) -> list[Any]:
-    """Run a small scenario, and return the parameters of all models."""
+def outcome_of(name: str, kind: str) -> Outcome:
+    """Run a small scenario."""
     base = {
         "name": "devices",
         "world_size": 36,
@@ -49,10 +60,29 @@ def model_of(name: str, kind: str) -> list[Any]:
         "evaluate": {"every": None},
         "trace": "off",
     }
-    outcome = run_sim(build(from_dict({**base, "execution": kind, **RUNS[name]})))
+    outcome = run_sim(build(from_dict({**base, "execution": kind, **(RUNS | ONE_BY_ONE)[name]})))
     if outcome.error is not None:
         raise outcome.error
-    return [np.asarray(leaf) for leaf in jax.tree.leaves(outcome.models)]
+    return outcome
+
+
+def model_of(name: str, kind: str) -> list[Any]:
+    """Run a small scenario, and return the parameters of all models."""
+    return [np.asarray(leaf) for leaf in jax.tree.leaves(outcome_of(name, kind).models)]
+
+
+def one_by_one(name: str) -> dict[str, Any]:
+    """Run a scenario rank by rank; return its results, and the devices that computed the losses."""
+    found, record = {}, RankLog.record
+    with mock.patch.object(RankLog, "record", lambda log, row: (found.update({log.rank: row}), record(log, row))):
+        outcome = outcome_of(name, "exact")
+    losses = [row["loss"] for _, row in sorted(found.items()) if "loss" in row]
+    arrays = [loss._array if isinstance(loss, Pending) else loss.array for loss in losses]
+    return {
+        "results": [trees.digest(outcome.models), outcome.time],
+        "devices": [each.device.id for each in arrays],
+        "names": outcome.devices,
+    }
 
 
 def places() -> dict[str, Any]:
@@ -71,4 +101,4 @@ def places() -> dict[str, Any]:
 if __name__ == "__main__":
     models = {f"{name} {i}": leaf for name in RUNS for i, leaf in enumerate(model_of(name, "batched"))}
     np.savez(sys.argv[1], **models)
-    print(json.dumps(places()))
+    print(json.dumps(places() | {name: one_by_one(name) for name in ONE_BY_ONE}))

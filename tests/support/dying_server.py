@@ -8,7 +8,7 @@ import os
 import signal
 from typing import Literal
 
-from psgdsim.real.mesh import TRAINING
+from psgdsim.real.net.mesh import TRAINING
 from psgdsim.strategies import fedavg, lag, laq, parameter_server, register_strategy
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from psgdsim.node import Kernel
+from psgdsim.core.node import Kernel
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation

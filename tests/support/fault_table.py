@@ -5,6 +5,7 @@
 A cell is a short run of a parameter server with two workers, in a session of its own. Its coordinator stops at the
 stage and waits until the fault is done from here. A cell is good if the run is in a defined state in time, says which
 rank it was, and leaves no process. The exit code is 1 if any is not. With `wait`, a lost worker is started again once.
+The strategies without a server have three workers, of which the first, which evaluates and reports the model, is hit.
 """
 
 from __future__ import annotations
@@ -28,13 +29,17 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.real.launch import JOIN_TIMEOUT
+from psgdsim.real.launchers.launch import JOIN_TIMEOUT
 
 POLICIES: Final = ("fail", "drop", "wait")
-RANKS: Final = {"worker": 1, "server": 2, "coordinator": None}
-STAGES: Final = ("joining", "rehearsal", "training", "evaluation", "reporting")
+RANKS: Final = {"worker": 1, "server": 2, "coordinator": None, "rank 0": 0}
+ELASTIC: Final = {
+    **{kind: {} for kind in ("all_reduce", "d_psgd", "sgp")},
+    **{kind: {"period": 6} for kind in ("local_sgd", "slow_mo", "bmuf", "diloco", "streaming_diloco")},
+}
+STAGES: Final = ("joining", "warm-up", "training", "evaluation", "reporting")
 FAULTS: Final = ("kill", "freeze", "cut")
-BEGINS: Final = {"Welcome": "rehearsal", "Start": "training", "Evaluate": "evaluation", "Collect": "reporting"}
+BEGINS: Final = {"Welcome": "warm-up", "Start": "training", "Evaluate": "evaluation", "Collect": "reporting"}
 """The message of the coordinator with which a stage begins."""
 
 HEARTBEAT_TIMEOUT: Final = 4.0
@@ -48,17 +53,19 @@ _PIDFD_GETFD: Final = 438
 
 
 class Cell(NamedTuple):
-    """One fault: under which `on_peer_loss`, when, to whom, and what."""
+    """One fault: under which `on_peer_loss`, when, to whom, what, and under which strategy."""
 
     policy: str
     stage: str
     who: str
     fault: str
+    strategy: str = "parameter_server"
 
     @property
     def is_survived(self) -> bool:
         """Whether the run is to go on."""
-        return self.policy != "fail" and self.who == "worker" and STAGES.index(self.stage) >= STAGES.index("training")
+        is_worker = self.who in ("worker", "rank 0")
+        return self.policy != "fail" and is_worker and STAGES.index(self.stage) >= STAGES.index("training")
 
 
 class Finding(NamedTuple):
@@ -79,7 +86,7 @@ def carry_out(cell: Cell, folder: str, heartbeat_timeout: str) -> None:
     Stop(cell).install()
     scenario = {
         "name": "faults",
-        "world_size": 2,
+        "world_size": 3 if cell.strategy in ELASTIC else 2,
         "batch_size": 8,
         "max_steps": 10**6,
         "max_time": "2 s",
@@ -88,7 +95,7 @@ def carry_out(cell: Cell, folder: str, heartbeat_timeout: str) -> None:
         "data": {"kind": "digits"},
         "evaluate": {"every": "20 steps"},
         "optimizer": {"kind": "sgd", "learning_rate": 0.01},
-        "strategy": {"kind": "parameter_server", "on_peer_loss": cell.policy},
+        "strategy": {"kind": cell.strategy, "on_peer_loss": cell.policy, **ELASTIC.get(cell.strategy, {})},
         "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
         "real": {"heartbeat_timeout": f"{heartbeat_timeout} s", "restarts": int(cell.policy == "wait")},
     }
@@ -116,10 +123,11 @@ class Stop:
 
     def install(self) -> None:
         """Let the coordinator tell of its stages."""
-        from psgdsim.real.crew import Crew
-        from psgdsim.real.launch import Child, Launcher
+        from psgdsim.real.coordinator.membership import Membership
+        from psgdsim.real.coordinator.supervisor import Supervisor
+        from psgdsim.real.launchers.launch import Child, Launcher
 
-        start, send_all, check = Launcher.start, Crew.send_all, Crew._check
+        start, send_all, check = Launcher.start, Membership.send_all, Supervisor.check
 
         async def start_and_stop(launcher: Launcher, number: int, *rest: Any) -> Child:
             child = await start(launcher, number, *rest)
@@ -128,19 +136,19 @@ class Stop:
                 self._reach("joining")
             return child
 
-        def send_and_stop(crew: Crew, receivers: Any, message: Any) -> None:
+        def send_and_stop(membership: Membership, receivers: Any, message: Any) -> None:
             self._reach(BEGINS.get(type(message).__name__, ""))  # first, or a quick rank answers before the fault
-            send_all(crew, receivers, message)
+            send_all(membership, receivers, message)
 
-        async def check_and_stop(crew: Crew, event: Any) -> None:
-            await check(crew, event)
+        async def check_and_stop(supervisor: Supervisor, event: Any) -> None:
+            await check(supervisor, event)
             if type(getattr(event, "message", None)).__name__ == "Evaluated":
                 self._reach("evaluation")
 
         replaced = {
             "start": (Launcher, start_and_stop),
-            "send_all": (Crew, send_and_stop),
-            "_check": (Crew, check_and_stop),
+            "send_all": (Membership, send_and_stop),
+            "check": (Supervisor, check_and_stop),
         }
         for name, (owner, function) in replaced.items():
             setattr(owner, name, function)
@@ -149,7 +157,7 @@ class Stop:
         if stage != self._stage or self._is_over:
             return
         self._is_over = True
-        if stage in ("rehearsal", "training"):  # let it begin
+        if stage in ("warm-up", "training"):  # let it begin
             asyncio.get_running_loop().call_later(0.3, self._wait)
         else:
             self._wait()
@@ -247,7 +255,7 @@ def _try_out(cell: Cell, process: subprocess.Popen[str], heartbeat_timeout: floa
     DO[cell.fault](first["pid"])
     since = time.monotonic()
     # Who is frozen before it has joined cannot be told from one that takes long to start.
-    end = since + (JOIN_TIMEOUT if cell[1::2] == ("joining", "freeze") else heartbeat_timeout) + slack
+    end = since + (JOIN_TIMEOUT if (cell.stage, cell.fault) == ("joining", "freeze") else heartbeat_timeout) + slack
     if cell.who != "coordinator" or cell.fault == "cut":
         process.stdin.write("\n")
         process.stdin.flush()
@@ -298,9 +306,11 @@ def main(arguments: Sequence[str]) -> int:
         carry_out(Cell(*options.cell[0].split(",")), *options.cell[1:])
         return 0
     words = set(filter(None, options.only.split(",")))
-    cells = [Cell(*names) for names in itertools.product(POLICIES, STAGES, RANKS, FAULTS) if words <= set(names)]
+    with_server = itertools.product(POLICIES, STAGES, list(RANKS)[:3], FAULTS, ["parameter_server"])
+    without = itertools.product(POLICIES[1:], STAGES[2:], ["rank 0"], FAULTS, ELASTIC)
+    cells = [Cell(*names) for names in itertools.chain(with_server, without) if words <= set(names)]
     is_good = True
-    print("| on_peer_loss | stage | who | fault | after | what happened |\n|---|---|---|---|---|---|")
+    print("| on_peer_loss | stage | who | fault | strategy | after | what happened |\n|---|---|---|---|---|---|---|")
     with ThreadPoolExecutor(options.jobs) as executor:
         for cell, finding in zip(cells, executor.map(try_out, cells), strict=True):
             end = finding.end + f" **{finding.wrong}**" * bool(finding.wrong)

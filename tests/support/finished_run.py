@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from psgdsim.results import EVAL_COLUMNS, STEP_COLUMNS
-from psgdsim.tables import plain_text
+from psgdsim.base.io.csv_files import plain_text
+from psgdsim.runs.results import EVAL_COLUMNS, STEP_COLUMNS
 
 SCENARIO = """\
 name: by_hand

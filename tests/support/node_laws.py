@@ -12,10 +12,10 @@ from weakref import WeakKeyDictionary
 
 from pydantic import Field
 
-from psgdsim.errors import PeerLost, RecvTimeout, nearest
-from psgdsim.node import Job, Kernel, Message, Node
+from psgdsim.base.errors import PeerLost, RecvTimeout, nearest
+from psgdsim.core.node import Job, Kernel, Message, Node
+from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.task import Task
 
 Law = Callable[[Node], Coroutine[Any, Any, None]]
 

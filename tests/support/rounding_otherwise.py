@@ -2,8 +2,8 @@
 
 import os
 
-from psgdsim.real import arithmetic
-from psgdsim.real.node import RealNode
+from psgdsim.real import fingerprint
+from psgdsim.real.worker.node import RealNode
 
 ERROR = 1e-3
 
@@ -20,4 +20,4 @@ if "PSGDSIM_RANK" in os.environ:
         return result._replace(params=jax.tree.map(lambda leaf: np.asarray(leaf) + node.rank * ERROR, result.params))
 
     RealNode.compute = compute_otherwise
-    arithmetic.backend = lambda: f"kind {os.environ['PSGDSIM_RANK']}"
+    fingerprint.backend = lambda: f"kind {os.environ['PSGDSIM_RANK']}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from psgdsim.scenario import load
+from psgdsim.scenario.sweep import as_overrides, combinations
 
 SCENARIOS = sorted((Path(__file__).parents[2] / "scenarios").glob("*.yaml"))
 
@@ -14,4 +15,4 @@ def rows(path: Path) -> list[list[str]]:
     sweep = load(path).sweep
     if sweep is None or not sweep.settings:
         return []
-    return [sweep.overrides(setting) for setting in sweep.model_copy(update={"grid": {}}).combinations({})]
+    return [as_overrides(sweep, setting) for setting in combinations(sweep.model_copy(update={"grid": {}}), {})]

@@ -6,7 +6,7 @@ import os
 import signal
 from pathlib import Path
 
-from psgdsim.errors import RecvTimeout
+from psgdsim.base.errors import RecvTimeout
 from psgdsim.strategies import Strategy, parameter_server, register_strategy
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 
-from psgdsim.node import Kernel
+from psgdsim.core.node import Kernel
 from psgdsim.strategies import ad_psgd, register_strategy
-from psgdsim.strategies.ad_psgd import Active, Passive
+from psgdsim.strategies.gossip.ad_psgd import Active, Passive
 
 FIRST = Kernel("first", lambda params: params["weight"][0])
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import psgdsim
-from psgdsim import results
+from psgdsim.runs import results
 
 ROOT = Path(__file__).parents[2]
 HEAVY = ("jax", "numpy", "matplotlib", "simpy", "optax", "networkx")
@@ -89,7 +89,8 @@ def test_what_is_imported_is_declared() -> None:
 
 def test_public_names() -> None:
     parts = {f"register_{family}" for family in ("codec", "dataset", "model", "strategy", "topology")}
-    others = {"compare", "errors", "replay", "resume", "run", "sweep", "load_run", "RunResult"}
+    parts |= {f"register_{family}" for family in ("aggregation", "attack", "client_selection", "metric", "partition")}
+    others = {"compare", "errors", "replay", "resume", "run", "sweep", "load_run", "RunResult", "plan", "save_model"}
     assert set(psgdsim.__all__) == parts | others
     assert set(psgdsim.__all__) <= set(dir(psgdsim))
     assert all(callable(getattr(psgdsim, name)) for name in parts)
@@ -100,5 +101,5 @@ def test_public_names() -> None:
 
 @pytest.mark.slow
 def test_all_public_names_can_be_imported_and_run_is_the_function_however_much_is_imported() -> None:
-    code = "import psgdsim.entry, psgdsim.results\nfrom psgdsim import *\nprint(run is psgdsim.entry.run)"
+    code = "import psgdsim.runs.run, psgdsim.runs.results\nfrom psgdsim import *\nprint(run is psgdsim.runs.run.run)"
     assert _python(code).stdout == "True\n"

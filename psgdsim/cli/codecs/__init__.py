@@ -1,14 +1,14 @@
-"""`psgdsim codecs`: what codecs cost and what they lose, measured here."""
+"""`psgdsim codecs`: measure the size, error and speed of codecs on this machine."""
 
 from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from psgdsim.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError
 
 if TYPE_CHECKING:
     from psgdsim.cli.codecs.bench import Measurement
@@ -31,7 +31,7 @@ _HEADER = (
 
 @app.callback()
 def codecs() -> None:
-    """Keep `bench` a command of its own while it is the only one."""
+    """Keep `bench` a subcommand although it is the only one."""
 
 
 @app.command()
@@ -57,8 +57,8 @@ def bench(
     Throughput is in GB/s of float32 input; `of copy`: relative to a memory copy. `on link`: speed-up of a message over
     uncompressed values, with encoding and decoding. `below`: the codec is faster on all links slower than this.
     """
+    from psgdsim.base.units import BANDWIDTH
     from psgdsim.cli.codecs.bench import built_in, measure_all, read_codec
-    from psgdsim.units import BANDWIDTH
 
     bandwidth = _bandwidth(link)
     chosen = {spec: read_codec(spec) for spec in (specs or built_in())}
@@ -75,7 +75,7 @@ def bench(
 
 
 def _bandwidth(text: str) -> float:
-    from psgdsim.units import BANDWIDTH
+    from psgdsim.base.units import BANDWIDTH
 
     try:
         return BANDWIDTH.parse(text)
@@ -104,11 +104,7 @@ def _write(file: Path, text: str) -> None:
 
 
 def _draw(rows: list[Measurement], file: Path) -> None:
-    from psgdsim.report.codecs import plot_codecs
+    from psgdsim.report.plots.codecs import plot_codecs
+    from psgdsim.report.plots.files import save_plot
 
-    figure: Any = plot_codecs({row.codec: (row.bits, row.error) for row in rows}).figure
-    try:
-        figure.savefig(file, dpi=150)
-    except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or " ".join(str(error).split())
-        raise PsgdsimError(f"{file}: cannot be the picture: {reason}") from None
+    save_plot(plot_codecs({row.codec: (row.bits, row.error) for row in rows}), file)

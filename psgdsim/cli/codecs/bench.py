@@ -1,4 +1,4 @@
-"""How small, how true and how quick codecs are, measured on a Gaussian vector: what `psgdsim codecs bench` prints."""
+"""The benchmark behind `psgdsim codecs bench`: size, error and speed of codecs on a Gaussian vector."""
 
 from __future__ import annotations
 
@@ -6,22 +6,21 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from psgdsim import trees, wire
+from psgdsim.base import trees
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.registry import REQUIRED
 from psgdsim.codecs.base import Codec, codecs
-from psgdsim.errors import ScenarioError
-from psgdsim.registry import REQUIRED
+from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 
-if TYPE_CHECKING:
-    import numpy as np
-
 NUM_KEYS: Final = 8
-"""Random keys, and so vectors, of a mean."""
+"""The number of random keys, and therefore encodings, that results are averaged over."""
 
 REPEATS: Final = 5
-"""Times that each duration is measured; the shortest counts."""
+"""The number of repetitions of each timing; the shortest is reported."""
 
 _SCENARIO: Final[dict[str, Any]] = {
     "name": "codec",
@@ -38,17 +37,17 @@ _SCENARIO: Final[dict[str, Any]] = {
 
 @dataclass(frozen=True)
 class Measurement:
-    """What was measured of one codec.
+    """The benchmark result of one codec.
 
     Attributes:
-        codec: its spec.
-        dim: values of the vector, D.
-        bits: of a frame, per value.
-        error: ||C(x) - x|| / ||x||, the root of the mean square.
-        bias: ||E C(x) - x|| / ||x||, as well as a few keys can tell it from 0.
-        encode_time: of one vector, host-side packing included [s].
-        decode_time: of one vector [s].
-        copy_time: that a copy of the vector in memory takes [s].
+        codec: the codec's spec.
+        dim: the length of the vector, D.
+        bits: the frame size in bits per value.
+        error: the root mean square of ||C(x) - x|| / ||x||.
+        bias: ||E C(x) - x|| / ||x||, estimated from a few keys.
+        encode_time: the time to encode one vector, host-side packing included [s].
+        decode_time: the time to decode one vector [s].
+        copy_time: the time to copy the vector in memory [s].
     """
 
     codec: str
@@ -62,30 +61,30 @@ class Measurement:
 
     @property
     def encode_rate(self) -> float:
-        """Bytes of float32 values per second."""
+        """The encoding throughput in bytes of float32 values per second."""
         return 4 * self.dim / self.encode_time
 
     @property
     def decode_rate(self) -> float:
-        """Bytes of float32 values per second."""
+        """The decoding throughput in bytes of float32 values per second."""
         return 4 * self.dim / self.decode_time
 
     @property
     def break_even(self) -> float:
-        """On slower links than this one message is there sooner than float32 values [bit/s]; 0 if on none."""
+        """The bandwidth below which an encoded message arrives sooner than float32 values [bit/s]; 0 if never."""
         return max(0.0, 32 - self.bits) * self.dim / (self.encode_time + self.decode_time)
 
     def speedup(self, bandwidth: float) -> float:
-        """Return how much sooner one message is there than float32 values.
+        """Return the speed-up of one encoded message over float32 values.
 
         Args:
-            bandwidth: of the link between [bit/s].
+            bandwidth: the bandwidth of the link [bit/s].
         """
         coded = self.encode_time + self.bits * self.dim / bandwidth + self.decode_time
         return 32 * self.dim / bandwidth / coded
 
     def document(self, bandwidth: float) -> dict[str, float | str]:
-        """Return everything as plain data, for a link of so many bit/s."""
+        """Return the measurement as plain data, for a link with the given bandwidth [bit/s]."""
         plain: dict[str, float | str] = {"codec": self.codec, "dim": self.dim, "bits_per_value": self.bits}
         return {
             **plain,
@@ -107,10 +106,10 @@ def built_in() -> list[str]:
 
 
 def read_codec(spec: str) -> Codec:
-    """Make a codec.
+    """Build a codec from its spec.
 
     Args:
-        spec: as a scenario has it, such as `{kind: qsgd, levels: 1}`; or a name alone.
+        spec: a codec as written in a scenario, such as `{kind: qsgd, levels: 1}`, or just a name.
 
     Raises:
         ScenarioError: there is no such codec.
@@ -124,14 +123,12 @@ def read_codec(spec: str) -> Codec:
 
 
 def measure_all(specs: Mapping[str, Codec], dim: int) -> Iterator[Measurement]:
-    """Measure codecs, one after the other.
+    """Measure each codec in turn.
 
     Args:
-        specs: the codecs by what they are called.
-        dim: values of the vector.
+        specs: the codecs by label.
+        dim: the length of the vector.
     """
-    import numpy as np
-
     vector = np.random.default_rng(0).standard_normal(dim).astype(np.float32)
     copy_time = _shortest(vector.copy)
     for spec, codec in specs.items():
@@ -139,15 +136,12 @@ def measure_all(specs: Mapping[str, Codec], dim: int) -> Iterator[Measurement]:
 
 
 def _as_matrix(vector: np.ndarray) -> np.ndarray:
-    """Return a vector as a matrix that is as square as its length allows, for codecs that look at shapes."""
+    """Reshape a vector into the most nearly square matrix, for codecs that depend on shapes."""
     rows = max(each for each in range(1, math.isqrt(vector.size) + 1) if vector.size % each == 0)
     return vector.reshape(rows, -1)
 
 
 def _measure(spec: str, codec: Codec, vector: np.ndarray, copy_time: float) -> Measurement:
-    import jax
-    import numpy as np
-
     update = jax.numpy.asarray(vector)
     encode, decode = jax.jit(codec.encode), jax.jit(codec.decode)
     wait: Any = jax.block_until_ready
@@ -172,8 +166,7 @@ def _measure(spec: str, codec: Codec, vector: np.ndarray, copy_time: float) -> M
 
 
 def _error_and_bias(errors: list[np.ndarray], vector: np.ndarray) -> tuple[float, float]:
-    """Return the relative error and bias; what chance adds to the mean's square is taken off."""
-    import numpy as np
+    """Return the relative error and bias; the squared bias is corrected for sampling noise."""
 
     def square(values: np.ndarray) -> float:
         return float(np.sum(values.astype(np.float64) ** 2))
@@ -186,7 +179,7 @@ def _error_and_bias(errors: list[np.ndarray], vector: np.ndarray) -> tuple[float
 
 
 def _shortest(call: Callable[[], Any]) -> float:
-    """Return the shortest of some durations of a call [s]."""
+    """Time a call `REPEATS` times and return the shortest duration [s]."""
     durations = []
     for _ in range(REPEATS):
         start = time.perf_counter()

@@ -1,4 +1,4 @@
-"""`psgdsim verify`: closed forms and published numbers, computed afresh on this machine."""
+"""`psgdsim verify`: check results on this machine against closed forms and published numbers."""
 
 from __future__ import annotations
 
@@ -7,15 +7,18 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import AsJson
-from psgdsim.errors import PsgdsimError, ScenarioError, nearest
+from psgdsim.cli.scenarios import AsJson, Overrides
 
 if TYPE_CHECKING:
     from psgdsim.cli.verify.checks import Check
 
 SUBJECTS = ("coded", "codecs", "execution", "network", "strategies")
-"""What can be verified."""
+"""The subjects that are verified by default."""
+
+PAPERS = "papers"
+"""The subject that reproduces published experiments; it needs their data, and takes many hours."""
 
 NUM_SCHEDULES = 20
 NUM_UPDATES = 16_000
@@ -24,7 +27,7 @@ NUM_UPDATES = 16_000
 def verify(
     subjects: Annotated[
         list[str] | None,
-        typer.Argument(metavar=f"[{'|'.join(SUBJECTS)}]...", help="Subjects to verify (default: all)."),
+        typer.Argument(metavar=f"[{'|'.join(SUBJECTS)}|{PAPERS}]...", help="Subjects (default: all but papers)."),
     ] = None,
     schedules: Annotated[
         int, typer.Option(min=1, metavar="N", help="Number of random schedules per strategy.")
@@ -33,10 +36,19 @@ def verify(
         int, typer.Option(min=1000, metavar="N", help="Length of the longest runs, in updates.")
     ] = NUM_UPDATES,
     as_json: AsJson = False,
+    *,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME", help="For papers: one experiment, such as fedavg_mnist/iid; repeatable."),
+    ] = None,
+    seeds: Annotated[int | None, typer.Option(min=1, metavar="N", help="For papers: seeds per experiment.")] = None,
+    overrides: Overrides = None,
 ) -> None:
     """Compare psgdsim with closed forms and published numbers."""
+    if (only or seeds or overrides) and PAPERS not in (subjects or ()):
+        raise ScenarioError(f"--only, --seeds and --set are for `psgdsim verify {PAPERS}`")
     checks = []
-    for check in run_checks(subjects or [], schedules, updates):
+    for check in run_checks(subjects or [], schedules, updates, (only or [], seeds, overrides or [])):
         checks.append(check)
         if not as_json:
             output.print_check(check)
@@ -48,28 +60,44 @@ def verify(
 
 
 def run_checks(
-    subjects: Sequence[str] = (), num_schedules: int = NUM_SCHEDULES, num_updates: int = NUM_UPDATES
+    subjects: Sequence[str] = (),
+    num_schedules: int = NUM_SCHEDULES,
+    num_updates: int = NUM_UPDATES,
+    experiments: tuple[Sequence[str], int | None, Sequence[str]] = ((), None, ()),
 ) -> Iterator[Check]:
-    """Run the checks of some subjects, or of all if none is named.
+    """Run the checks of the given subjects (default: `SUBJECTS`).
 
     Args:
-        subjects: names in `SUBJECTS`.
-        num_schedules: how many random schedules each strategy is run through.
-        num_updates: how many gradients workers compute in the longest runs that are left to chance.
+        subjects: names in `SUBJECTS`, or `PAPERS`.
+        num_schedules: the number of random schedules per strategy.
+        num_updates: the number of gradients that workers compute in the longest stochastic runs.
+        experiments: the arguments of `papers.reproductions`.
 
     Raises:
         ScenarioError: there is no such subject.
     """
+    known = (*SUBJECTS, PAPERS)
     for subject in subjects:
-        if subject not in SUBJECTS:
-            raise ScenarioError(f"nothing to verify is called {subject!r}; {nearest(subject, SUBJECTS)}")
-    from psgdsim.cli.verify import codecs, coded, collectives, execution, schedules, servers, sharing, strategies
+        if subject not in known:
+            raise ScenarioError(f"nothing to verify is called {subject!r}; {nearest(subject, known)}")
+    from psgdsim.cli.verify import (
+        codecs,
+        coded,
+        collectives,
+        execution,
+        papers,
+        schedules,
+        servers,
+        sharing,
+        strategies,
+    )
 
     laws = {
         "coded": [coded.loads],
         "codecs": [codecs.numbers],
         "execution": [execution.both_ways],
         "network": [collectives.times_and_bytes, collectives.crossovers, sharing.shares, sharing.tcp],
+        PAPERS: [lambda: papers.reproductions(*experiments)],
         "strategies": [
             lambda: servers.times_and_staleness(num_updates),
             strategies.stability,

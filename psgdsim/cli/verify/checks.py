@@ -1,4 +1,4 @@
-"""One comparison of what came out with what should."""
+"""Comparisons of a measured value with an expected one."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from typing import NamedTuple
 
 
 class Check(NamedTuple):
-    """One comparison.
+    """The result of one comparison.
 
     Attributes:
-        name: what was measured.
-        expected: what the law or the paper says.
-        got: what came out.
-        source: where the expectation is from.
-        error: how far they are apart, relative to the expected value; None if they are compared as texts.
-        tolerance: the largest error that is still right.
+        name: the measured quantity.
+        expected: the value given by the formula or the paper.
+        got: the measured value.
+        source: the source of the expected value.
+        error: the difference relative to the expected value; None if the values are compared as strings.
+        tolerance: the largest error that passes.
     """
 
     name: str
@@ -26,7 +26,7 @@ class Check(NamedTuple):
 
     @property
     def is_right(self) -> bool:
-        """Whether they are equal, or near enough."""
+        """Whether the values are equal or within the tolerance."""
         return self.expected == self.got if self.error is None else self.error <= self.tolerance
 
 
@@ -34,11 +34,11 @@ def compare(name: str, expected: float, got: float, source: str, tolerance: floa
     """Compare two numbers.
 
     Args:
-        name: what was measured, with its unit.
-        expected: what the law says.
-        got: what came out.
-        source: where the expectation is from.
-        tolerance: the largest relative error that is still right; absolute where 0 is expected.
+        name: the measured quantity, with its unit.
+        expected: the value given by the formula.
+        got: the measured value.
+        source: the source of the expected value.
+        tolerance: the largest relative error that passes; absolute if the expected value is 0.
 
     Example:
         >>> compare("time [s]", 2.0, 2.5, "a law").error
@@ -49,13 +49,13 @@ def compare(name: str, expected: float, got: float, source: str, tolerance: floa
 
 
 def at_most(name: str, limit: float, got: float, source: str) -> Check:
-    """Compare a number with the largest that is right.
+    """Check a number against an upper bound.
 
     Args:
-        name: what was measured, with its unit.
-        limit: what the law allows.
-        got: what came out.
-        source: where the expectation is from.
+        name: the measured quantity, with its unit.
+        limit: the upper bound.
+        got: the measured value.
+        source: the source of the bound.
 
     Example:
         >>> at_most("messages", 3, 2, "a law").is_right
@@ -65,13 +65,13 @@ def at_most(name: str, limit: float, got: float, source: str) -> Check:
 
 
 def at_least(name: str, limit: float, got: float, source: str) -> Check:
-    """Compare a number with the smallest that is right.
+    """Check a number against a lower bound.
 
     Args:
-        name: what was measured, with its unit.
-        limit: what the law asks for.
-        got: what came out.
-        source: where the expectation is from.
+        name: the measured quantity, with its unit.
+        limit: the lower bound.
+        got: the measured value.
+        source: the source of the bound.
 
     Example:
         >>> at_least("points", 3, 2, "a law").is_right

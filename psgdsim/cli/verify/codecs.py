@@ -1,27 +1,25 @@
-"""Published and derived numbers of quantisers on Gaussian vectors, computed afresh."""
+"""Checks of quantisers on Gaussian vectors against published and derived numbers."""
 
 from __future__ import annotations
 
 import functools
 import math
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from psgdsim import codecs
+from psgdsim.base.lazy import jax, np
 from psgdsim.cli.verify.checks import Check, at_most, compare
 from psgdsim.codecs.base import Codec
-
-if TYPE_CHECKING:
-    import numpy as np
 
 DIM: Final = 4096
 NUM_KEYS: Final = 500
 
 QSGD_VARIANCES: Final = {1: 50.3, 4: 11.9, 16: 2.21, 64: 0.168, 255: 0.0104}
-"""E||Q(v) - v||^2 / ||v||^2 by levels, of a Gaussian vector of 4096 values in one bucket."""
+"""E||Q(v) - v||^2 / ||v||^2 by number of levels, for a Gaussian vector of 4096 values in one bucket."""
 
 ELIAS_BITS: Final = {1: 716, 64: 11376}
-"""Bits of QSGD's messages in Elias omega codes, by levels, of the same."""
+"""The size in bits of QSGD's Elias-coded messages by number of levels, for the same vector."""
 
 
 def numbers() -> Iterator[Check]:
@@ -44,27 +42,22 @@ def numbers() -> Iterator[Check]:
 
 def gaussian(size: int = DIM) -> np.ndarray:
     """Return a standard normal vector, float32."""
-    import numpy as np
-
     return np.random.default_rng(0).standard_normal(size).astype(np.float32)
 
 
 def decode_many(codec: Codec, update: Any, num: int) -> Any:
-    """Return what an update decodes to under the first `num` random keys, one after the other in the first axis.
+    """Encode and decode an update with each of the first `num` random keys; stack the results along the first axis.
 
     Args:
-        codec: the codec; every time with new states.
+        codec: the codec; its state is reset for each key.
         update: a pytree.
-        num: how many keys.
+        num: the number of keys.
     """
-    import jax
-
     return _many(codec)(update, jax.random.split(jax.random.key(1), num))
 
 
 @functools.lru_cache(maxsize=4)
 def _many(codec: Codec) -> Any:
-    import jax
 
     def one(update: Any, key: Any) -> Any:
         payload, _ = codec.encode(update, codec.init(update), key)
@@ -74,9 +67,7 @@ def _many(codec: Codec) -> Any:
 
 
 def qsgd_variance(vector: np.ndarray, levels: int) -> float:
-    """Return QSGD's variance in one bucket, as a share of ||v||^2: sum p (1 - p) / s^2."""
-    import numpy as np
-
+    """Return QSGD's variance in one bucket, as a fraction of ||v||^2: sum p (1 - p) / s^2."""
     exact = vector.astype(np.float64)
     places = levels * np.abs(exact) / np.linalg.norm(exact)
     above = places - np.floor(places)
@@ -84,10 +75,7 @@ def qsgd_variance(vector: np.ndarray, levels: int) -> float:
 
 
 def elias_bits(vector: np.ndarray, levels: int, num_keys: int = 16) -> float:
-    """Return the mean bits of QSGD's messages in Elias codes, under the first keys; one bucket."""
-    import jax
-    import numpy as np
-
+    """Return the size in bits of QSGD's Elias-coded messages with one bucket, averaged over `num_keys` keys."""
     codec = codecs.qsgd(levels=levels, bucket_size=None, norm="l2", coding="elias")
     encode, total = jax.jit(codec.encode), 0
     for seed in range(num_keys):
@@ -99,8 +87,6 @@ def elias_bits(vector: np.ndarray, levels: int, num_keys: int = 16) -> float:
 
 def _error(codec: Codec, vector: np.ndarray, num_keys: int = NUM_KEYS) -> float:
     """Return the mean of ||C(x) - x||^2 / ||x||^2 over many keys."""
-    import numpy as np
-
     errors = np.asarray(decode_many(codec, vector, num_keys)) - vector
     return float(np.mean(np.sum(errors.astype(np.float64) ** 2, axis=1)) / np.sum(vector.astype(np.float64) ** 2))
 
@@ -114,8 +100,6 @@ def _qsgd(vector: np.ndarray, levels: int, known: float) -> Iterator[Check]:
 
 
 def _terngrad(vector: np.ndarray) -> Iterator[Check]:
-    import numpy as np
-
     exact = np.abs(vector.astype(np.float64))
     law = float(np.max(exact) * np.sum(exact) / np.sum(exact**2) - 1)
     got = _error(codecs.terngrad(clip=None), vector)
@@ -125,8 +109,6 @@ def _terngrad(vector: np.ndarray) -> Iterator[Check]:
 
 
 def _integers(vector: np.ndarray) -> Iterator[Check]:
-    import numpy as np
-
     largest = float(np.max(np.abs(vector)))
     for bits, levels in {8: 127, 4: 7, 2: 1}.items():
         codec = codecs.block_quantize(bits, DIM)  # type: ignore[arg-type]

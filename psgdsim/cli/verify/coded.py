@@ -1,4 +1,4 @@
-"""The loads of coded shuffles, as exact fractions, against the papers."""
+"""Checks of the communication loads of coded shuffles against the papers, as exact fractions."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ CDC_PACKETS = {(4, 2): "12", (5, 2): "30", (5, 3): "20", (5, 4): "5"}
 
 
 def loads() -> Iterator[Check]:
-    """Run every coded shuffle for a step in the simulator and compare what it multicast with theory.
+    """Simulate one step of every coded shuffle and compare its communication load with theory.
 
-    Loads are bytes of coded words, a multicast counted once, per byte of values wanted, as exact fractions.
+    The load is the number of coded bytes per byte of requested values, as an exact fraction. A multicast counts once.
     """
     for (k, r), load in CCDC_LOADS.items():
         yield Check(f"ccdc K={k} r={r} load", load, _coded("ccdc", k, r)["load_shuffle"], "arXiv 1805.01993")

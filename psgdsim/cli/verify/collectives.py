@@ -1,7 +1,7 @@
-"""Collectives against the alpha-beta model, in which a message of m bytes takes alpha + m/B.
+"""Checks of collectives against the alpha-beta model, in which a message of m bytes takes alpha + m/B.
 
-Times are written with `a`, the latency alpha [s], and `t`, the time m/B of the whole message [s]; bytes in messages of
-m bytes, over all ranks. `p` is the number of ranks, a power of 2 where its logarithm occurs.
+In the formulas, `a` is the latency alpha [s], `t` is the transmission time m/B of the whole message [s], and `p` is the
+number of ranks (a power of 2 in formulas with a logarithm). Traffic is summed over all ranks, in units of m bytes.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from collections.abc import Callable, Coroutine, Iterator
 from math import log2
 from typing import Any, Final, NamedTuple
 
-from psgdsim import collectives
 from psgdsim.cli.verify.checks import Check, compare
-from psgdsim.node import Node
+from psgdsim.core import collectives
+from psgdsim.core.node import Node
 from psgdsim.testing.programs import ProgramRun, sized, time_program
 
 THAKUR = "Thakur et al., IJHPCA 19(1), 2005"
@@ -23,13 +23,13 @@ Program = Callable[..., Coroutine[Any, Any, Any]]
 
 
 class Law(NamedTuple):
-    """A collective and what it costs.
+    """A collective and its cost formulas.
 
     Attributes:
-        program: `(node, vector, tag=)`, what every rank runs.
-        time: `(p, a, t)` -> [s].
-        copies: `p` -> bytes sent by all ranks together, in messages.
-        source: where the formulas are from.
+        program: the program `(node, vector, tag=)` that every rank runs.
+        time: maps `(p, a, t)` to the completion time [s].
+        copies: maps `p` to the total traffic of all ranks, in units of the message size.
+        source: the source of the formulas.
     """
 
     program: Program
@@ -99,10 +99,10 @@ LAWS: dict[str, Law] = {
     ),
     "barrier": Law(_barrier, lambda p, a, _t: log2(p) * a, lambda _p: 0, "Hensgen et al., IJPP 17(1), 1988"),
 }
-"""By name; `parameter server` has one rank more than `p`, the server."""
+"""The cost formulas by name; `parameter server` runs on `p` workers plus one server."""
 
 NUM_SERVERS = {"parameter server": 1}
-"""How many ranks a law has besides those that it counts."""
+"""The number of ranks that a collective uses in addition to `p`."""
 
 
 ALPHA: Final = 50e-6
@@ -110,18 +110,18 @@ BANDWIDTH: Final = 1.25e9
 """The setting of the published numbers: 50 us, and 1.25e9 B/s or 10 Gbit/s."""
 
 ALL_REDUCES: Final = list(LAWS)[:6]
-"""The laws whose times are published for three sizes."""
+"""The collectives whose times are published for three message sizes."""
 
 SIZES: Final = {"4 kB": 4_000, "400 kB": 400_000, "100 MB": 100_000_000}
 
 
 def run_law(name: str, num_ranks: int, nbytes: int) -> ProgramRun:
-    """Run a collective of `LAWS` on a star with the published latency and bandwidth, without headers of messages.
+    """Run a collective of `LAWS` on a star with the published latency and bandwidth, without message headers.
 
     Args:
-        name: in `LAWS`.
-        num_ranks: the law's `p`.
-        nbytes: of the vector.
+        name: a key of `LAWS`.
+        num_ranks: `p` in the formulas.
+        nbytes: the size of the vector.
     """
     from psgdsim.topologies import star
 
@@ -160,6 +160,6 @@ def crossovers() -> Iterator[Check]:
 
 def _crossover(first: str, second: str, num_ranks: int) -> float:
     """Return the size at which two collectives take the same simulated time [byte]; times are linear in the size."""
-    small, large = 1_000 * num_ranks, 1_000_000 * num_ranks  # which the ranks can share equally
+    small, large = 1_000 * num_ranks, 1_000_000 * num_ranks  # divisible by the number of ranks
     ahead = [run_law(first, num_ranks, m).time - run_law(second, num_ranks, m).time for m in (small, large)]
     return small + (large - small) * ahead[0] / (ahead[0] - ahead[1])

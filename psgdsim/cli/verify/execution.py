@@ -1,4 +1,4 @@
-"""Simulations of all workers together against those rank by rank: the same parameters, times and bytes."""
+"""Checks that batched execution gives the same parameters, times and bytes as exact, rank-by-rank execution."""
 
 from __future__ import annotations
 
@@ -7,32 +7,34 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.per_rank import Parted
 from psgdsim.cli.verify.checks import Check
-from psgdsim.errors import PsgdsimError
-from psgdsim.per_rank import Parted
+from psgdsim.core.trace import RESERVED, Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.async_server import run as async_server
 from psgdsim.sim.run import can_be_in_step
 from psgdsim.sim.simulation import Simulation
 from psgdsim.testing.training import run_scenario
-from psgdsim.trace import RESERVED, Outcome
 
 TOLERANCE: Final = 1e-5
-"""Largest difference of a parameter, relative to the largest parameter of its array."""
+"""The largest allowed difference of a parameter, relative to the largest parameter of its array."""
 
 LOSS_TOLERANCE: Final = 1e-4
-"""Largest difference of a loss, relative to that loss."""
+"""The largest allowed relative difference of a loss."""
 
 CODED_TOLERANCE: Final = 1e-3
-"""Of parameters and losses where a codec rounds or chooses: a last bit may make it take the other of two values.
+"""The tolerance for parameters and losses with a lossy codec, where the last bit can flip a rounding or a selection.
 
-Halfway between two bfloat16, 0.00749207 becomes 0.00750732 and 0.00749206 becomes 0.00747681. A dozen steps of a small
-scenario round thousands of numbers, a few of them so close to the middle; which, changes with the version of jax.
+For example, near the midpoint of two bfloat16 values, 0.00749207 rounds to 0.00750732 and 0.00749206 to 0.00747681. A
+dozen steps of a small scenario round thousands of numbers, and a few are that close to a midpoint. Which ones depends
+on the version of jax.
 """
 
 EXACT: Final = RESERVED | {"staleness"}
-"""Columns of a step's row that values do not decide."""
+"""The columns of a step's row that do not depend on array values."""
 
 SOURCE: Final = "execution: exact"
 
@@ -58,7 +60,7 @@ STRATEGIES: Final[dict[str, dict[str, Any]]] = {
 
 
 def both_ways() -> Iterator[Check]:
-    """Run a few strategies both ways; compare parameters, losses, times, bytes and staleness."""
+    """Run a few strategies with exact and batched execution; compare parameters, losses, times, bytes and staleness."""
     for name, strategy in STRATEGIES.items():
         yield from check_executions(name, build(from_dict(small_scenario(strategy=strategy))))
 
@@ -67,20 +69,20 @@ def small_scenario(**changes: Any) -> dict[str, Any]:
     """Return a scenario with a few steps of a small perceptron.
 
     Args:
-        changes: other keys of the scenario, at least `strategy`.
+        changes: keys to add or override, at least `strategy`.
     """
     return {**_SCENARIO, **changes}
 
 
 def check_executions(name: str, experiment: Experiment) -> Iterator[Check]:
-    """Run an experiment in one of the ways for many workers, if it can be, and rank by rank; and compare.
+    """Run an experiment with each batched method that supports it, and compare the result with exact execution.
 
     Args:
-        name: what checks call it.
-        experiment: what to run.
+        name: the label of the checks.
+        experiment: the experiment to run.
 
     Raises:
-        PsgdsimError: it fails.
+        PsgdsimError: a run fails.
     """
     tolerance = TOLERANCE if experiment.task.codec.is_identity else CODED_TOLERANCE
     for way, run in (("vectorized", run_vectorized), ("arrivals first", run_arrivals_first)):
@@ -90,7 +92,7 @@ def check_executions(name: str, experiment: Experiment) -> Iterator[Check]:
 
 
 def with_execution(experiment: Experiment, kind: str) -> Experiment:
-    """Return an experiment with the same kernels, so that they are compiled once.
+    """Return a copy of an experiment with another execution mode; both share their compiled kernels.
 
     Args:
         experiment: the experiment.
@@ -100,13 +102,13 @@ def with_execution(experiment: Experiment, kind: str) -> Experiment:
 
 
 def run_vectorized(experiment: Experiment) -> Outcome | None:
-    """Run all workers as one program, however few they are; None if they part.
+    """Run all workers as one vectorized program, however few they are; return None if they cannot stay in lock step.
 
     Args:
-        experiment: what to run.
+        experiment: the experiment to run.
 
     Raises:
-        PsgdsimError: it fails.
+        PsgdsimError: the run fails.
     """
     batched = _without_events(experiment)
     if not can_be_in_step(batched):
@@ -121,28 +123,28 @@ def run_vectorized(experiment: Experiment) -> Outcome | None:
 
 
 def run_arrivals_first(experiment: Experiment) -> Outcome | None:
-    """Run an experiment whose server takes gradients as they come as a whole, however few workers there are.
+    """Run an asynchronous parameter server with the arrivals-first method, however few workers there are.
 
     Args:
-        experiment: what to run.
+        experiment: the experiment to run.
 
     Returns:
-        The outcome; None if it is no such experiment.
+        The outcome, or None if the method does not apply to the experiment.
 
     Raises:
-        PsgdsimError: it is one, but cannot be run so.
+        PsgdsimError: the method applies, but cannot complete the run.
     """
     batched = _without_events(experiment)
     if not async_server.can_run(batched):
         return None
     outcome = async_server.run(batched)
     if outcome is None:
-        raise PsgdsimError(f"scenario {experiment.scenario.name!r} can be run message by message alone")
+        raise PsgdsimError(f"scenario {experiment.scenario.name!r} can only be run message by message")
     return outcome
 
 
 def _without_events(experiment: Experiment) -> Experiment:
-    """Return an experiment whose workers may be simulated together: its trace needs no single messages."""
+    """Return a copy of an experiment with batched execution and a trace without individual messages."""
     changes = {"execution": "batched", "trace": "steps"}
     return dataclasses.replace(experiment, scenario=experiment.scenario.model_copy(update=changes))
 
@@ -150,23 +152,22 @@ def _without_events(experiment: Experiment) -> Experiment:
 def compare_outcomes(
     name: str, exact: Outcome, batched: Outcome, tolerance: float = TOLERANCE, *, rounding: float = 0.0
 ) -> Iterator[Check]:
-    """Compare what two runs of one experiment have come to.
+    """Compare the outcomes of two runs of one experiment.
 
     Args:
-        name: what checks call it.
+        name: the label of the checks.
         exact: the outcome of exact execution.
-        batched: that of a run of all workers together.
-        tolerance: the largest difference of a parameter (see `TOLERANCE`), and of a loss if that is more than ever.
-        rounding: the largest difference of seconds, relative to the time of the run; where more than one message is
-            taken as a whole they are added up in another order.
+        batched: the outcome of batched execution.
+        tolerance: the largest allowed difference of a parameter (see `TOLERANCE`); also applies to losses if it exceeds
+            `LOSS_TOLERANCE`.
+        rounding: the largest allowed difference of times, relative to the duration of the run. Batching messages
+            changes the order in which times are summed.
     """
-    import jax
-
     pairs = zip(jax.tree.leaves(exact.models), jax.tree.leaves(batched.models), strict=True)
     yield _at_zero(f"{name}: parameters", max(_deviation(one, other) for one, other in pairs), tolerance)
     difference = _first_difference(exact, batched, rounding)
     yield Check(f"{name}: times, bytes, staleness", "the same", difference, SOURCE)
-    if difference == "the same":  # else there may be more losses of one than of the other
+    if difference == "the same":  # otherwise the numbers of losses may differ
         losses = zip(_losses(exact), _losses(batched), strict=True)
         largest = max(_deviation(one, other) for one, other in losses)
         yield _at_zero(f"{name}: losses", largest, max(LOSS_TOLERANCE, tolerance))
@@ -178,20 +179,18 @@ def _at_zero(name: str, deviation: float, tolerance: float) -> Check:
 
 def _deviation(expected: Any, got: Any) -> float:
     """Return the largest difference between two arrays or numbers, relative to the largest expected magnitude."""
-    import numpy as np
-
     found = float(np.abs(got - expected).max(initial=0.0) / max(1e-30, np.abs(expected).max(initial=0.0)))
     return math.inf if math.isnan(found) else found
 
 
 def _losses(outcome: Outcome) -> list[float]:
-    """Return all losses: of each rank's steps, and of the evaluations."""
+    """Return the losses of every rank's steps, followed by those of the evaluations."""
     steps = [row["loss"] for report in outcome.reports for row in report.rows if "loss" in row]
     return steps + [row[name] for row in outcome.evals for name in ("train_loss", "test_loss")]
 
 
 def _first_difference(exact: Outcome, batched: Outcome, rounding: float) -> str:
-    """Return what is the first of all that must be the same, and is not."""
+    """Describe the first difference in times, bytes, staleness or evaluations; return "the same" if there is none."""
     tolerance = rounding * exact.time
     if abs(batched.time - exact.time) > tolerance:
         return f"{batched.time!r} s, not {exact.time!r} s"
@@ -213,7 +212,7 @@ def _first_difference(exact: Outcome, batched: Outcome, rounding: float) -> str:
 def _first_row(
     exact: Sequence[Mapping[str, Any]], batched: Sequence[Mapping[str, Any]], tolerance: float
 ) -> str | None:
-    """Return what is the first difference between rows of steps, or None."""
+    """Describe the first difference between two lists of step rows, or return None."""
     if len(batched) != len(exact):
         return f"{len(batched)} steps, not {len(exact)}"
     for one, other in zip(exact, batched, strict=True):

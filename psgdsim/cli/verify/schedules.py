@@ -1,4 +1,4 @@
-"""Every built-in strategy with random compute times and delays: it ends, and no message is lost."""
+"""Checks that every built-in strategy terminates and loses no message under random compute times and delays."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def end_well(num: int) -> Iterator[Check]:
     """Run each strategy, with its defaults, through the random schedules of seeds 0, 1, ...
 
     Args:
-        num: how many schedules.
+        num: the number of schedules.
     """
     for part in list(strategies):
         if part.module.startswith("psgdsim.strategies."):
@@ -31,8 +31,8 @@ def check_schedules(strategy: Mapping[str, Any], num: int) -> Check:
     """Run a strategy through random schedules; the check names the first that fails.
 
     Args:
-        strategy: as in a scenario.
-        num: how many schedules.
+        strategy: the strategy's spec, as in a scenario.
+        num: the number of schedules.
     """
     failures = list(RandomSchedules.of(strategy).failures(range(num)))
     got = f"{len(failures)} failed, first: {failures[0]}" if failures else "0 failed"

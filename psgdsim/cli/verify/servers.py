@@ -1,6 +1,7 @@
-"""A parameter server without a network and without learning: how long updates take, and how stale gradients are.
+"""Checks of a parameter server's update times and gradient staleness, without a network and without training.
 
-`num` is about how many gradients the workers compute in each run; tolerances are standard errors of that many.
+`num` is the approximate number of gradients computed in each run. Tolerances are based on the standard error for that
+sample size.
 """
 
 from __future__ import annotations
@@ -12,12 +13,12 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from psgdsim.cli.verify.checks import Check, compare
+from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values.shapes import Shapes
 from psgdsim.testing.schedules import tiny_scenario
-from psgdsim.trace import Outcome
 
 COMPUTE: Final[dict[str, dict[str, Any]]] = {
     "constant": {"kind": "constant", "time": "1 s"},
@@ -26,21 +27,21 @@ COMPUTE: Final[dict[str, dict[str, Any]]] = {
     "pareto": {"kind": "pareto", "scale": "1 s", "shape": 2.5},
     "heterogeneous": {"kind": "fixed_slow_set", "time": "1 s", "delay": "7 s", "ranks": [0, 1]},
 }
-"""How long a gradient takes, by the name of the distribution."""
+"""The compute-time distributions by name."""
 
 SEED: Final = 1
 
 DUTTA: Final = "arXiv 1803.01113"
 SIMULATED: Final = 0.005
-"""How far off the numbers may be that have no closed form: they come from an independent simulation."""
+"""The uncertainty of expected values that have no closed form and come from an independent simulation."""
 
 
 class ServerRun(NamedTuple):
-    """What came of a run.
+    """The result of a parameter server run.
 
     Attributes:
-        time: per update of the model [s].
-        staleness: how many gradients that were used were how stale.
+        time: the mean time per model update [s].
+        staleness: the number of applied gradients for each staleness.
     """
 
     time: float
@@ -57,19 +58,19 @@ class ServerRun(NamedTuple):
         return sum((value - self.mean) ** 2 * count for value, count in self.staleness.items()) / self.staleness.total()
 
     def share(self, value: int) -> float:
-        """Return the part of the gradients that were so stale."""
+        """Return the fraction of gradients with the given staleness."""
         return self.staleness[value] / self.staleness.total()
 
 
 @functools.lru_cache(64)
 def run_server(num_workers: int, num_gradients: int, compute: str = "exponential", **parameters: Any) -> ServerRun:
-    """Run a parameter server until it has used so many gradients.
+    """Run a parameter server until it has applied `num_gradients` gradients.
 
     Args:
-        num_workers: how many.
-        num_gradients: a multiple of that.
-        compute: how long a gradient takes, a name in `COMPUTE`.
-        parameters: of the strategy.
+        num_workers: the number of workers.
+        num_gradients: a multiple of `num_workers`.
+        compute: the compute-time distribution, a key of `COMPUTE`.
+        parameters: the strategy's parameters.
 
     Example:
         >>> run_server(4, 40, "constant", sync="async").share(3)
@@ -89,19 +90,19 @@ def run_server(num_workers: int, num_gradients: int, compute: str = "exponential
 
 
 def run_timed(experiment: Experiment) -> Outcome:
-    """Run an experiment in which values do not decide when things happen, without any.
+    """Simulate only the timing of an experiment, which must not depend on array values.
 
     Args:
-        experiment: what to run.
+        experiment: the experiment to run.
 
     Returns:
-        The outcome; there are no models and no losses in it.
+        The outcome, without models or losses.
 
     Raises:
-        PsgdsimError: it fails.
+        PsgdsimError: the run fails.
     """
     simulation = Simulation(experiment, values=Shapes())
-    simulation.link_stats.series.edge = math.inf  # nobody looks at links
+    simulation.link_stats.series.edge = math.inf  # link statistics are not needed
     outcome = simulation.run()
     if outcome.error is not None:
         raise outcome.error
@@ -112,8 +113,8 @@ class OrderStatistic(NamedTuple):
     """The k-th smallest of n independent times from Exp(1).
 
     Attributes:
-        k: which one.
-        n: of how many.
+        k: the order, 1 for the smallest.
+        n: the sample size.
     """
 
     k: int
@@ -121,21 +122,21 @@ class OrderStatistic(NamedTuple):
 
     @property
     def mean(self) -> float:
-        """Its expectation, H_n - H_(n-k): after the i-th, the next of the n - i left comes after Exp(n - i)."""
+        """The mean, H_n - H_(n-k): the gap after the i-th smallest time is distributed as Exp(n - i)."""
         return sum(1 / i for i in range(self.n - self.k + 1, self.n + 1))
 
     @property
     def variation(self) -> float:
-        """Its standard deviation over its mean."""
+        """The coefficient of variation: the standard deviation divided by the mean."""
         return math.sqrt(sum(1 / i**2 for i in range(self.n - self.k + 1, self.n + 1))) / self.mean
 
 
 def four_errors(variation: float, num: int) -> float:
-    """Return four standard errors of a mean, relative to it: the tolerance of all simulated means.
+    """Return four relative standard errors of a mean, the tolerance for all simulated means.
 
     Args:
-        variation: the standard deviation of one of the addends over its mean, or a bound of that.
-        num: how many independent addends there are.
+        variation: the coefficient of variation of one sample, or an upper bound on it.
+        num: the number of independent samples.
     """
     return 4 * variation / math.sqrt(num)
 
@@ -147,7 +148,7 @@ def times_and_staleness(num: int) -> Iterator[Check]:
     """Run the server in all its modes.
 
     Args:
-        num: how many gradients the workers compute in the longest run; the others need an eighth of them.
+        num: the number of gradients computed in the longest run; the other runs use an eighth of that.
     """
     yield from staleness_distribution(num)
     for law in (k_sync, k_batch_sync, asynchronous_times, staleness, backup):
@@ -155,7 +156,7 @@ def times_and_staleness(num: int) -> Iterator[Check]:
 
 
 def k_sync(num: int) -> Iterator[Check]:
-    """An update takes as long as the K-th fastest of N, of which each is independent of the others."""
+    """Check that an update takes as long as the K-th fastest of N independent workers."""
     for n, k in ((8, 1), (8, 4), (8, 8), (16, 12)):
         law, updates = OrderStatistic(k, n), num // n
         got = run_server(n, updates * k // n * n, sync="k_sync", k=k)
@@ -164,7 +165,7 @@ def k_sync(num: int) -> Iterator[Check]:
 
 
 def k_batch_sync(num: int) -> Iterator[Check]:
-    """An update takes K gradients by anybody; with Exp(1) that is Erlang's K-th event at rate N."""
+    """Check updates of K gradients from any workers; with Exp(1), their time is Erlang with shape K and rate N."""
     updates = num // 8
     for compute, k, expected, accuracy in (
         ("exponential", 4, 0.5, 0.0),
@@ -178,9 +179,9 @@ def k_batch_sync(num: int) -> Iterator[Check]:
 
 
 def asynchronous_times(num: int) -> Iterator[Check]:
-    """K of N at a time that nobody is stopped by; with exponential times, that makes no difference to k_sync."""
+    """Check updates of K gradients that interrupt no worker; with exponential times, k_async is as fast as k_sync."""
     order, updates = OrderStatistic(4, 8), num // 4
-    # Shifted times vary less than exponential ones, half as much by themselves.
+    # Shifted times have half the coefficient of variation of exponential ones.
     for sync, compute, expected, tolerance in (
         ("k_async", "exponential", order.mean, four_errors(order.variation, updates)),
         ("k_async", "shifted", 1.241, four_errors(order.variation, updates) + SIMULATED),
@@ -193,11 +194,12 @@ def asynchronous_times(num: int) -> Iterator[Check]:
 
 
 def staleness(num: int) -> Iterator[Check]:
-    """The mean staleness is a conservation law: it holds however fast workers are.
+    """Check the mean staleness, which follows from a conservation law and does not depend on the workers' speeds.
 
-    What a worker's gradients have seen of updates, each tau + 1 with its own (or its share), adds up to the version of
-    the model that it has read last. So the mean is off by what the N workers lack of the last version, N versions each
-    on average and twice that where one looks at the end, over the number of gradients; twice as much is let pass.
+    Each gradient spans tau + 1 updates, counting its own update (or its share of one). Summed over a worker's
+    gradients, this is the model version that the worker read last. The error of the mean is therefore the total lag of
+    the N workers behind the final version, divided by the number of gradients. Each worker lags by N versions on
+    average, and by twice that at the end of a run. The tolerance doubles this again.
     """
     n = 8
     allowed = 4 * n * n / num
@@ -215,11 +217,11 @@ def staleness(num: int) -> Iterator[Check]:
 
 
 def staleness_distribution(num: int) -> Iterator[Check]:
-    """Exponential times leave it to chance who is next: geometric. Constant ones make it a round robin."""
+    """Check that staleness is geometric with exponential times, and that constant times give a round robin."""
     n = 8
     got = run_server(n, num // n * n, sync="async")
     yield compare("async Exp(1) N=8 [s]", 1 / n, got.time, "Poisson", four_errors(1.0, num))
-    # Neighbours are alike: their errors are twice those of independent ones.
+    # Consecutive samples are correlated, which doubles the standard error.
     variation = math.sqrt((1 - 1 / n) / (1 / n))
     yield compare("async Exp(1) N=8, P(staleness 0)", 1 / n, got.share(0), "geometric", 2 * four_errors(variation, num))
     # The kurtosis of a geometric distribution is 9 + p^2 / (1 - p).
@@ -231,12 +233,12 @@ def staleness_distribution(num: int) -> Iterator[Check]:
 
 
 def _after_first_round(run: ServerRun, n: int) -> list[int | float]:
-    """Return what occurs besides the 0, 1, ..., N - 1 of the first round."""
+    """Return the staleness values that occur apart from the 0, 1, ..., N - 1 of the first round."""
     return [value for value, count in run.staleness.items() if count > (0 if value >= n else 1)]
 
 
 def backup(num: int) -> Iterator[Check]:
-    """The (N - b)-th fastest of N; published for 50 workers that count and b more."""
+    """Check that an update waits for the (N - b)-th fastest of N; published for 50 workers plus b backup workers."""
     for backup, expected in enumerate((4.4992, 3.5188, 3.0380, 2.7236, 2.4921, 2.3103)):
         n = 50 + backup
         law = OrderStatistic(50, n)

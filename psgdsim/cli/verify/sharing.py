@@ -1,4 +1,4 @@
-"""Fair sharing, and TCP's corrections of it, in the simulated network: against closed forms and SimGrid's numbers."""
+"""Checks of max-min fair sharing and the TCP corrections against closed forms and SimGrid's numbers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Flow = tuple[str, str, float, float]
 
 
 def _ends(hosts: str, links: Sequence[dict[str, Any]], flows: Sequence[Flow], tcp: Any = "none") -> list[float]:
-    """Return when flows end in a network of hosts with names of one letter."""
+    """Return the completion times of flows in a network whose hosts have one-letter names."""
     from psgdsim.sim import simulate_flows
 
     network = {"kind": "custom", "hosts": list(hosts), "links": list(links)}
@@ -25,7 +25,7 @@ def _link(src: str, dst: str, bandwidth: str, latency: str = "0 s", duplex: str 
 
 
 def shares() -> Iterator[Check]:
-    """Bandwidths are so that 1 unit is 8 kbit/s = 1 kB/s."""
+    """Check max-min fair rates, where one unit of bandwidth is 8 kbit/s = 1 kB/s."""
     source = "max-min fairness"
     one = [_link("a", "b", "8 kbit/s")]
     for n in (1, 7):
@@ -46,7 +46,7 @@ def shares() -> Iterator[Check]:
 
 
 def tcp() -> Iterator[Check]:
-    """Compare the corrections LV08 and CM02 with what SimGrid gets."""
+    """Compare the LV08 and CM02 corrections with SimGrid's results."""
     shared = [_link("a", "b", "1 Mbit/s", "10 ms", "shared")]
     end = _ends("ab", shared, [("a", "b", 100_000, 0.0)], "lv08")[0]
     yield compare("LV08, 100 kB, 10 ms, 1 Mbit/s shared [s]", 0.996079, end, SIMGRID, 1e-6)

@@ -1,32 +1,29 @@
-"""What strategies compute, and how long coded steps take, against closed forms."""
+"""Checks of the strategies' results and of coded step times against closed forms."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from psgdsim import rng
+from psgdsim.base import rng
+from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.cli.verify.checks import Check, compare
 from psgdsim.cli.verify.servers import OrderStatistic, four_errors, run_timed
-from psgdsim.compute_times import ComputeTime
+from psgdsim.core.compute_times import ComputeTime
 from psgdsim.data.base import Partition
 from psgdsim.models.base import Model
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.strategies.coded.codes import CodeName
 from psgdsim.strategies.delay_compensation import constant
-from psgdsim.strategies.gradient_codes import CodeName
 from psgdsim.testing.schedules import Spec, tiny_scenario
 from psgdsim.testing.training import APART, run_ranks, run_scenario
 
-if TYPE_CHECKING:
-    import jax
-    import numpy as np
-
 TANDON: Final = "arXiv 1612.03301"
 FLOAT32: Final = 1e-6
-"""How far apart two ways of some 30 steps may end on weights of about 1: each step rounds by 2^-24."""
+"""The tolerance between two computations of about 30 steps on weights near 1; each step rounds by 2^-24."""
 
 
 def _built(strategy: Spec, world_size: int, **changes: Any) -> Experiment:
@@ -34,7 +31,7 @@ def _built(strategy: Spec, world_size: int, **changes: Any) -> Experiment:
 
 
 def coded_steps() -> Iterator[Check]:
-    """(s + 1) c + H_n - H_s, where the tail does not grow with the load; if it does, all of it times s + 1."""
+    """Check coded step times: (s + 1) c + H_n - H_s, or (s + 1) (c + H_n - H_s) if the tail scales with the load."""
     n, c, steps = 20, 0.1, 100
     law = OrderStatistic(4, 6)
     got = _step_time("cyclic_repetition", 6, 2, 3 * steps, lambda load, tail: load * tail)
@@ -49,7 +46,7 @@ def coded_steps() -> Iterator[Check]:
 
 
 def _step_time(code: CodeName, n: int, s: int, steps: int, seconds: Any) -> float:
-    """Return the mean time of a coded step [s]; `(load, draw from Exp(1))` -> how long a computation takes [s]."""
+    """Return the mean time of a coded step [s]; `seconds(load, draw from Exp(1))` gives the compute time [s]."""
     strategy = {"kind": "gradient_coding", "stragglers": s, "code": code}
     compute = ComputeTime(lambda _rank, stream: lambda _now, load: seconds(load, float(stream.exponential())), math.nan)
     experiment = replace(_built(strategy, n, max_steps=steps, batch_size=1), compute=compute)
@@ -57,9 +54,7 @@ def _step_time(code: CodeName, n: int, s: int, steps: int, seconds: Any) -> floa
 
 
 def delay_compensation() -> Iterator[Check]:
-    """On a w^2 / 2, lambda = a / g^2 makes the outer product the Hessian: sequential SGD, whatever the delay."""
-    import numpy as np
-
+    """Check that DC-ASGD equals sequential SGD on a w^2 / 2: lambda = a / g^2 makes the outer product the Hessian."""
     stream, a, eta = rng.stream(1, "verify delays"), 0.7, np.float64(0.1)
     models = [np.float64(3.0)]
     for _ in range(60):
@@ -71,7 +66,7 @@ def delay_compensation() -> Iterator[Check]:
 
 
 def stability() -> Iterator[Check]:
-    """On w^2 / 2 with tau = N - 1, w shrinks up to eta = 2 sin(pi / (2 (2 tau + 1))), and grows beyond."""
+    """Check that on w^2 / 2 with tau = N - 1, w shrinks up to eta = 2 sin(pi / (2 (2 tau + 1))) and grows beyond."""
     for n in (2, 4):
         limit = 2 * math.sin(math.pi / (2 * (2 * n - 1)))
         ends = [_size_after(n, factor * limit) for factor in (0.95, 1.05)]
@@ -81,7 +76,7 @@ def stability() -> Iterator[Check]:
 
 
 def _size_after(n: int, rate: float) -> float:
-    """Return how far from its optimum, 1 at first, a parameter is after 300 steps."""
+    """Return a parameter's distance from its optimum after 300 steps, starting at distance 1."""
     scenario = {
         **tiny_scenario({"kind": "parameter_server", "sync": "async"}, n),
         "model": {"kind": "quadratic"},
@@ -95,9 +90,7 @@ def _size_after(n: int, rate: float) -> float:
 
 
 def local_sgd() -> Iterator[Check]:
-    """With the same Hessian, local steps change nothing; with two bowls, the fixed point moves."""
-    import numpy as np
-
+    """Check that local steps change nothing with equal Hessians, and move the fixed point with different ones."""
     sync = run_scenario({**tiny_scenario("all_reduce", 4), "max_steps": 30}).models[0]["weight"]
     for period in (1, 5, 10):
         local = {"kind": "local_sgd", "period": period}
@@ -114,7 +107,7 @@ def local_sgd() -> Iterator[Check]:
 
 
 def _between_bowls(period: int, rounds: int) -> float:
-    """Return where two workers on (x - 1)^2 / 2 and 4 (x + 1)^2 / 2 meet after some rounds from 1."""
+    """Return the model of two workers on (x - 1)^2 / 2 and 4 (x + 1)^2 / 2 after `rounds` rounds, starting at 1."""
     strategy = {"kind": "local_sgd", "period": period}
     experiment = _built(strategy, 2, max_steps=period * rounds)
     task = replace(experiment.task, model=_two_bowls(), partition=Partition(_by_remainder))
@@ -123,41 +116,33 @@ def _between_bowls(period: int, rounds: int) -> float:
 
 def _two_bowls() -> Model:
     def apply(params: Any, ids: jax.Array) -> Any:
-        import jax.numpy as jnp
-
         is_odd = ids % 2 == 1
         return 0.5 * jnp.where(is_odd, 4.0, 1.0) * (params["weight"][0] - jnp.where(is_odd, -1.0, 1.0)) ** 2
 
     def init(_key: Any, _shape: tuple[int, ...], _num_outputs: int) -> Any:
-        import jax.numpy as jnp
-
         return {"weight": jnp.ones(1)}
 
     return Model(init, apply, loss=lambda outputs, _targets: outputs)
 
 
 def _by_remainder(targets: np.ndarray, num: int, _stream: np.random.Generator) -> list[np.ndarray]:
-    import numpy as np
-
     return [np.arange(block, len(targets), num, dtype=np.int32) for block in range(num)]
 
 
 def stationary_variance() -> Iterator[Check]:
-    """Synchronous SGD ends eta sigma^2 / (N a (2 - eta a)) around the optimum: twice the workers, half of that."""
-    import numpy as np
-
+    """Check the stationary variance of synchronous SGD around the optimum: eta sigma^2 / (N a (2 - eta a))."""
     dim = 8_000
     for n, expected in ((8, 0.0138889), (16, 0.00694444)):
         scenario = {
             **tiny_scenario("all_reduce", n),
             "model": {"kind": "quadratic", "dim": dim, "noise": 1.0, "start": 0.0},
-            "data": {"kind": "none", "num_samples": 1024},  # more than are used: no row comes twice
+            "data": {"kind": "none", "num_samples": 1024},  # enough that no sample is drawn twice
             "batch_size": 1,
             "optimizer": {"kind": "sgd", "learning_rate": 0.2},
             "max_steps": 60,
         }
         got = float(np.mean(run_scenario(scenario).models[0]["weight"] ** 2))
-        # Each coordinate is one independent, normal sample: the deviation of its square is sqrt(2) of the mean.
+        # Each coordinate is an independent normal sample, whose square has a coefficient of variation of sqrt(2).
         name = f"all_reduce N={n}, variance around the optimum"
         yield compare(name, expected, got, "eta s^2 / (N a (2 - eta a))", four_errors(math.sqrt(2), dim))
 
@@ -166,10 +151,8 @@ def stationary_variance() -> Iterator[Check]:
 
 
 def gossip() -> Iterator[Check]:
-    """How ranks come together that only mix: by the second eigenvalue per step, or all at once."""
-    import numpy as np
-
-    # Other modes have died out by the first of the two steps that are compared.
+    """Check that pure mixing reaches consensus: at the rate of the second eigenvalue (d_psgd), or exactly (sgp)."""
+    # The other eigenmodes have decayed by the first of the two compared steps.
     for n, expected, first in ((8, 0.80474, 12), (16, 0.94925, 60)):
         early, late = (_distance(_mixed("d_psgd", n, steps)[0]) for steps in (first, first + 4))
         yield compare(f"d_psgd ring N={n}, distance per step", expected, (late / early) ** 0.25, "lambda_2", 2e-4)
@@ -189,6 +172,4 @@ def _mixed(kind: str, n: int, steps: int) -> tuple[np.ndarray, list[float]]:
 
 
 def _distance(models: np.ndarray) -> float:
-    import numpy as np
-
     return float(np.linalg.norm(models - models.mean(axis=0)))

@@ -1,1 +1,1 @@
-"""What a run on several machines needs, and whether it is there (`psgdsim doctor`)."""
+"""Check that several machines have everything a run needs (`psgdsim doctor`)."""

@@ -1,4 +1,4 @@
-"""Look at the machines of a hosts file, and at how they reach each other, as far as ten seconds allow."""
+"""Examine the machines of a hosts file and the connections between them, within about ten seconds."""
 
 from __future__ import annotations
 
@@ -12,22 +12,23 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from psgdsim.real import launch, machines, tls
-from psgdsim.real.connection import cancel
-from psgdsim.real.control import Address
+from psgdsim.real.control.messages import Address
 from psgdsim.real.doctor import probe
 from psgdsim.real.doctor.facts import Facts
 from psgdsim.real.doctor.visits import EVERYWHERE, Reception, Way
-from psgdsim.real.interfaces import address_of
-from psgdsim.real.jobs import gather
-from psgdsim.real.transport import Listener, address_here, is_loopback, is_unspecified
+from psgdsim.real.launchers import launch, ssh
+from psgdsim.real.net import tls
+from psgdsim.real.net.connection import cancel
+from psgdsim.real.net.interfaces import address_of
+from psgdsim.real.net.tasks import gather
+from psgdsim.real.net.tcp import Listener, address_here, is_loopback, is_unspecified
 from psgdsim.scenario.hosts import Host
 
 MEASURE_SECONDS: Final = 3.0
-"""After so long no pair of machines is measured any more [s]."""
+"""No further pair of machines is measured after this time [s]."""
 
 ANSWER_SECONDS: Final = 30.0
-"""How long a machine may take to answer that is busy with other things, or has its Python on a slow disk [s]."""
+"""The answer timeout, long enough for a busy machine or a Python on a slow disk [s]."""
 
 SSH_SECONDS: Final = 4
 """How long a machine may take to answer ssh [s]."""
@@ -38,24 +39,24 @@ Answer = TypeVar("Answer")
 
 
 class Unreachable(Exception):
-    """A machine does not say who it is, or stopped to answer; the message says what its ssh or shell said."""
+    """A machine did not identify itself or stopped answering; the message quotes its ssh or shell."""
 
 
 @dataclass
-class Patient:
-    """What has been found out about a machine.
+class HostReport:
+    """The results for one machine.
 
     Attributes:
         host: as the hosts file has it.
         is_here: whether it is this machine.
-        trouble: why nothing is known; empty if something is.
-        facts: what it says of itself.
+        trouble: why it could not be examined; empty on success.
+        facts: the facts that it reported.
         clock_offset: how far its clock is ahead of this machine's [s].
-        clock_error: how wrong that may be [s].
+        clock_error: the uncertainty of that offset [s].
         missing: why the scenario cannot begin there.
         home: how it reaches the coordinator, here.
         ways: how it reaches the others, by their numbers.
-        rates: how fast they take data, by their numbers [bit/s].
+        rates: the bandwidth to the others, by their numbers [bit/s].
     """
 
     host: Host
@@ -86,10 +87,10 @@ class _Line:
         return (await self._process.stderr.read()).decode(errors="replace").strip()
 
     async def hear(self, kind: type[Answer]) -> Answer:
-        """Return the next answer; what is none, such as the greeting of a login shell, is passed over.
+        """Return the next answer, skipping other output such as a login banner.
 
         Raises:
-            Unreachable: there will be none.
+            Unreachable: no answer will come.
         """
         assert self._process.stdout is not None
         while line := await self._process.stdout.readline():
@@ -100,21 +101,25 @@ class _Line:
         said = (await self._complaints).splitlines()
         raise Unreachable(said[-1] if said else f"exit code {await self._process.wait()}")
 
+    async def is_dropped(self) -> bool:
+        """Return whether the connection, which has ended, was dropped before the login."""
+        return ssh.is_dropped(await self._process.wait(), await self._complaints)
+
     async def ask(self, order: probe.Order, kind: type[Answer]) -> Answer:
-        """Give an order, and return the answer."""
+        """Send a request and return the answer."""
         assert self._process.stdin is not None
         self._process.stdin.write(msgspec.json.encode(order) + b"\n")
         async with asyncio.timeout(ANSWER_SECONDS):
             return await self.hear(kind)
 
     async def close(self) -> None:
-        """Let the machine go."""
+        """Disconnect from the machine."""
         await cancel(self._complaints)
-        await machines.let_go(self._process)
+        await ssh.let_go(self._process)
 
 
 class Examination:
-    """One look at all machines.
+    """One examination of all machines.
 
     Args:
         hosts: the machines.
@@ -123,21 +128,21 @@ class Examination:
     """
 
     def __init__(self, hosts: Sequence[Host], place: Address, text: str) -> None:
-        self.patients = [Patient(host) for host in hosts]
+        self.patients = [HostReport(host) for host in hosts]
         self._host, self._port = address_of(place[0]), place[1]
         self._text = text
         self._secret = secrets.token_hex(32)
         self._lines: dict[int, _Line] = {}
         self._ports: dict[int, int] = {}
 
-    async def run(self) -> list[Patient]:
-        """Return what has been found out."""
-        here = await gather([asyncio.to_thread(machines.is_here, patient.host.address) for patient in self.patients])
+    async def run(self) -> list[HostReport]:
+        """Return the results for each machine."""
+        here = await gather([asyncio.to_thread(ssh.is_this_machine, patient.host) for patient in self.patients])
         for patient, is_near in zip(self.patients, here, strict=True):
             patient.is_here = is_near
         if is_loopback(self._host) and not all(here):
             self._host = EVERYWHERE
-        reception = Reception(Listener(self._host, self._port, _ignore), len(self.patients), self._secret.encode())
+        reception = Reception(Listener(self._host, self._port), len(self.patients), self._secret.encode())
         try:
             await gather([self._reach(number, reception.port) for number in range(len(self.patients))])
             addresses = self._addresses(reception)
@@ -152,23 +157,17 @@ class Examination:
     # --- each machine -----------------------------------------------------------------------------------------
 
     async def _reach(self, number: int, port: int) -> None:
-        """Start a probe, hear who it is, and let it come here."""
+        """Start a probe, read its facts, and have it connect to this machine."""
         patient = self.patients[number]
         line = None
         try:
-            async with asyncio.timeout(ANSWER_SECONDS):
-                variables = {**tls.with_certificates(patient.host).environment, launch.TOKEN_VARIABLE: self._secret}
-                log_in = machines.log_in(
-                    patient.host, probe.__name__, variables, is_here=patient.is_here, patience=SSH_SECONDS
-                )
-                line = _Line(await log_in)
-                patient.facts = await line.hear(Facts)
+            line = await self._log_in(patient)
             self._lines[number] = line
             await self._read_clock(patient, line)
             names = [*(each.host.name for each in self.patients), "this machine"]
-            self._ports[number] = await line.ask(
-                probe.Begin(number, names, port, is_alone=all(patient.is_here for patient in self.patients)), int
-            )
+            is_alone = all(each.is_here for each in self.patients)
+            self._ports[number] = await line.ask(probe.Begin(number, names, port, is_alone, patient.is_here), int)
+            assert patient.facts is not None
             caller = patient.facts.caller
             home = caller if caller and is_unspecified(self._host) else address_here(self._host)
             ways = await line.ask(probe.Visit({len(self.patients): (home, port)}), dict[int, Way])
@@ -181,8 +180,29 @@ class Examination:
             if line is not None:
                 await line.close()
 
-    async def _read_clock(self, patient: Patient, line: _Line) -> None:
-        """Compare clocks: the answer was given some time between question and answer, and most likely in the middle."""
+    async def _log_in(self, patient: HostReport) -> _Line:
+        """Start a probe and read its facts; retry a login that a busy gateway drops."""
+        variables = {**tls.with_certificates(patient.host).environment, launch.TOKEN_VARIABLE: self._secret}
+        pauses = ssh.login_pauses()
+        while True:
+            process = await ssh.log_in(
+                patient.host, probe.__name__, variables, is_here=patient.is_here, timeout=SSH_SECONDS
+            )
+            line = _Line(process)
+            try:
+                async with asyncio.timeout(ANSWER_SECONDS):
+                    patient.facts = await line.hear(Facts)
+            except BaseException as error:
+                pause = next(pauses, None) if isinstance(error, Unreachable) and await line.is_dropped() else None
+                await line.close()
+                if pause is None:
+                    raise
+                await asyncio.sleep(pause)
+            else:
+                return line
+
+    async def _read_clock(self, patient: HostReport, line: _Line) -> None:
+        """Estimate the clock offset, assuming that the remote clock was read halfway through the round trip."""
         readings = []
         for _ in range(_NUM_CLOCK_READINGS):
             before, there = time.time(), await line.ask(probe.TellTime(), float)
@@ -193,7 +213,7 @@ class Examination:
     # --- each pair --------------------------------------------------------------------------------------------
 
     def _addresses(self, reception: Reception) -> dict[int, Address]:
-        """Return where each machine is found by others: at the address from which it came, as in a run."""
+        """Return each machine's address for the others: the source address of its connection, as in a run."""
         addresses = {}
         for number in self._lines:
             facts = self.patients[number].facts
@@ -203,7 +223,7 @@ class Examination:
         return addresses
 
     async def _visit(self, number: int, addresses: dict[int, Address]) -> None:
-        """Let a machine go to all others."""
+        """Have a machine connect to all others."""
         facts = self.patients[number].facts
         caller = "" if facts is None else facts.caller
         others = {
@@ -214,7 +234,7 @@ class Examination:
         self.patients[number].ways = await self._ask(number, probe.Visit(others), dict[int, Way]) or {}
 
     async def _ask(self, number: int, order: probe.Order, kind: type[Answer]) -> Answer | None:
-        """Give an order to a machine that was there before; return None if it is there no more."""
+        """Send a request to a machine that answered earlier; return None if it is gone."""
         if self.patients[number].trouble:
             return None
         try:
@@ -241,7 +261,7 @@ class Examination:
 
 
 def rounds(numbers: Sequence[int]) -> list[list[tuple[int, int]]]:
-    """Return rounds in which everybody meets everybody else once, each of them at most one other a round.
+    """Return a round-robin schedule: every pair meets once, and each machine is in at most one pair per round.
 
     Example:
         >>> rounds([0, 1, 2, 3])
@@ -256,10 +276,6 @@ def rounds(numbers: Sequence[int]) -> list[list[tuple[int, int]]]:
     return found
 
 
-def _ignore(_line: str) -> None:
-    """Take what nobody wants to know."""
-
-
-def examine(hosts: Sequence[Host], place: Address, text: str = "") -> list[Patient]:
-    """Return what can be found out about machines; see `Examination` for the arguments."""
+def examine(hosts: Sequence[Host], place: Address, text: str = "") -> list[HostReport]:
+    """Examine the machines; see `Examination` for the arguments."""
     return asyncio.run(Examination(hosts, place, text).run())

@@ -1,10 +1,9 @@
-"""What a machine says of itself. Nothing here starts a device."""
+"""The facts that a machine reports about itself. Nothing here initializes a device."""
 
 from __future__ import annotations
 
 import os
 import platform
-import re
 import signal
 import socket
 from collections.abc import Iterator
@@ -15,30 +14,32 @@ from pathlib import Path
 import msgspec
 
 from psgdsim._version import __version__
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.data.files import search_folders
 from psgdsim.data.mnist import FOLDERS
-from psgdsim.errors import PsgdsimError
+from psgdsim.real.launchers.cores import num_cores
+from psgdsim.real.launchers.devices import gpus, has_cuda
 
 LOAD_SECONDS = 5.0
-"""Data that is still being read after this time is there, and large [s]."""
+"""Data that is still loading after this time is assumed to be present and large [s]."""
 
 _LIBRARIES = ("jax", "jaxlib", "numpy")
-_GPU_FILE = re.compile(r"nvidia\d+")
 
 
 class Facts(msgspec.Struct, tag=True):
-    """What a machine says of itself.
+    """The facts that a machine reports about itself.
 
     Attributes:
-        machine: what it calls itself.
-        identity: tells it apart from all others.
-        versions: of psgdsim, Python and libraries, by name; those that are missing are not there.
-        num_cores: processor cores that this process may use.
-        num_gpus: NVIDIA GPUs.
+        machine: its host name.
+        identity: a unique identifier of the machine.
+        versions: the versions of psgdsim, Python and libraries, by name; missing libraries are left out.
+        num_cores: CPU cores that this process may use.
+        num_gpus: NVIDIA GPUs that this process may use.
         can_use_gpus: whether jax has what it needs for them.
         datasets: data sets whose files are there.
-        caller: from which address ssh came, and empty if it did not.
-        own_address: to which address it came.
+        caller: the client address of the ssh connection; empty without ssh.
+        own_address: the server address of that connection.
+        gpus: CUDA's names of its GPUs.
     """
 
     machine: str
@@ -50,6 +51,7 @@ class Facts(msgspec.Struct, tag=True):
     datasets: list[str]
     caller: str = ""
     own_address: str = ""
+    gpus: list[str] = []
 
 
 def look_around() -> Facts:
@@ -59,25 +61,22 @@ def look_around() -> Facts:
         machine=socket.gethostname(),
         identity=_identity(),
         versions={"psgdsim": __version__, "Python": platform.python_version(), **_installed()},
-        num_cores=len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1,
-        num_gpus=sum(_GPU_FILE.fullmatch(path.name) is not None for path in Path("/dev").glob("nvidia*")),
-        can_use_gpus=any(name.startswith("jax-cuda") for name in _names()),
+        num_cores=num_cores(),
+        num_gpus=len(gpus()),
+        can_use_gpus=has_cuda(),
         datasets=[name for name in FOLDERS if _has_files(name)],
         caller=caller,
         own_address=own_address,
+        gpus=gpus(),
     )
 
 
 def _identity() -> str:
-    """Return what no other machine has; containers and network namespaces count as machines of their own."""
+    """Return a unique identifier; containers and network namespaces count as separate machines."""
     with suppress(OSError):
         boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="utf-8").strip()
         return f"{boot} {Path('/proc/self/ns/net').readlink()}"
     return socket.gethostname()
-
-
-def _names() -> list[str]:
-    return [str(found.name).lower().replace("_", "-") for found in metadata.distributions() if found.name]
 
 
 def _installed() -> dict[str, str]:
@@ -106,12 +105,12 @@ def what_is_missing(text: str) -> str:
 
 
 class _Enough(BaseException):
-    """No `Exception`, which a reader would take for a damaged file."""
+    """Not an `Exception`, because a data reader would mistake that for a damaged file."""
 
 
 @contextmanager
 def _at_most(seconds: float) -> Iterator[None]:
-    """End a block of the main thread quietly; a thread that went on reading would spoil the measurements."""
+    """Interrupt a block in the main thread silently; a thread that kept reading would distort the measurements."""
 
     def interrupt(*_: object) -> None:
         raise _Enough

@@ -1,4 +1,4 @@
-"""What is wrong with the machines of a run, and what to do about it."""
+"""Diagnose problems with the machines of a run, and suggest fixes."""
 
 from __future__ import annotations
 
@@ -7,17 +7,18 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from psgdsim._version import __version__
-from psgdsim.real.doctor.examine import Patient
+from psgdsim.real.control.peering import NUM_PORTS
+from psgdsim.real.doctor.examine import HostReport
 from psgdsim.real.doctor.facts import Facts
 from psgdsim.real.doctor.visits import Trouble
-from psgdsim.real.links import NUM_PORTS
-from psgdsim.real.tls import CERTS_VARIABLE
+from psgdsim.real.launchers.ssh import login_test
+from psgdsim.real.net.tls import CERTS_VARIABLE
 
 CLOCK_SECONDS: Final = 1.0
-"""Clocks that differ by less are no reason to do anything [s]."""
+"""Smaller clock offsets are not reported [s]."""
 
 SLOW: Final = 4.0
-"""A connection is worth a look if it is so many times slower than most."""
+"""A connection is reported if it is slower than most by this factor."""
 
 SSH_ADVICE: Final = {
     "Could not resolve hostname": "correct its address in the hosts file, or name it in /etc/hosts or ~/.ssh/config",
@@ -29,7 +30,7 @@ SSH_ADVICE: Final = {
     "No module named": f"install psgdsim {__version__} there, or name the Python that has it in the hosts file",
     CERTS_VARIABLE: f"copy its certificates there, or set {CERTS_VARIABLE} in its environment in the hosts file",
 }
-"""What ssh or the shell on a machine says, and what helps."""
+"""Error messages of ssh or the remote shell, each with its fix."""
 
 _OPENING: Final = (
     f"open its ports to the others, or set real.port in the scenario and open {NUM_PORTS} from that one on"
@@ -37,13 +38,13 @@ _OPENING: Final = (
 
 
 class Finding(NamedTuple):
-    """Something to do.
+    """A problem and its fix.
 
     Attributes:
         where: the machine, or two.
-        what: is wrong.
-        advice: what to do.
-        is_serious: whether a run would fail, or take a longer way.
+        what: the problem.
+        advice: the fix.
+        is_serious: whether a run would fail or need a proxy.
     """
 
     where: str
@@ -52,12 +53,12 @@ class Finding(NamedTuple):
     is_serious: bool = True
 
 
-def findings(patients: Sequence[Patient], here: Facts, port: int) -> list[Finding]:
-    """Return what is wrong, the serious things first.
+def findings(patients: Sequence[HostReport], here: Facts, port: int) -> list[Finding]:
+    """Return the problems, serious ones first.
 
     Args:
         patients: the machines.
-        here: what this machine says of itself; the others should be like it.
+        here: the facts of this machine, which the others should match.
         port: the coordinator's; 0 for any free one.
     """
     reached = [patient for patient in patients if patient.facts is not None]
@@ -68,11 +69,11 @@ def findings(patients: Sequence[Patient], here: Facts, port: int) -> list[Findin
     return sorted(found, key=lambda finding: not finding.is_serious)
 
 
-def _of_one(patient: Patient, here: Facts, port: int) -> Iterator[Finding]:
+def _of_one(patient: HostReport, here: Facts, port: int) -> Iterator[Finding]:
     name, facts = patient.host.name, patient.facts
     if patient.trouble or facts is None:
         known = (advice for said, advice in SSH_ADVICE.items() if said in patient.trouble)
-        yield Finding(name, patient.trouble, next(known, f"try `ssh {patient.host.address} true`"))
+        yield Finding(name, patient.trouble, next(known, f"try `{login_test(patient.host)}`"))
         return
     yield from _of_versions(name, facts, here)
     yield from _of_devices(patient, facts)
@@ -99,9 +100,10 @@ def _of_versions(name: str, facts: Facts, here: Facts) -> Iterator[Finding]:
         yield Finding(name, what + why, f"install {library} {version} there", is_serious=is_serious)
 
 
-def _of_devices(patient: Patient, facts: Facts) -> Iterator[Finding]:
+def _of_devices(patient: HostReport, facts: Facts) -> Iterator[Finding]:
     name, wanted = patient.host.name, patient.host.devices
-    missing = [device for device in wanted if device != "cpu" and int(device.partition(":")[2]) >= facts.num_gpus]
+    valid = {"cpu", *(f"cuda:{each}" for each in [*range(facts.num_gpus), *facts.gpus])}
+    missing = [device for device in wanted if device not in valid]
     if missing:
         what = f"the hosts file names {', '.join(missing)}; it has {facts.num_gpus or 'no'} GPUs"
         yield Finding(name, what, "correct `devices` in the hosts file")
@@ -111,12 +113,12 @@ def _of_devices(patient: Patient, facts: Facts) -> Iterator[Finding]:
         yield Finding(name, what, advice, is_serious=bool(wanted))
 
 
-def _of_ways(patients: Sequence[Patient], port: int) -> Iterator[Finding]:
-    """Yield which machines are closed to others; one way is enough for two of them."""
+def _of_ways(patients: Sequence[HostReport], port: int) -> Iterator[Finding]:
+    """Yield the machines that others cannot reach; one direction is enough for a pair."""
     opening = f"open ports {port} to {port + NUM_PORTS - 1} there" if port else _OPENING
     for number, patient in enumerate(patients):
         ways = {src: each.ways[number] for src, each in enumerate(patients) if number in each.ways}
-        # A machine with the wrong certificate is named once, for its way to the coordinator.
+        # A machine with the wrong certificate is reported once, for its connection to the coordinator.
         for trouble in sorted({way.trouble for way in ways.values() if way.trouble not in ("", "untrusted")}):
             closed = [src for src, way in ways.items() if way.trouble == trouble]
             cut_off = [src for src in closed if src in patient.ways and patient.ways[src].trouble]
@@ -130,7 +132,7 @@ def _of_ways(patients: Sequence[Patient], port: int) -> Iterator[Finding]:
             yield Finding(patient.host.name, what, _ways_out(trouble, opening), is_serious=bool(cut_off))
 
 
-def _of_rates(patients: Sequence[Patient]) -> Iterator[Finding]:
+def _of_rates(patients: Sequence[HostReport]) -> Iterator[Finding]:
     usual = median([rate for patient in patients for rate in patient.rates.values()] or [0.0])
     for patient in patients:
         for other, rate in patient.rates.items():
@@ -140,13 +142,13 @@ def _of_rates(patients: Sequence[Patient]) -> Iterator[Finding]:
                 yield Finding(names, what, "look for a bad cable or switch, or another load", is_serious=False)
 
 
-def _names(patients: Sequence[Patient], numbers: Sequence[int]) -> str:
+def _names(patients: Sequence[HostReport], numbers: Sequence[int]) -> str:
     *others, last = [patients[number].host.name for number in numbers]
     return f"{', '.join(others)} and {last}" if others else last
 
 
 def _ways_out(trouble: Trouble, opening: str) -> str:
-    """Return what to do about a way that does not lead where it should."""
+    """Return the fix for a connection that failed or reached the wrong peer."""
     if trouble == "wrong host":
         return "two machines have one address, or something between them translates addresses: give each its own"
     if trouble == "untrusted":
@@ -154,8 +156,8 @@ def _ways_out(trouble: Trouble, opening: str) -> str:
     return opening
 
 
-def _of_all(reached: Sequence[Patient]) -> Iterator[Finding]:
-    """Yield what only a comparison shows."""
+def _of_all(reached: Sequence[HostReport]) -> Iterator[Finding]:
+    """Yield the problems found by comparing machines."""
     known: dict[str, str] = {}
     datasets = {name for patient in reached if patient.facts for name in patient.facts.datasets}
     for patient in reached:

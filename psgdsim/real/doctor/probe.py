@@ -1,7 +1,7 @@
-"""The process that looks around on one machine, started by `examine`, over ssh or on the same machine.
+"""The probe process on one machine, started by `examine` over ssh or locally.
 
-It says who it is, reads orders from standard input and answers each on standard output, a line of JSON for each. It
-ends where standard input ends.
+It reports its facts, then reads requests from standard input and answers on standard output, one line of JSON each. It
+exits when standard input closes.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ import time
 
 import msgspec
 
-from psgdsim.errors import PsgdsimError
-from psgdsim.real.control import Address
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.real.control.messages import Address
+from psgdsim.real.control.peering import listen_near
 from psgdsim.real.doctor.facts import look_around, what_is_missing
 from psgdsim.real.doctor.visits import EVERYWHERE, Reception, Visitor, Way
-from psgdsim.real.jobs import gather
-from psgdsim.real.launch import TOKEN_VARIABLE
-from psgdsim.real.links import listen_near
+from psgdsim.real.launchers.launch import TOKEN_VARIABLE
+from psgdsim.real.net.tasks import gather
 
 
 class Begin(msgspec.Struct, tag=True):
@@ -27,15 +27,17 @@ class Begin(msgspec.Struct, tag=True):
 
     Attributes:
         number: which machine this is.
-        names: what messages call all machines.
+        names: the names of all machines, for messages.
         port: the coordinator's.
         is_alone: whether all machines are this one.
+        is_here: whether this machine is the coordinator's.
     """
 
     number: int
     names: list[str]
     port: int
     is_alone: bool
+    is_here: bool = False
 
 
 class Load(msgspec.Struct, tag=True):
@@ -51,7 +53,7 @@ class Visit(msgspec.Struct, tag=True):
 
 
 class Measure(msgspec.Struct, tag=True):
-    """Asks how fast another machine takes data."""
+    """Asks for the bandwidth to another machine."""
 
     number: int
 
@@ -64,7 +66,7 @@ Order = Begin | Load | Visit | Measure | TellTime
 
 
 class Probe:
-    """What looks around."""
+    """The probe's state and request handlers."""
 
     def __init__(self) -> None:
         self._secret = os.environ.get(TOKEN_VARIABLE, "").encode()
@@ -72,14 +74,15 @@ class Probe:
         self._visitor = Visitor(0, self._secret, {})
 
     async def obey(self, order: Order) -> object:
-        """Carry out an order; return the answer."""
+        """Handle a request and return the answer."""
         if isinstance(order, Begin):
             self._visitor = Visitor(order.number, self._secret, dict(enumerate(order.names)))
             host = "127.0.0.1" if order.is_alone else EVERYWHERE
-            self._reception = Reception(listen_near(host, order.port, _ignore), order.number, self._secret)
+            listener = listen_near(host, order.port, order.port if order.is_here else None)
+            self._reception = Reception(listener, order.number, self._secret)
             return self._reception.port
         if isinstance(order, Load):
-            return what_is_missing(order.text)  # nobody visits before all have answered
+            return what_is_missing(order.text)  # no machine connects until all have answered
         if isinstance(order, Visit):
             ways: list[Way] = await gather([self._visitor.visit(*each) for each in order.addresses.items()])
             return dict(zip(order.addresses, ways, strict=True))
@@ -92,10 +95,6 @@ class Probe:
         await self._visitor.close()
         if self._reception is not None:
             await self._reception.close()
-
-
-def _ignore(_line: str) -> None:
-    """Take what nobody wants to know."""
 
 
 def _answer(value: object) -> None:

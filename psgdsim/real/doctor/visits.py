@@ -1,4 +1,4 @@
-"""How machines reach each other, tried with the connections of a run: who answers, how soon, and how fast."""
+"""Test reachability, latency and bandwidth between machines, with the same connections as a run."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from typing import Final, Literal
 
 import msgspec
 
-from psgdsim.errors import ProtocolError
-from psgdsim.real.connection import Connection, ConnectionEnded
-from psgdsim.real.control import Address
-from psgdsim.real.handshake import Claim, Role
-from psgdsim.real.tls import CERTS_VARIABLE
-from psgdsim.real.transport import Listener, NoAnswer, NotThere, Refused, connect, format_address
+from psgdsim.base.errors import ProtocolError
+from psgdsim.real.control.messages import Address
+from psgdsim.real.net.connection import Connection, ConnectionEnded
+from psgdsim.real.net.handshake import Claim, Role
+from psgdsim.real.net.tcp import Listener, NoAnswer, NotThere, Refused, connect, format_address
+from psgdsim.real.net.tls import CERTS_VARIABLE
 
 VISIT_SECONDS: Final = 7.0
-"""How long to wait for whoever takes a connection and says nothing [s]."""
+"""How long to wait for a peer that accepts a connection but stays silent [s]."""
 
 NUM_ROUND_TRIPS: Final = 5
 
 EVERYWHERE: Final = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - visitors have to know the secret
-"""Stands for all addresses of a machine."""
+"""The wildcard address."""
 
 MEASURE_SECONDS: Final = 0.05
-"""A transfer that takes as long says how fast a connection is [s]."""
+"""The minimum duration of a transfer that measures bandwidth [s]."""
 
 SMALLEST_NBYTES: Final = 2**16
 LARGEST_NBYTES: Final = 2**24
@@ -36,12 +36,12 @@ Trouble = Literal["", "refused", "filtered", "wrong host", "untrusted", "failed"
 
 
 class Way(msgspec.Struct):
-    """How one machine reaches another.
+    """The result of connecting from one machine to another.
 
     Attributes:
-        trouble: why it does not; empty if it does.
-        detail: more about that.
-        seconds: a round trip, at best [s].
+        trouble: why the connection failed; empty on success.
+        detail: details of the failure.
+        seconds: the best round-trip time [s].
     """
 
     trouble: Trouble = ""
@@ -50,15 +50,15 @@ class Way(msgspec.Struct):
 
 
 class Reception:
-    """Answers whoever comes to a machine.
+    """The server that answers test connections on a machine.
 
     Args:
-        listener: where they come.
+        listener: the listening socket.
         number: which machine this is.
-        secret: what visitors must know.
+        secret: the secret that clients must know.
 
     Attributes:
-        callers: by the number of a machine, the address from which it came.
+        callers: the source address of each machine that connected, by its number.
     """
 
     def __init__(self, listener: Listener, number: int, secret: bytes) -> None:
@@ -72,7 +72,7 @@ class Reception:
         return self._listener.port
 
     async def _answer(self, connection: Connection, claim: Claim) -> None:
-        """Say who this is, and confirm all that comes."""
+        """Identify this machine, and acknowledge all data received."""
         self.callers[claim.rank] = connection.remote[0]
         try:
             await connection.write([_packed(self._number)], "control")
@@ -85,7 +85,7 @@ class Reception:
             await connection.close()
 
     async def close(self) -> None:
-        """Answer nobody any more."""
+        """Stop answering."""
         await self._listener.close()
 
 
@@ -94,12 +94,12 @@ def _packed(number: int) -> bytes:
 
 
 class Visitor:
-    """Goes from one machine to others.
+    """The client that connects from one machine to others.
 
     Args:
         number: which machine this is.
-        secret: what it must know.
-        names: what messages call the machines, by number.
+        secret: the shared secret.
+        names: the machines' names for messages, by number.
     """
 
     def __init__(self, number: int, secret: bytes, names: Mapping[int, str]) -> None:
@@ -117,7 +117,7 @@ class Visitor:
         except Refused:
             way = Way("refused", f"{where} refuses, as behind a firewall that rejects connections")
         except TimeoutError:
-            way = Way("wrong host", f"whoever listens at {where} says nothing")
+            way = Way("wrong host", f"the listener at {where} says nothing")
         except (NotThere, ConnectionEnded) as error:
             way = Way("failed", str(error))
         except ProtocolError as error:
@@ -138,7 +138,7 @@ class Visitor:
         return Way(seconds=min([await _exchange(connection, 0) for _ in range(NUM_ROUND_TRIPS)]))
 
     async def measure(self, number: int) -> float:
-        """Return how fast a machine that has been reached takes data [bit/s]; 0 if it is gone."""
+        """Return the bandwidth to a connected machine [bit/s]; 0 if it is gone."""
         size, connection = SMALLEST_NBYTES, self._connections[number]
         try:
             while (seconds := await _exchange(connection, size)) < MEASURE_SECONDS and size < LARGEST_NBYTES:
@@ -154,7 +154,7 @@ class Visitor:
 
 
 async def _exchange(connection: Connection, size: int) -> float:
-    """Return how long it takes until so many bytes are confirmed [s]."""
+    """Return the time needed to send this many bytes and get them acknowledged [s]."""
     begin = asyncio.get_running_loop().time()
     await connection.write([_packed(size), bytes(size)], "control")
     await connection.read(1)

@@ -1,5 +1,5 @@
-"""Real runs on the scenario's machines: its links, its compute times and its faults, all on this one machine.
+"""Real runs on one machine, with the scenario's links, compute times and faults.
 
-Ranks (`node`) tell the coordinator (`crew`) what they begin, and go on when it says that the scenario's machines would
-be done. With `kernel`, messages are not asked about: they cross real links (`links`).
+Ranks (`worker.paced_node`) tell the coordinator (`group`) what they start, and continue when the scenario's
+machines would have finished it. With `kernel`, messages cross real links instead (`kernel_links`).
 """

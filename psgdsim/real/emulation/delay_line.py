@@ -1,9 +1,8 @@
-"""Latency for real packets, where the kernel may have no `netem`: a TUN device that gives them back later."""
+"""Add latency to real packets without the kernel's `netem`: a TUN device holds each packet until it is due."""
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import heapq
 import itertools
 import os
@@ -15,11 +14,11 @@ from collections.abc import Callable, Mapping
 from ipaddress import IPv4Address
 from typing import Final
 
-from psgdsim.real.emulation.lag import Lag
-from psgdsim.real.emulation.namespaces import TUN
+from psgdsim.real.lag import Lag
+from psgdsim.real.launchers.namespaces import TUN
 
 GRACE: Final = 1e-3
-"""A packet that is less late is in time [s]."""
+"""A packet delayed by less than this counts as on time [s]."""
 
 _TUNSETIFF = 0x400454CA
 _PLAIN_PACKETS = 0x1001  # IFF_TUN | IFF_NO_PI
@@ -32,24 +31,26 @@ class DelayLine:
     """A device in the namespace of the calling thread, and a thread that serves it.
 
     Args:
-        name: the device's.
-        latencies: by the addresses of sender and receiver [s].
-        complain: told, in that thread, if it does not keep up.
+        name: the device's name.
+        latencies: the latency for each pair of source and destination addresses [s].
+        on_late: called from the serving thread if it falls behind.
     """
 
     def __init__(
-        self, name: str, latencies: Mapping[tuple[IPv4Address, IPv4Address], float], complain: Callable[[str], None]
+        self, name: str, latencies: Mapping[tuple[IPv4Address, IPv4Address], float], on_late: Callable[[str], None]
     ) -> None:
         self._latencies = {src.packed + dst.packed: latency for (src, dst), latency in latencies.items()}
         self._device = os.open(TUN, os.O_RDWR | os.O_NONBLOCK)
+        import fcntl  # not on Windows, where this module is still imported
+
         fcntl.ioctl(self._device, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _PLAIN_PACKETS))
-        self._packets: list[tuple[float, int, bytes]] = []  # a heap, by when they are due
+        self._packets: list[tuple[float, int, bytes]] = []  # a heap, ordered by due time
         self._numbers = itertools.count()
-        self._lag, self._is_open = Lag(complain), True
+        self._lag, self._is_open = Lag(on_late), True
         self._thread = threading.Thread(target=self._serve, name="delay line", daemon=True)
 
     def start(self) -> None:
-        """Begin; the device is up."""
+        """Start serving; the device must be up."""
         self._thread.start()
 
     def _serve(self) -> None:
@@ -71,7 +72,7 @@ class DelayLine:
                     heapq.heappush(self._packets, (time.monotonic() + latency, next(self._numbers), packet))
 
     def close(self) -> None:
-        """Drop what is on its way, and remove the device."""
+        """Drop the packets in flight and remove the device."""
         self._is_open = False
         if self._thread.is_alive():
             self._thread.join()

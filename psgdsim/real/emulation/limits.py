@@ -1,12 +1,11 @@
-"""What cannot be emulated, said before anything is started."""
+"""Reject scenarios that cannot be emulated, before any process starts."""
 
 from __future__ import annotations
 
-import math
 from typing import Final
 
-from psgdsim.errors import ScenarioError
-from psgdsim.real.emulation import namespaces
+from psgdsim.base.errors import ScenarioError
+from psgdsim.real.launchers import namespaces
 from psgdsim.scenario.schema import Scenario
 
 KERNEL_CHANGES: Final = ("bandwidth_trace", "periodic", "link_down")
@@ -22,10 +21,11 @@ def check(scenario: Scenario, *, has_hosts: bool) -> None:
         raise ScenarioError(f"real.emulate: expected processes that the run starts on this machine; got {got}")
     strategy = scenario.strategy.build()
     for i, fault in enumerate(spec.build() for spec in scenario.faults):
-        returns = fault.kind == "crash" and (fault.when.length < math.inf or fault.when.mttr is not None)
-        if returns and (strategy.is_lock_step or not strategy.num_servers):
+        returns = fault.may_restart and (fault.kind == "crash" or strategy.survives_loss)
+        if returns and strategy.elasticity is None and (strategy.is_lock_step or not strategy.num_servers):
             raise ScenarioError(
-                f"faults.{i}: in real mode only workers of servers that go on without them can come back; got strategy "
+                f"faults.{i}: in real mode only workers of servers that survive their loss can come back, and those of "
+                "synchronous strategies with on_peer_loss drop or wait; got strategy "
                 f"{scenario.strategy.kind!r}: use --mode sim, or leave out restart_after and mttr"
             )
     if scenario.real.emulate == "kernel":

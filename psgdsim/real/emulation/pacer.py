@@ -9,18 +9,18 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from psgdsim.real.clock import Clock
-from psgdsim.real.emulation.notices import Notice
+from psgdsim.real.control.emulation import Notice
 from psgdsim.topologies.base import Topology
 
 TIMER_GRAIN: Final = 1.2e-3
-"""The timers of asyncio are up to so much late: the operating system is asked for whole milliseconds [s]."""
+"""The maximum lateness of an asyncio timer, whose timeouts are rounded to whole milliseconds [s]."""
 
-Tell = Callable[[int, Notice, float], None]
-"""Takes what a rank is to be told, and when that was due [s]."""
+OnNotice = Callable[[int, Notice, float], None]
+"""A callback that receives a rank, a notice for it, and the time when the notice was due [s]."""
 
 
 class Cluster(Protocol):
-    """The scenario's machines and links, in a time that passes only when they are told so.
+    """The scenario's machines and links, on a simulated clock that the caller advances.
 
     Attributes:
         topology: the network, with a link for each partition.
@@ -28,35 +28,35 @@ class Cluster(Protocol):
 
     topology: Topology
 
-    def start(self, tell: Tell) -> None:
-        """Begin at time 0."""
+    def start(self, on_notice: OnNotice, at: float = 0.0) -> None:
+        """Begin at a time [s]; of the faults before it, only those that still last are reported."""
 
     def advance(self, until: float) -> float:
-        """Let all happen that is due by a time [s]; return when something happens next."""
+        """Process all events that are due by a time [s]; return the time of the next event."""
 
     def hear(self, rank: int, notice: Notice, at: float) -> None:
-        """Take note of what a rank did at a time [s], or at that of the last event if that is later."""
+        """Record a rank's action at a time [s], or at the time of the last event if that is later."""
 
     def finish(self, rank: int) -> None:
-        """Take note that the program of a rank has ended: it crashes no more."""
+        """Record that a rank's program has ended, so that it no longer crashes."""
 
     def bandwidths(self) -> list[float]:
         """Return the capacity of each link now [bit/s]."""
 
 
 class Pacer:
-    """Let the time of a cluster pass as real time does.
+    """Advance a cluster's simulated clock in real time.
 
-    Times that come in and go out are those of the monotonic clock, which all processes of a machine share.
+    Times passed in and out are on the monotonic clock, which all processes of a machine share.
 
     Args:
         cluster: the model.
-        tell: takes what it has to say.
-        look: called whenever something may have happened.
+        on_notice: receives the model's notices for the ranks.
+        look: called whenever the model may have changed.
     """
 
-    def __init__(self, cluster: Cluster, tell: Tell, look: Callable[[], None]) -> None:
-        self._cluster, self._tell, self._look = cluster, tell, look
+    def __init__(self, cluster: Cluster, on_notice: OnNotice, look: Callable[[], None]) -> None:
+        self._cluster, self._on_notice, self._look = cluster, on_notice, look
         self._clock = Clock()
         self._timer: asyncio.Handle | None = None
         self._is_held = True
@@ -70,27 +70,29 @@ class Pacer:
         """Begin at a time [s]."""
         self._clock.start(at)
         self._is_held = False
-        self._cluster.start(lambda rank, notice, due: self._tell(rank, notice, time.monotonic() - self.now + due))
+        self._cluster.start(
+            lambda rank, notice, due: self._on_notice(rank, notice, time.monotonic() - self.now + due), at
+        )
         self._wake_after(0.0)
 
     def hold(self) -> None:
-        """Let no time pass."""
+        """Pause the clock."""
         self._clock.hold()
         self._is_held = True
         self._wake_after(math.inf)
 
     def release(self, pause: float) -> None:
-        """Go on if time was held; so much of it does not count [s]."""
+        """Resume the clock if it is paused; `pause` does not count as training time [s]."""
         if self._is_held:
             self._clock.release(pause)
             self._is_held = False
             self._wake_after(0.0)
 
     def hear(self, rank: int, notice: Notice, at: float) -> None:
-        """Take note of what a rank has begun."""
+        """Record work that a rank has started."""
         age = time.monotonic() - at
         self._cluster.hear(rank, notice, self.now - age)
-        self._wake_after(0.0)  # not at once: what others began before now may wait in their sockets
+        self._wake_after(0.0)  # deferred: earlier notices from other ranks may still be in their sockets
 
     def _wake_after(self, seconds: float) -> None:
         if self._timer is not None:

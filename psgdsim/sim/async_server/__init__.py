@@ -1,6 +1,6 @@
-"""An asynchronous server and its workers, as a whole: first when each gradient comes, then what comes of them.
+"""A fast path for asynchronous parameter servers: first compute the arrival times, then the gradients.
 
-`run` does what the programs of `parameter_server` with sync `async` do, message by message; only quicker. `arrivals`
-finds out when everything happens; nothing there knows a value. `gradients` computes them in the order in which they
-came. `network.server_links` says what that does to links, and `reports` what each rank has to report.
+`run` gives the same result as the programs of `parameter_server` with sync `async`, but faster. `arrivals` computes all
+event times without any values. `gradients` computes the gradients in order of arrival. `network.server_links` models
+the links, and `reports` builds each rank's report.
 """

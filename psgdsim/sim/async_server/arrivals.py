@@ -1,4 +1,4 @@
-"""When each gradient comes to an asynchronous server, and when its worker has the answer."""
+"""The times at which gradients reach an asynchronous server and replies reach its workers."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Final
 
-from psgdsim.per_rank import Parted
+from psgdsim.base.per_rank import Parted
+from psgdsim.core.trace import ACTIVITIES
 from psgdsim.sim.async_server.timeline import Timeline
 from psgdsim.sim.network.link_stats import Occupancy, Series
 from psgdsim.sim.network.server_links import ServerLinks
-from psgdsim.trace import ACTIVITIES
 
 _ASKING: Final = -2
-"""The version that a worker has before it asks for the model, and the update of its last gradient before it is one."""
+"""A worker's version before it has requested the model, and its update number before its first gradient."""
 
 _LEAVING: Final = -1
-"""The update of its last gradient once that comes too late."""
+"""A worker's update number once its gradient has arrived after the last step."""
 
 
 FrameSize = tuple[int, int]
-"""Of a whole frame, and of the tensors in it [byte]."""
+"""The size of a whole frame, and of the tensors in it [byte]."""
 
 
 @dataclass(frozen=True)
@@ -32,10 +32,10 @@ class Frames:
     """The sizes of the frames of each message.
 
     Args:
-        question: a worker's, for the model.
-        push: with a gradient.
-        answer: with parameters.
-        end: that ends a worker.
+        question: a worker's request for the model.
+        push: a worker's gradient.
+        answer: the server's reply with parameters.
+        end: the message that stops a worker.
     """
 
     question: FrameSize
@@ -45,11 +45,11 @@ class Frames:
 
 
 class Columns:
-    """What happened in the steps of workers, one number for each in the order of time."""
+    """The workers' steps as columns, in chronological order."""
 
     def __init__(self) -> None:
-        self.worker, self.update = array("q"), array("q")  # whose it is, and the number of its gradient from 0
-        self.staleness, self.time = array("q"), array("d")  # of that, and when the step ended [s]
+        self.worker, self.update = array("q"), array("q")  # the worker, and its gradient's index from 0
+        self.staleness, self.time = array("q"), array("d")  # staleness, and the step's end time [s]
         self.computing, self.transfer = array("d"), array("d")  # in that step [s]
 
     def __len__(self) -> int:
@@ -57,29 +57,29 @@ class Columns:
 
 
 class Arrivals:
-    """The course of a run.
+    """The event loop of a run, without values.
 
-    Workers ask for the model, compute and push, and are answered at once; when the server has done all its steps, it
-    ends one worker after the other. Of what happens at the same time, messages arrive first, at the server and then at
-    workers, in the order in which they entered; then others enter, in the order in which they were set off.
+    Workers request the model, compute and push, and get an immediate reply. After its last step, the server stops the
+    workers one by one. Among simultaneous events, arrivals come first (at the server, then at workers, in the order of
+    entering the links); then messages enter the links, in the order of sending.
 
     Args:
-        draws: for each worker, how long the computation takes that begins at a time [s].
+        draws: for each worker, a function from a computation's start time to its duration [s].
         frames: how large messages are.
-        overhead: what each puts on its links besides its frame [byte].
-        links: what they cross; nothing is under way yet.
-        occupancy: told which messages are on which links.
-        series: read by whoever wants to know what links did when.
-        timeline: of all ranks; None if nobody wants one.
+        overhead: the size that each message adds to its frame on the links [byte].
+        links: the links, with no message in flight yet.
+        occupancy: tracks which messages are on which links.
+        series: records the activity of the links over time.
+        timeline: the timeline of all ranks; None if none is recorded.
 
     Attributes:
-        columns: of the steps that have ended, until somebody takes them.
-        taken: whose gradients the server has applied in its step under way, and how stale they were.
+        columns: the finished steps, until the caller takes them.
+        taken: the worker and staleness of each gradient applied in the server's current step.
         now: the time [s].
         num_workers: the number of workers.
         num_updates: how many gradients the server has applied.
         num_told: how many workers it has told to end.
-        idle: for how long no message was on its way, so that the server only waited [s].
+        idle: the total time with no message in flight, during which the server only waited [s].
         update: the number of the last gradient of each worker that was applied, from 0; negative before the first, and
             once one has come too late.
     """
@@ -98,36 +98,36 @@ class Arrivals:
         self._draws, self._frames, self._series, self._timeline = draws, frames, series, timeline
         sizes = frames.question, frames.push, frames.answer, frames.end
         self._question, self._push, self._answer, self._end = (8.0 * (size[0] + overhead) for size in sizes)  # [bit]
-        self._answered = [0.0] * num  # when the server has turned to each
+        self._answered = [0.0] * num  # when the server last replied to each worker
         self._links, self._occupancy = links, occupancy
         self._up, self._down = links.up.link, links.down.link
         self.columns = Columns()
         self.taken: list[tuple[int, int]] = []
         self.now, self.idle, self.num_updates, self.num_told = 0.0, 0.0, 0, 0
-        self._computing = [0.0] * num  # for how long each has computed, or will have when it is through
-        self._through = [-math.inf] * num  # when it is, or was
-        self._waiting = [0.0] * num  # for how long each has waited for the server to turn to it
-        self._alone = [math.inf] * num  # since when it waits for that now, or has ended
+        self._computing = [0.0] * num  # compute time per worker, including the current computation
+        self._through = [-math.inf] * num  # when the latest computation ends
+        self._waiting = [0.0] * num  # each worker's total wait for the server
+        self._alone = [math.inf] * num  # when its current wait began, or it stopped
         self._version = [_ASKING] * num  # of the parameters that each worker has, or is being sent
         self.update = [_ASKING] * num
         self._staleness = [0] * num  # of its last gradient
-        self._pull = [0.0] * num  # how long it took to ask for the model, until that is counted
+        self._pull = [0.0] * num  # duration of the first model request, until it is counted
         self._took = [0.0] * num  # how long its last computation takes
         self._number = num
-        # When a message enters its links, when and in which order it was set off, and whose it is.
+        # Entries: the time of entering the links, the time and order of sending, and the worker.
         delay = links.up.delay
         self._pushes: list[tuple[float, float, int, int]] = [(delay, 0.0, worker, worker) for worker in range(num)]
-        self._answers: deque[tuple[float, int, float]] = deque()  # when, whose, and how large
+        self._answers: deque[tuple[float, int, float]] = deque()  # time, worker and size
         self._queue: deque[int] = deque()  # who has pushed and waits to be told to end
         self._is_over = self._is_ending = False
 
     def end(self) -> None:
-        """Go on until each worker has pushed once more and has been told to end."""
+        """Continue until each worker has pushed once more and has been told to stop."""
         self._is_over = True
         self.run_until(math.inf)
 
     def run_until(self, num_updates: float) -> None:
-        """Go on until the server has made so many updates, or nothing is left to happen."""
+        """Continue until the server has made `num_updates` updates, or no events remain."""
         up, down, pushes, answers = self._up, self._down, self._pushes, self._answers
         occupancy, ups, downs = self._occupancy, self._links.up.routes, self._links.down.routes
         version, series = self._version, self._series
@@ -148,7 +148,7 @@ class Arrivals:
             elif time == arrived:
                 worker = down.finish()
                 occupancy.leave(downs[worker], time)
-                self._go_on(worker, time)
+                self._receive_answer(worker, time)
             elif time == start:
                 worker = heappop(pushes)[3]
                 occupancy.enter(ups[worker], time)
@@ -194,7 +194,7 @@ class Arrivals:
         self._answers.append((now + self._links.down.delay, worker, self._answer))
 
     def _note_push(self, timeline: Timeline, worker: int, now: float) -> None:
-        """Note down what has come from a worker, and what it computed before."""
+        """Record a worker's push, and the computation before it."""
         if self._version[worker] == _ASKING:
             timeline.push(worker, 0.0, now, self._frames.question[0])
             return
@@ -215,7 +215,7 @@ class Arrivals:
 
     # --- workers ----------------------------------------------------------------------------------------------
 
-    def _go_on(self, worker: int, now: float) -> None:
+    def _receive_answer(self, worker: int, now: float) -> None:
         """Take an answer, end the step, and compute the next gradient."""
         update, columns = self.update[worker], self.columns
         if self._timeline is not None:

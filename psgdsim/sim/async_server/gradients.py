@@ -1,28 +1,29 @@
-"""What comes of gradients that are applied one after the other, each computed at what its worker has read last."""
+"""Apply gradients in sequence, each computed at the parameters that its worker last read."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.core.task import Task, TrainState
 from psgdsim.sim.values.tracing import forwards
-from psgdsim.strategies.as_they_come import AsTheyCome
-from psgdsim.task import Task, TrainState
+from psgdsim.strategies.async_updates import AsTheyCome
 
 LONGEST: Final = 1024
-"""So many updates are handed to jax at once; nobody is further ahead of it than that many again."""
+"""The number of updates dispatched to jax at once; the simulation runs at most one more such batch ahead."""
 
 
 class Kept(NamedTuple):
-    """What there is of each worker, one row of each array for each.
+    """The per-worker state; each array has one row per worker.
 
     Attributes:
         params: the parameters that it has read last.
-        encoder: the codec's memory there.
-        decoder: the codec's memory at the server.
-        memory: of the delay compensation.
+        encoder: the codec's state at the worker.
+        decoder: the codec's state at the server.
+        memory: the state of the delay compensation.
     """
 
     params: Any
@@ -32,18 +33,18 @@ class Kept(NamedTuple):
 
 
 class Values:
-    """The model, and what all workers have of it; an error is raised if jax cannot trace a kernel.
+    """The model and the state of all workers. Raises an error if jax cannot trace a kernel.
 
     `payload` is what a worker sends, as shapes and dtypes. `has_marked` says whether the codec has marked an update, as
-    far as is known.
+    far as is known. A resumed run gives `saved`, the result of `state`; its gradients up to there are only recalled.
     """
 
-    def __init__(self, task: Task, rule: AsTheyCome, num_workers: int) -> None:
+    def __init__(self, task: Task, rule: AsTheyCome, num_workers: int, saved: Mapping[str, Any] | None = None) -> None:
         self._task, self._rule, self._num = task, rule, num_workers
         self._order = task.blocks(num_workers)
-        self._steps = np.zeros(num_workers, np.int64)  # that each worker has made
-        self._todo = np.zeros(0, np.int64)  # whose gradients are to be applied
-        self._done: list[tuple[Any, Any, Any]] = []  # whose have been, their losses and the codec's marks
+        self._steps = np.zeros(num_workers, np.int64)  # steps done by each worker
+        self._todo = np.zeros(0, np.int64)  # the workers of the pending gradients
+        self._done: list[tuple[Any, Any, Any]] = []  # workers, losses and codec marks of applied batches
         self._num_done = 0
         self._state: TrainState = task.init.function(0, None)
         params = self._state.params
@@ -51,46 +52,61 @@ class Values:
         memory = () if rule.compensation is None else rule.compensation.start.function(params)
         self.has_marked = False
         self.payload, self._consts, self._run, self._kept = self._traced(Kept(params, codec, codec, memory))
+        self._losses, self._marks = np.zeros(0, np.float32), np.zeros(0, np.int32)  # of all updates that are saved
+        self._unsaved: list[tuple[Any, Any, Any]] = []  # like `_done`, since the last checkpoint
+        if saved is not None:
+            self._losses, self._marks = saved["losses"], saved["marks"]
+            copies = [jnp.array(leaf) for leaf in saved["tensors"]]  # they are donated, and may be one array
+            self._state, self._kept = jax.tree.unflatten(jax.tree.structure((self._state, self._kept)), copies)
+
+    def state(self) -> dict[str, Any]:
+        """Return the state needed to resume. It has a loss per update, because a resumed run writes all rows again."""
+        self._apply(len(self._todo))
+        (_, losses, marks), self._unsaved = _joined(self._unsaved), []
+        self.has_marked |= bool(marks.any())
+        self._losses, self._marks = np.append(self._losses, losses), np.append(self._marks, marks)
+        return {"tensors": jax.tree.leaves((self._state, self._kept)), "losses": self._losses, "marks": self._marks}
 
     # --- what has been computed -------------------------------------------------------------------------------
 
     def add(self, workers: Any) -> None:
-        """Take note of whose gradients are the next; they are computed when there are many, or when somebody asks."""
+        """Queue the workers of the next gradients, which are computed in full batches or on demand."""
+        if self._num_done < len(self._losses):
+            known = slice(self._num_done, self._num_done + len(workers))
+            self._done.append((workers, self._losses[known], self._marks[known]))
+            self._steps += np.bincount(workers, minlength=self._num)
+            self._num_done = known.stop
+            return
         self._todo = np.append(self._todo, workers)
         while len(self._todo) >= LONGEST:
             self._apply(LONGEST)
 
     def params(self) -> Any:
         """Return the parameters after all updates so far."""
-        import jax
-
         self._apply(len(self._todo))
-        return jax.tree.map(lambda leaf: leaf.copy(), self._state.params)  # what is there goes into the next updates
+        return jax.tree.map(lambda leaf: leaf.copy(), self._state.params)  # the originals are donated to jax
 
     def take(self) -> tuple[Any, Any, Any]:
-        """Return whose gradients have been applied since the last time, their losses and the codec's marks."""
+        """Return the workers, losses and codec marks of the gradients applied since the last call."""
         self._apply(len(self._todo))
-        done, self._done = self._done, []
-        parts = [(workers, losses[: len(workers)], marks[: len(workers)]) for workers, losses, marks in done]
-        blank = np.zeros(0, np.int64), np.zeros(0, np.float32), np.zeros(0, np.int32)
-        workers, losses, marks = (np.concatenate(each) for each in zip(blank, *parts, strict=True))
+        (workers, losses, marks), self._done = _joined(self._done), []
         self.has_marked |= bool(marks.any())
         return workers, losses, marks
 
     def last_loss(self) -> float | None:
-        """Return a loss of the first worker that is known, of the last few, or None."""
+        """Return a recent loss of the first worker that is already computed, or None."""
         for workers, losses, _ in self._done[-1:-4:-1]:
-            if losses.is_ready() and (places := np.flatnonzero(workers == 0)).size:
+            if (type(losses) is np.ndarray or losses.is_ready()) and (places := np.flatnonzero(workers == 0)).size:
                 return float(np.asarray(losses)[places[-1]])
         return None
 
     # --- batches ----------------------------------------------------------------------------------------------
 
     def _apply(self, num: int) -> None:
-        """Hand over the next so many gradients."""
+        """Dispatch the next `num` gradients."""
         if not num:
             return
-        if len(self._done) > 1:  # the last one may be under way, the one before must be through
+        if len(self._done) > 1:  # the last batch may be in flight; wait for the one before
             self.has_marked |= bool(np.asarray(self._done[-2][2]).any())
         workers, self._todo = self._todo[:num], self._todo[num:]
         steps, ids = self._draw(workers)
@@ -99,6 +115,8 @@ class Values:
         state, losses, marks = self._run(self._consts, (self._state, self._kept), inputs, np.int32(num))
         self._state, self._kept = state
         self._done.append((workers, losses, marks))
+        if self._task.schedule.is_saved:
+            self._unsaved.append(self._done[-1])
         self._num_done += num
 
     def _draw(self, workers: Any) -> tuple[Any, Any]:
@@ -117,13 +135,12 @@ class Values:
         """Trace an update.
 
         Args:
-            row: what there is of a worker at first.
+            row: a worker's initial state.
 
         Returns:
-            The payload's shapes, what the kernels close over, many updates as a jitted function, and the leaves of what
-            is kept: of each one row for each worker, but for what no update changes.
+            The payload's shapes, the kernels' constants, a jitted function for many updates, and the leaves of the
+            per-worker state. Each leaf has one row per worker, unless no update changes it.
         """
-        import jax
         from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
         payload: Any = None
@@ -152,7 +169,7 @@ class Values:
             return state, jax.tree.leaves(kept), loss, mark
 
         run = jax.jit(_many(one, is_fixed), donate_argnums=1)
-        # Copies, for what is carried along is given away, and both ends of a codec begin with the same arrays.
+        # Copy, because the carry is donated and both ends of a codec start with the same arrays.
         pairs = zip(rows, is_fixed, strict=True)
         kept = [jax.numpy.array(leaf) if is_one else _repeat(leaf, self._num) for leaf, is_one in pairs]
         return payload, tuple(closed.consts), run, kept
@@ -172,7 +189,7 @@ class Values:
             The state, what is kept, the loss and the codec's mark; and what was sent.
         """
         task, compensation, memory = self._task, self._rule.compensation, kept.memory
-        [loss], [gradient] = task.gradients.function([kept.params], [ids])
+        [loss], [gradient] = task.gradients.function([kept.params], [ids], *task.draws(step))
         encoded = task.encode.function(gradient, kept.encoder, worker, step)
         (payload, encoder), mark = encoded if task.encode.judge is not None else (encoded, np.int32(0))
         gradient, decoder = task.decode.function(payload, kept.decoder, state.params)
@@ -185,7 +202,7 @@ class Values:
 
 
 def _many(one: Callable[..., Any], is_fixed: Sequence[bool]) -> Callable[..., Any]:
-    """Return a function for many updates, of which the first so many are made.
+    """Return a function that takes a padded batch of updates and applies the first `num`.
 
     Args:
         one: an update, `(consts, state, row, worker, ...) -> (state, row, loss, mark)`.
@@ -193,8 +210,6 @@ def _many(one: Callable[..., Any], is_fixed: Sequence[bool]) -> Callable[..., An
     """
 
     def many(consts: Any, carry: Any, inputs: Any, num: Any) -> Any:
-        import jax
-        import jax.numpy as jnp
 
         def body(i: Any, carry: Any) -> Any:
             (state, kept), losses, marks = carry
@@ -213,21 +228,24 @@ def _many(one: Callable[..., Any], is_fixed: Sequence[bool]) -> Callable[..., An
     return many
 
 
-def _repeat(leaf: Any, num: int) -> Any:
-    """Return so many rows that are all alike."""
-    import jax.numpy as jnp
+def _joined(batches: Sequence[tuple[Any, Any, Any]]) -> list[Any]:
+    """Return the workers, losses and codec marks of batches, without their padding."""
+    parts = [[np.asarray(each)[: len(batch[0])] for each in batch] for batch in batches]
+    blank = np.zeros(0, np.int64), np.zeros(0, np.float32), np.zeros(0, np.int32)
+    return [np.concatenate(each) for each in zip(blank, *parts, strict=True)]
 
+
+def _repeat(leaf: Any, num: int) -> Any:
+    """Stack `num` copies of a leaf."""
     return jnp.repeat(jnp.asarray(leaf)[None], num, axis=0)
 
 
 def _filled_up(numbers: Any) -> Any:
-    """Return integers as an array of `LONGEST` rows, zeros after them."""
+    """Pad integers with zeros to `LONGEST` rows."""
     found = np.zeros((LONGEST, *numbers.shape[1:]), np.int32)
     found[: len(numbers)] = numbers
     return found
 
 
 def _shape(leaf: Any) -> Any:
-    import jax
-
     return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype)  # type: ignore[no-untyped-call]

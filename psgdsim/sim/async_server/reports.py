@@ -1,4 +1,4 @@
-"""What each rank of an asynchronous run has to report."""
+"""The reports of the ranks of an asynchronous run."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any
 
 import numpy as np
 
+from psgdsim.core.trace import ACTIVITIES, RankReport
 from psgdsim.sim.async_server.arrivals import Arrivals, Columns, Frames, FrameSize
-from psgdsim.trace import ACTIVITIES, RankReport
 
 
 def _rows(table: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
@@ -19,7 +19,7 @@ def _rows(table: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 def _total(*parts: tuple[int, FrameSize]) -> FrameSize:
-    """Return the size of so many frames of each size."""
+    """Return the total size of frames, given as pairs of a count and a size."""
     return sum(num * size[0] for num, size in parts), sum(num * size[1] for num, size in parts)
 
 
@@ -27,29 +27,31 @@ class WorkerRows:
     """The rows of the steps of all workers.
 
     Args:
-        arrivals: what happens.
+        arrivals: the run's event loop.
         frames: how large messages are.
-        keeps_all: whether those of all steps are kept; if not, the last one of each worker.
+        batch_size: the samples of one gradient.
+        keeps_all: whether to keep the rows of all steps, or only each worker's last one.
     """
 
-    def __init__(self, arrivals: Arrivals, frames: Frames, *, keeps_all: bool) -> None:
+    def __init__(self, arrivals: Arrivals, frames: Frames, batch_size: int, *, keeps_all: bool) -> None:
+        self._batch_size = batch_size
         self._arrivals, self._frames, self._keeps_all = arrivals, frames, keeps_all
         num = arrivals.num_workers
-        self._steps = np.zeros(num, np.int64)  # that each worker has ended
-        self._first_update = 0  # that has not been settled
-        self._losses = np.zeros(num, np.float32)  # of the last one before that, for workers without an answer to it
+        self._steps = np.zeros(num, np.int64)  # steps finished by each worker
+        self._first_update = 0  # the first update that is not yet settled
+        self._losses = np.zeros(num, np.float32)  # of earlier updates whose reply is still in flight
         self._num_marked = np.zeros(num, np.int64)
         self._staleness = [Counter[int | float]() for _ in range(num)]
         self._tables: list[dict[str, Any]] = []
-        self._num_told = 0  # of these
+        self._num_told = 0  # tables already returned by `new`
 
     def settle(self, workers: Any, losses: Any, marks: Any) -> None:
         """Take the steps that have ended since the last time.
 
         Args:
-            workers: whose gradients have been applied since then, shape (n,).
-            losses: of these, shape (n,).
-            marks: that the codec has made of them, shape (n,).
+            workers: the workers of the gradients applied since then, shape (n,).
+            losses: their losses, shape (n,).
+            marks: their codec marks, shape (n,).
         """
         arrivals = self._arrivals
         columns, arrivals.columns = arrivals.columns, Columns()
@@ -93,6 +95,7 @@ class WorkerRows:
                 "bytes": self._frames.question[0] + step * self._frames.push[0],
                 "staleness": staleness,
                 **{f"{name}_s": each for name, each in zip(ACTIVITIES, spent, strict=True)},
+                "samples": np.full(len(mine), self._batch_size),
                 "loss": loss[order],
                 "version": np.array(columns.update)[order] + 1,
             }
@@ -110,10 +113,10 @@ class WorkerRows:
 
     @property
     def sent_nbytes(self) -> int:
-        """What all workers have sent until now [byte]."""
+        """The bytes that all workers have sent so far."""
         num = len(self._steps)
-        num_under_way = sum(self._arrivals.num_pushed_since(worker) for worker in range(num))
-        num_pushed = int(self._steps.sum()) + len(self._arrivals.columns) + num_under_way
+        num_in_flight = sum(self._arrivals.num_pushed_since(worker) for worker in range(num))
+        num_pushed = int(self._steps.sum()) + len(self._arrivals.columns) + num_in_flight
         return _total((num, self._frames.question), (num_pushed, self._frames.push))[0]
 
     @property
@@ -122,7 +125,7 @@ class WorkerRows:
         return sum(len(table["step"]) for table in self._tables[self._num_told :]) if self._keeps_all else 0
 
     def new(self, every: int) -> Iterator[dict[str, Any]]:
-        """Return the rows that have been settled since the last time, those of each so many one of a worker's steps."""
+        """Yield the rows settled since the last call, for the steps that are multiples of `every`."""
         tables = self._tables[self._num_told :] if self._keeps_all else []
         self._num_told += len(tables)
         for table in tables:
@@ -133,7 +136,7 @@ class WorkerRows:
         """Return the reports of all workers.
 
         Args:
-            digest: of the models that they lead, which are none.
+            digest: the digest of an empty list of models, since workers lead none.
         """
         rows: list[list[dict[str, Any]]] = [[] for _ in self._steps]
         for table in self._tables:
@@ -145,7 +148,9 @@ class WorkerRows:
         num_pushed = int(self._steps[rank]) + self._arrivals.num_pushed_since(rank)
         sent = _total((1, self._frames.question), (num_pushed, self._frames.push))
         seconds, num_replaced = self._arrivals.seconds(rank), int(self._num_marked[rank])
-        return _report(rank, rows, seconds, sent, digest, dict(self._staleness[rank]), num_replaced)
+        report = _report(rank, rows, seconds, sent, digest, dict(self._staleness[rank]), num_replaced)
+        report.samples = int(self._steps[rank]) * self._batch_size
+        return report
 
 
 class ServerRows:
@@ -153,7 +158,7 @@ class ServerRows:
 
     Args:
         rank: the server's.
-        arrivals: what happens.
+        arrivals: the run's event loop.
         frames: how large messages are.
     """
 
@@ -178,6 +183,7 @@ class ServerRows:
             "bytes": self._sent()[0],
             "staleness": sum(staleness) / len(staleness),
             **{f"{name}_s": each for name, each in spent.items()},
+            "samples": 0,
             "version": arrivals.num_updates,
         }
         self.rows.append(row)

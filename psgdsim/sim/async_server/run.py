@@ -8,11 +8,14 @@ from typing import Any, Final
 
 import numpy as np
 
-from psgdsim import rng
-from psgdsim.errors import Interrupted, Standstill
-from psgdsim.per_rank import Parted
+from psgdsim.base import rng
+from psgdsim.base.errors import Interrupted, ScenarioError, Standstill
+from psgdsim.base.lazy import jax
+from psgdsim.base.per_rank import Parted
+from psgdsim.base.signals import signals_to
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.signals import signals_to
 from psgdsim.sim.async_server.arrivals import Arrivals, Frames
 from psgdsim.sim.async_server.gradients import Values
 from psgdsim.sim.async_server.reports import ServerRows, WorkerRows
@@ -21,18 +24,19 @@ from psgdsim.sim.garbage import rare_collections
 from psgdsim.sim.network.link_stats import LinkStats, Occupancy
 from psgdsim.sim.network.server_links import ServerLinks
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
+from psgdsim.sim.ranks.resuming import Resuming
 from psgdsim.sim.ranks.standstill import PassingTime
 from psgdsim.sim.values import Computed, Digests, numbers
 from psgdsim.sim.values.evaluations import Evaluations
-from psgdsim.strategies.as_they_come import AsTheyCome
-from psgdsim.trace import Journal, Outcome, Progress
+from psgdsim.sim.values.shapes import Shapes
+from psgdsim.strategies.async_updates import AsTheyCome
 
 MAX_OPEN: Final = 2**16
-"""So many steps of workers are kept at most where only the last one of each is wanted."""
+"""The maximum number of unsettled worker steps when only each worker's last one is kept."""
 
 
 def can_run(experiment: Experiment) -> bool:
-    """Whether an experiment may be run as a whole, as far as is known without looking at its network.
+    """Whether an experiment qualifies for this fast path, without checking its network.
 
     Args:
         experiment: what is to be run.
@@ -50,17 +54,22 @@ def can_run(experiment: Experiment) -> bool:
     )
 
 
+def has_written(saved: RunState) -> bool:
+    """Return whether a checkpoint was written by this fast path."""
+    return "updates" in saved.ranks[0]
+
+
 def run(experiment: Experiment, progress: Progress | None = None, journal: Journal | None = None) -> Outcome | None:
     """Run an experiment.
 
     Args:
-        experiment: what to run; `can_run` says that this may be.
-        progress: told after every step of the server.
-        journal: writes down what there is when it is time.
+        experiment: an experiment for which `can_run` is true.
+        progress: called after every step of the server.
+        journal: writes intermediate results periodically.
 
     Returns:
-        The outcome; None if messages may meet in other ways than `ServerLinks` knows, or if something goes wrong, of
-        which rank by rank more can be said.
+        The outcome. None if `ServerLinks` cannot model the network's contention, or after an error, which a
+        rank-by-rank run reports in more detail.
     """
     links = ServerLinks.of(experiment, experiment.topology.build(experiment.num_ranks))
     rule = experiment.strategy.as_they_come
@@ -73,12 +82,14 @@ def run(experiment: Experiment, progress: Progress | None = None, journal: Journ
             return whole.run()
     except (Parted, Exception) as error:
         if whole is not None and whole.interrupted is not None:
-            raise whole.interrupted from error  # whoever has ended the run does not want it to begin again
-        return None  # whatever it is, rank by rank it comes up again, and is told with its rank, step and line
+            raise whole.interrupted from error  # an interrupted run must not start again
+        if isinstance(error, ScenarioError) and experiment.resumed is not None:
+            raise  # it would end before its checkpoint
+        return None  # the rank-by-rank run reproduces the error, and reports its rank, step and line
 
 
 class _Run:
-    """A run, and what it has found out so far (see `trace.Findings`)."""
+    """A run and its results so far (see `trace.Findings`)."""
 
     def __init__(
         self,
@@ -90,7 +101,9 @@ class _Run:
     ) -> None:
         self._experiment, self._links, self._progress, self._journal = experiment, links, progress, journal
         num = experiment.world_size
-        self._values = Values(experiment.task, rule, num)
+        saved, self._resuming = experiment.resumed, Resuming(experiment, Shapes(), journal)
+        self._values = Values(experiment.task, rule, num, None if saved is None else saved.ranks[0]["updates"])
+        self._first_step = 1 if saved is None else saved.step  # the model is that of the checkpoint until then
         self._frames = self._measured(rule)
         overhead = experiment.scenario.network.message_overhead.nbytes
         self._timeline = Timeline(num, experiment.max_events) if experiment.max_events else None
@@ -101,21 +114,21 @@ class _Run:
         )
         self._server = ServerRows(num, self._arrivals, self._frames)
         self._keeps_all = experiment.trace != "off"
-        self._workers = WorkerRows(self._arrivals, self._frames, keeps_all=self._keeps_all)
-        self._evaluations = Evaluations(experiment.task)
-        self._num_told = 0  # of the server's rows
+        batch_size = experiment.task.global_rows // num
+        self._workers = WorkerRows(self._arrivals, self._frames, batch_size, keeps_all=self._keeps_all)
+        self._evaluations = Evaluations(experiment, journal, self._resuming.evals)
+        self._evaluations.begin()
+        self._num_told = 0  # server rows already reported
         self._time = PassingTime(experiment)
-        self.interrupted: Interrupted | Standstill | None = None  # by a signal that has come, or for want of time
+        self.interrupted: Interrupted | Standstill | None = None  # set by a signal, or if time stands still
 
     @property
     def is_interrupted(self) -> bool:
-        """Whether the run ends before its time."""
+        """Whether the run is ending early."""
         return self.interrupted is not None
 
     def _measured(self, rule: AsTheyCome) -> Frames:
         """Return the sizes of all messages."""
-        import jax
-
         sizes, params = FrameSizes(), self._values.params()
         push, answer = (
             jax.tree.map(_computed, each) for each in (rule.push(self._values.payload), rule.answer(params))
@@ -123,7 +136,7 @@ class _Run:
         return Frames(*map(sizes.of, (rule.QUESTION, push, answer, rule.END)))
 
     def _draws(self) -> list[Callable[[float], float]]:
-        """Return what draws the times of each worker's gradients: of equally many rows."""
+        """Return each worker's sampler of gradient times; all workers have the same batch size."""
         experiment, topology = self._experiment, self._links.topology
         load = experiment.task.global_rows / experiment.world_size / experiment.compute_rows
 
@@ -135,7 +148,7 @@ class _Run:
         return [drawer(rank) for rank in range(experiment.world_size)]
 
     def run(self) -> Outcome | None:
-        """Run it to its end, or to the end of the step of the server in which a signal comes."""
+        """Run to the end or, after a signal, to the end of the server's current step."""
         with signals_to(self._interrupt):
             while self._step():
                 pass
@@ -149,7 +162,7 @@ class _Run:
         signal.signal(signum, signal.SIG_DFL)
 
     def _step(self) -> bool:
-        """Make a step of the server; return whether to go on."""
+        """Run one step of the server; return whether to continue."""
         arrivals, schedule = self._arrivals, self._experiment.task.schedule
         arrivals.run_until(arrivals.num_updates + arrivals.num_workers)
         workers, staleness = zip(*arrivals.taken, strict=True)
@@ -166,12 +179,16 @@ class _Run:
         if not self._keeps_all and len(arrivals.columns) > MAX_OPEN:
             self._workers.settle(*self._values.take())
         is_evaluation = schedule.is_evaluation(step)
-        accuracy = self._evaluate(step) if is_evaluation else None
+        score = self._evaluate(step) if is_evaluation else None
         self.interrupted = self.interrupted or self._time.look(arrivals.num_workers, step, arrivals.now)
-        is_end = schedule.is_end(step, arrivals.now, accuracy)
+        is_end = schedule.is_end(step, arrivals.now, score)
         if is_end and not is_evaluation:
             self._evaluate(step)
-        return not (is_end or self.is_interrupted or self._has_failed)
+        if self._resuming.is_due(step, is_end=is_end):
+            state = self._values.state()
+            if not self._has_failed:
+                self._resuming.save(step, {0: {"updates": state}}, self._evaluations.known())
+        return not (is_end or (self.is_interrupted and step >= self._first_step) or self._has_failed)
 
     @property
     def _has_failed(self) -> bool:
@@ -179,17 +196,17 @@ class _Run:
         return self._values.has_marked and self._experiment.task.on_nonfinite != "skip"
 
     def _evaluate(self, step: int) -> float | None:
-        """Evaluate the model; return its test accuracy if it may end the run."""
+        """Evaluate the model; return `Schedule.score` if it may end the run."""
         return self._evaluations.add(self._arrivals.now, step, [self._values.params()])
 
     def _sent_nbytes(self) -> int:
         """Return what all ranks have sent until now [byte]."""
         return int(self._server.rows[-1]["bytes"]) + self._workers.sent_nbytes
 
-    # --- what is known while it is under way ------------------------------------------------------------------
+    # --- intermediate results ---------------------------------------------------------------------------------
 
     def state(self) -> dict[str, Any]:
-        """Return how far the run is."""
+        """Return the run's progress."""
         bytes_sent = {"total": self._sent_nbytes()}
         return {"steps": len(self._server.rows), "time_s": self._arrivals.now, "bytes": bytes_sent}
 
@@ -224,7 +241,7 @@ class _Run:
             for report, events, num in zip(reports, self._timeline.events, self._timeline.num_dropped, strict=True):
                 report.events, report.dropped_events = events, num
         return Outcome(
-            time=max(report.rows[-1]["time"] if report.rows else 0.0 for report in reports),
+            time=self._experiment.end_time(reports),
             reports=reports,
             evals=self._evaluations.rows(),
             models=models,
@@ -234,7 +251,7 @@ class _Run:
         )
 
     def _judge_last(self) -> None:
-        """Let the codec have what workers have pushed too late; the model is not needed any more."""
+        """Pass the gradients that were pushed too late through the codec; the model is no longer needed."""
         num = self._arrivals.num_workers
         self._values.add(np.flatnonzero([self._arrivals.num_pushed_since(worker) for worker in range(num)]))
         workers, _, marks = self._values.take()

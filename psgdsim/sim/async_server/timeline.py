@@ -1,12 +1,12 @@
-"""The timeline of an asynchronous server and its workers; what takes no time, such as an update, is not in it."""
+"""The timeline of an asynchronous server and its workers, without instantaneous events such as updates."""
 
 from __future__ import annotations
 
-from psgdsim.trace import Event
+from psgdsim.core.trace import Event
 
 
 class Timeline:
-    """What each rank computes, sends and receives.
+    """The compute, send and receive events of each rank.
 
     Args:
         num_workers: how many workers there are; the server comes after them.
@@ -21,10 +21,10 @@ class Timeline:
         self._server, self._max_events = num_workers, max_events
         self.events: list[list[Event]] = [[] for _ in range(num_workers + 1)]
         self.num_dropped = [0] * (num_workers + 1)
-        self._steps = [1] * (num_workers + 1)  # under way
+        self._steps = [1] * (num_workers + 1)  # each rank's current step
 
     def end_step(self, rank: int) -> None:
-        """Take note that a rank begins its next step."""
+        """Record that a rank begins its next step."""
         self._steps[rank] += 1
 
     def compute(self, worker: int, start: float, end: float) -> None:

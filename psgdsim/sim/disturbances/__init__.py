@@ -1,1 +1,1 @@
-"""What goes wrong while a run is under way: ranks that fail, links that change, hosts that lose each other."""
+"""Disturbances during a simulated run: rank failures, link changes and network partitions."""

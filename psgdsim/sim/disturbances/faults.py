@@ -1,15 +1,17 @@
-"""Carry out faults: ranks crash and come back, compute slowly, and are cut off."""
+"""Fault injection: ranks crash and restart, freeze, compute slowly, or are disconnected."""
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 import simpy
 
-from psgdsim import rng
+from psgdsim.base import rng
+from psgdsim.base.units import TIME
+from psgdsim.scenario.availability import Outage
 from psgdsim.scenario.changes import AS_USUAL, Effect
 from psgdsim.scenario.faults import Fault
 from psgdsim.scenario.link_rows import links_matching
@@ -20,14 +22,14 @@ if TYPE_CHECKING:
     from psgdsim.sim.simulation import Simulation
 
 EVERYWHERE = -1
-"""Instead of a rank: the fault concerns links."""
+"""The placeholder for a rank in faults that affect links."""
 
 
 class Faults:
     """The faults of a run.
 
-    For each fault that cuts ranks off, by its number, `virtual` has the links that it stops; `source` is the number of
-    the first fault among the sources of effects on links.
+    `virtual` maps the index of each fault that disconnects ranks to the links that it takes down. `source` is the index
+    of the first fault among the sources of link effects.
     """
 
     def __init__(
@@ -44,19 +46,24 @@ class Faults:
             virtual.get(i) or links_matching("links", fault.links, simulation.bare) for i, fault in enumerate(faults)
         ]
         self._slowness: dict[int, dict[int, float]] = {}
-        self._awaited: dict[int, dict[int, Fault]] = defaultdict(dict)  # by the step in which they happen
+        self._awaited: dict[int, dict[int, Fault]] = defaultdict(dict)  # by the step that triggers them
 
     def start(self) -> None:
-        """Begin to wait for all of them; those of time 0 happen at once."""
+        """Schedule all faults; those at time 0 happen immediately."""
         for i, fault in enumerate(self._faults):
-            if fault.when.at_step is not None:
+            if fault.kind == "join":  # the coordinator keeps the worker out until then
+                continue
+            if fault.outages is not None:
+                for rank, outages in fault.outages.items():
+                    self._follow(i, rank, iter(outages))
+            elif fault.when.at_step is not None:
                 self._awaited[fault.when.at_step][i] = fault
             else:
                 for place in self._places(fault):
                     self._await(i, place)
 
     def _places(self, fault: Fault) -> Sequence[int]:
-        """Return the ranks to which it happens, each on its own."""
+        """Return the ranks that a fault affects, each independently."""
         if fault.kind == "cut":
             return [EVERYWHERE]
         return range(len(self._simulation.nodes)) if fault.ranks is None else fault.ranks
@@ -68,7 +75,7 @@ class Faults:
             self._env.at_written(self._env.now + seconds, act)
 
     def _await(self, i: int, place: int) -> None:
-        """Let it happen at its time, or again and again at random."""
+        """Schedule a fault at its fixed time, or repeatedly at random times."""
         when = self._faults[i].when
         generator = rng.stream(self._simulation.experiment.scenario.seed, "faults", i, place)
 
@@ -85,26 +92,37 @@ class Faults:
         else:
             self._after(when.at, lambda: self._happen(i, place, when.length))
 
+    def _follow(self, i: int, rank: int, outages: Iterator[Outage]) -> None:
+        """Schedule a worker's next outage in a trace."""
+        if (outage := next(outages, None)) is not None:
+
+            def fail() -> None:
+                self._happen(i, rank, outage.length)
+                self._after(outage.length, lambda: self._follow(i, rank, outages))
+
+            self._after(max(0.0, outage.start - self._env.now), fail)
+
     def begin_step(self, rank: int, step: int) -> None:
-        """Take note that a rank begins a step."""
+        """Trigger the faults that are due when a rank begins this step."""
         awaited = self._awaited.get(step, {})
         for i, fault in list(awaited.items()):
             if fault.kind == "cut" or rank in (fault.ranks or ()):
                 del awaited[i]
                 place = EVERYWHERE if fault.kind == "cut" else rank
-                # Its program is running at this very moment; what happens to it happens as soon as it waits.
+                # The rank's program is running right now, so the fault takes effect at its next await.
                 self._env.timeout(0, (i, place, fault.when.length)).callbacks.append(self._happen_now)
 
     def _happen_now(self, timer: simpy.Event) -> None:
         event: tuple[int, int, float] = timer.value  # type: ignore[assignment]
         self._happen(*event)
 
-    # --- what happens -----------------------------------------------------------------------------------------
+    # --- effects ----------------------------------------------------------------------------------------------
 
     def _happen(self, i: int, place: int, length: float) -> None:
         fault = self._faults[i]
         cause = f"faults.{i}: {fault}"
-        {"crash": self._crash, "slow": self._slow, "cut": self._cut}[fault.kind](i, place, length, cause)
+        effects = {"crash": self._crash, "freeze": self._freeze, "slow": self._slow, "cut": self._cut}
+        effects[fault.kind](i, place, length, cause)
         self._simulation.look()
 
     def _end_later(self, length: float, key: Hashable, end: Callable[[], None]) -> None:
@@ -116,12 +134,54 @@ class Faults:
         self._after(length, finish)
 
     def _crash(self, i: int, rank: int, length: float, cause: str) -> None:
-        node = self._simulation.nodes[rank]
-        if not self._simulation.is_running(rank):
+        if self._simulation.is_running(rank):
+            fate, at_step = f"it crashed at {_time(self._env.now)} ({cause})", self._faults[i].restart_at_step
+            self._stop(rank, "crash", fate, returns=math.isfinite(length), at_step=at_step)
+            self._after(length, lambda: self._restart(rank))
+
+    def evict(self, rank: int, peer: int) -> None:
+        """Stop a worker that the coordinator has shut out; it starts again once it can reach its peer."""
+        if self._simulation.is_running(rank):
+            self._stop(
+                rank, "evicted", self._simulation.transport.lost_by(rank).get(peer, "it is cut off"), returns=True
+            )
+            self._simulation.partitions.when_connected(rank, peer, lambda: self._restart(rank))
+
+    def _stop(self, rank: int, name: str, fate: str, *, returns: bool, at_step: int | None = None) -> None:
+        self._simulation.notes.end(("frozen", rank))
+        self._simulation.notes.begin(("down", rank), "fault", name, [self._simulation.nodes[rank].log])
+        self._simulation.crash(rank, fate, returns=returns, at_step=at_step)
+        self._set_speed(rank)
+
+    def _restart(self, rank: int) -> None:
+        self._simulation.notes.end(("down", rank))
+        self._simulation.restart(rank)
+        self._simulation.look()
+
+    def _freeze(self, _i: int, rank: int, length: float, cause: str) -> None:
+        simulation, node = self._simulation, self._simulation.nodes[rank]
+        if not simulation.is_running(rank) or node.thaw is not None:
             return
-        self._simulation.notes.begin((i, rank), "fault", "crash", [node.log])
-        self._simulation.crash(rank, f"it crashed at {_time(self._env.now)} ({cause})", returns=math.isfinite(length))
-        self._end_later(length, (i, rank), lambda: self._simulation.restart(rank))
+        timeout = simulation.experiment.scenario.real.heartbeat_timeout
+        simulation.notes.begin(("frozen", rank), "fault", "freeze", [node.log])
+        simulation.freeze(rank, returns=math.isfinite(length))
+        self._set_speed(rank)
+        thaw = node.thaw
+
+        def end() -> None:
+            if node.thaw is not thaw:  # it has crashed meanwhile
+                return
+            if length < timeout or not simulation.is_running(rank):
+                simulation.notes.end(("frozen", rank))
+                simulation.thaw(rank)
+                self._set_speed(rank)
+            else:
+                fate = f"no heartbeat for {TIME.format(timeout)} ({cause})"
+                self._stop(rank, "lost", fate, returns=math.isfinite(length))
+                self._after(length - timeout, lambda: self._restart(rank))
+            simulation.look()
+
+        self._after(min(length, timeout), end)
 
     def _slow(self, i: int, rank: int, length: float, _cause: str) -> None:
         node, factors = self._simulation.nodes[rank], self._slowness.setdefault(rank, {})
@@ -129,11 +189,15 @@ class Faults:
 
         def recover() -> None:
             del factors[i]
-            node.processor.slow_down(math.prod(factors.values()))
+            self._set_speed(rank)
 
-        node.processor.slow_down(math.prod(factors.values()))
+        self._set_speed(rank)
         self._simulation.notes.begin((i, rank), "fault", f"{self._faults[i].factor:g}x slower", [node.log])
         self._end_later(length, (i, rank), recover)
+
+    def _set_speed(self, rank: int) -> None:
+        node = self._simulation.nodes[rank]
+        node.processor.slow_down(math.prod(self._slowness.get(rank, {}).values()) if node.thaw is None else math.inf)
 
     def _cut(self, i: int, _place: int, length: float, cause: str) -> None:
         fault, source = self._faults[i], self._source + i

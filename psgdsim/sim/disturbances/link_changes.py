@@ -1,4 +1,4 @@
-"""Carry out what changes about the network: links take their course, messages are delayed, others come in between."""
+"""Network changes during a run: link schedules, message delays and background traffic."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from typing import Final
 import numpy as np
 import simpy
 
-from psgdsim import rng
+from psgdsim.base import rng
+from psgdsim.base.units import horizon
 from psgdsim.scenario.changes import AS_USUAL, Background, Change, Course, Effect, Jitter, Loss, Moment
 from psgdsim.scenario.link_rows import links_matching
 from psgdsim.sim.clock import Clock
@@ -18,18 +19,17 @@ from psgdsim.sim.network.network import Network
 from psgdsim.sim.network.virtual_links import RELAY, VirtualTopology
 from psgdsim.sim.notes import Notes
 from psgdsim.topologies.base import Topology
-from psgdsim.units import horizon
 
 MAX_BACKGROUND: Final = 64
-"""So many messages of one background are under way at most."""
+"""The maximum number of messages in flight per source of background traffic."""
 
 Links = Sequence[int]
 
 
 class LinkConditions:
-    """What several changes and faults together make of each link.
+    """The combined effect of all changes and faults on each link.
 
-    `on_stop` is told which link has no bandwidth any more, `on_go` which has some again.
+    `on_stop` is called with a link whose bandwidth drops to zero, and `on_go` with a link that recovers.
     """
 
     def __init__(self, network: Network, on_stop: Callable[[int], None], on_go: Callable[[int], None]) -> None:
@@ -40,7 +40,7 @@ class LinkConditions:
         self._now = [(link.bandwidth, link.latency) for link in self._nominal]
 
     def set(self, source: int, links: Iterable[int], effect: Effect) -> None:
-        """Let a source (a change or a fault, by number) have an effect on links from now on, instead of its last."""
+        """Set the effect of a source (a change or a fault, by index) on links, replacing its previous effect."""
         for link in links:
             before = self._now[link]
             last = self._effects[link].pop(source, AS_USUAL)
@@ -48,7 +48,7 @@ class LinkConditions:
                 self._effects[link][source] = effect
             self._num_stops[link] += (effect.factor == 0) - (last.factor == 0)
             if before[0] == 0 and self._num_stops[link] and last.latency == effect.latency:
-                continue  # it stays down, whatever else there is
+                continue  # the link stays down regardless of other effects
             state = self._state(link)
             if state == before:
                 continue
@@ -67,7 +67,7 @@ class LinkConditions:
 
 
 class Courses:
-    """Let links take their courses; `look` is called whenever something has happened."""
+    """The player of link schedules (`Course`); it calls `look` after each change."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class Courses:
         self._known: dict[tuple[str, ...], Links] = {}
 
     def start(self, source: int, course: Course) -> None:
-        """Begin a course; what it says of time 0 holds at once."""
+        """Start a schedule; its entries for time 0 apply immediately."""
         self._go_on(source, course.unfold())
 
     def _go_on(self, source: int, moments: Iterator[Moment]) -> None:
@@ -111,14 +111,14 @@ class Courses:
             self._notes.begin((source, names), "change", f"{names}: {moment.effect}")
 
     def _matters(self, link: int, effect: Effect) -> bool:
-        """Whether an effect alone makes a link other than it is by nature."""
+        """Return whether an effect on its own changes a link's nominal bandwidth or latency."""
         nature = self._topology.links[link]
         changes_bandwidth = effect.bandwidth not in {None, nature.bandwidth} or effect.factor != 1
         return changes_bandwidth or effect.latency not in {None, nature.latency}
 
 
 class Delays:
-    """By how much messages come later because of jitter and loss."""
+    """The extra delays of messages caused by jitter and packet loss."""
 
     def __init__(self, changes: Sequence[Change], virtual: VirtualTopology, seed: int) -> None:
         self._virtual, self._topology, self._seed = virtual, virtual.bare, seed
@@ -143,7 +143,7 @@ class Delays:
         return sum(delay(nbytes) for delay in known)
 
     def topology(self, src: int, dsts: Sequence[int], nbytes: int) -> Topology:
-        """Return the network as a message sees it: what leaves at once is not limited by what TCP reaches over time."""
+        """Return the topology for a message; one that fits in one window is not limited by TCP's long-run rate."""
         are_short = all(nbytes <= self._window(src, dst) for dst in dsts)
         return self._virtual.unlimited if are_short else self._virtual.topology
 
@@ -179,7 +179,7 @@ def _delay(change: Jitter | Loss, num: int, rtt: float, generator: np.random.Gen
 
 
 class BackgroundTraffic:
-    """Send messages that are no rank's; `look` is called whenever one starts."""
+    """A generator of traffic that belongs to no rank; it calls `look` whenever a message starts."""
 
     def __init__(
         self,

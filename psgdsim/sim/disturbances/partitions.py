@@ -1,4 +1,4 @@
-"""Links that carry nothing for so long that ranks lose each other."""
+"""Network partitions: links that stay down until ranks time out and lose each other."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from functools import cached_property
 
 import simpy
 
+from psgdsim.base.units import TIME
 from psgdsim.sim.network.network import Network
 from psgdsim.sim.network.transport import Transport
-from psgdsim.units import TIME
 
 
 class Partitions:
-    """Links without bandwidth, and the ranks that lose each other because of them after a timeout [s].
+    """The links that are down, and the ranks that they disconnect after `timeout` [s].
 
-    `look` is called when ranks have lost each other, and `has_parted` says whether any have.
+    `look` is called when ranks have lost each other, and `has_parted` records whether any have.
     """
 
     def __init__(
@@ -35,30 +35,51 @@ class Partitions:
         self._since: dict[int, float] = {}
         self._causes: dict[int, str] = {}
         self._awaited: set[float] = set()
+        self._reunions: list[tuple[int, int, Callable[[], None]]] = []
 
     def expect(self, links: Sequence[int], cause: str) -> None:
-        """Say why links are about to stop."""
+        """Record the cause for links that are about to go down."""
         self._causes.update(dict.fromkeys(links, cause))
 
     def begin(self, link: int) -> None:
-        """Take note that a link has stopped."""
+        """Record that a link has gone down."""
         self._since[link] = now = float(self._env.now)
-        if now not in self._awaited:  # one timer for all links that stop together
+        if now not in self._awaited:  # one timer for all links that go down together
             self._awaited.add(now)
             self._env.timeout(self._timeout).callbacks.append(lambda _: self._give_up(now))
 
     def end(self, link: int) -> None:
-        """Take note that it goes again."""
+        """Record that a link is up again."""
         self._since.pop(link, None)
         self._causes.pop(link, None)
+        if self._reunions:
+            self._reunite_soon()
+
+    def when_connected(self, rank: int, other: int, act: Callable[[], None]) -> None:
+        """Call a function as soon as no link between two ranks is down."""
+        self._reunions.append((rank, other, act))
+        self._reunite_soon()
+
+    def _reunite_soon(self) -> None:
+        self._env.timeout(0).callbacks.append(lambda _: self._reunite())  # after all links that change now
+
+    def _reunite(self) -> None:
+        reunions, self._reunions = self._reunions, []
+        for rank, other, act in reunions:
+            ends = self._hosts[rank], self._hosts[other]
+            routes = self._transport.route(*ends), self._transport.route(*ends[::-1])
+            if self._first_of(set(self._since), *routes) is None:
+                act()
+            else:
+                self._reunions.append((rank, other, act))
 
     def look_again(self) -> None:
-        """Begin to count anew: a rank has come back and cannot know what was before."""
+        """Restart the timeouts, because a restarted rank cannot know how long the links have been down."""
         for link in list(self._since):
             self.begin(link)
 
     def _give_up(self, since: float) -> None:
-        """Let those lose each other who meet on links that have been out since then."""
+        """Disconnect the pairs of ranks whose routes cross a link that has been down since `since`."""
         self._awaited.remove(since)
         out = {link for link, start in self._since.items() if start == since}
         if not out:
@@ -75,7 +96,7 @@ class Partitions:
         self._look()
 
     def _pairs(self, out: set[int]) -> Iterator[tuple[int, int]]:
-        """Yield the pairs of ranks that may meet on links, in order: not all if these are the only ones of hosts."""
+        """Yield, in order, the rank pairs that may use these links; for access links, only their hosts' pairs."""
         links, ranks = self._network.topology.links, range(len(self._hosts))
         own = [self._apart.get(links[link].src, self._apart.get(links[link].dst)) for link in out]
         concerned = set(ranks if None in own else (rank for each in own for rank in each or ()))
@@ -86,7 +107,7 @@ class Partitions:
 
     @cached_property
     def _apart(self) -> dict[str, list[int]]:
-        """The ranks on each host with one neighbour: nobody else's messages cross its links."""
+        """The ranks on each host that has a single neighbour; no other rank's messages cross that host's links."""
         topology, near = self._network.topology, defaultdict(set)
         for link in topology.links:
             near[link.src].add(link.dst)
@@ -98,7 +119,7 @@ class Partitions:
         return found
 
     def _strand(self, out: set[int], ranks: range) -> None:
-        """Let ranks lose everybody that cannot reach the relay, as in real mode."""
+        """Disconnect each rank that cannot reach the relay from all other ranks, as in real mode."""
         topology = self._network.topology
         for rank in ranks:
             routes = [topology.relay_route(self._hosts[rank], is_upload) for is_upload in (True, False)]

@@ -1,1 +1,1 @@
-"""Messages in virtual time: which way they take, how they share links, and what links have done."""
+"""The simulated network: routing of messages, sharing of links, and link statistics."""

@@ -1,8 +1,9 @@
-"""Messages that are sent together, and whoever waits for them.
+"""Batches of messages that are sent together.
 
-Those of one size are carried as one flow for as long as they meet no others. It loads each link as often as members
-cross it, and goes as quickly as its first full link allows. That is what max-min fairness gives each member if all of
-them cross a full link (Bertsekas and Gallager, "Data Networks", 2nd ed. 1992, section 6.5.2).
+Messages of equal size are carried as one aggregate flow until they share a link with other flows. The aggregate loads
+each link once per member that crosses it, and runs at the rate at which its first link saturates. This equals each
+member's max-min fair rate if every member crosses a saturated link (Bertsekas and Gallager, "Data Networks", 2nd ed.
+1992, section 6.5.2).
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ OnArrivals = Callable[[list[int]], None]
 
 
 class Batch:
-    """Messages that were sent together; tells of those that arrive at one instant together, by number, ascending."""
+    """Messages sent together. Simultaneous arrivals are reported in one callback, as ascending indices."""
 
     def __init__(self, env: simpy.Environment, on_arrival: OnArrivals) -> None:
         self._env, self._on_arrival = env, on_arrival
         self._arrived: list[int] = []
 
     def note(self, messages: Sequence[int]) -> None:
-        """Take note that messages have arrived, by number."""
+        """Record the arrival of the messages with these indices."""
         if not self._arrived:
             event = self._env.event()
             event.callbacks.append(self._tell)
@@ -42,7 +43,7 @@ class Batch:
 
 
 class Part:
-    """Some messages of a batch, by number, and the hosts that they are for; to the network what a `Delivery` is."""
+    """A subset of a batch's messages, by index, with their destination hosts; the network treats it as a `Delivery`."""
 
     __slots__ = ("batch", "flow", "is_cancelled", "numbers", "receivers")
 
@@ -52,12 +53,12 @@ class Part:
         self.is_cancelled = False
 
     def succeed(self) -> None:
-        """Take note that they have arrived."""
+        """Record that the messages have arrived."""
         self.batch.note(self.numbers)
 
 
 class Aggregate(Flow):
-    """Messages of one size that enter together; their paths have one delay, and cross no link twice."""
+    """Messages of equal size that start together; their paths have equal delays, and none crosses a link twice."""
 
     __slots__ = ("paths",)
 
@@ -70,7 +71,7 @@ class Aggregate(Flow):
         self.paths = paths
 
     def is_even(self, rate: float, bandwidth: Sequence[float]) -> bool:
-        """Whether all members go at one rate, at which the first link is full [bit/s], if no others are there."""
+        """Return whether every member crosses a link that `rate` [bit/s] saturates, assuming no other flows."""
         loads = zip(self.path.links, self.path.weights, strict=True)
         full = {link for link, weight in loads if bandwidth[link] <= weight * rate * (1 + TIE)}
         return not any(full.isdisjoint(path.route) for path in self.paths)

@@ -1,4 +1,4 @@
-"""How messages share links in virtual time: as flows, or not at all; `store_and_forward` has queues."""
+"""Models of link sharing in virtual time: fluid flows and no contention. `store_and_forward` has the FIFO model."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ import numpy as np
 import simpy
 from simpy.events import EventPriority
 
+from psgdsim.base.units import horizon
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.link_stats import Occupancy
 from psgdsim.sim.network.max_min import Floats
-from psgdsim.units import horizon
 
 OnArrival = Callable[[Flow], None]
 
 LATE = EventPriority(2)
-"""SimPy's priority of what must see everything that happens at an instant; 1 is that of ordinary events."""
+"""The SimPy priority of events that must run after all others at the same instant; ordinary events have priority 1."""
 
 
 @dataclass(eq=False)
 class Carrier(ABC):
-    """Carry messages over links.
+    """The base class of models that carry messages over links.
 
     Args:
         env: the clock.
-        bandwidth: of each link [bit/s]; the owner keeps it up to date, and says so with `set_bandwidth`.
-        latency: of each link [s]; likewise.
+        bandwidth: the bandwidth of each link [bit/s]; the owner updates it and then calls `set_bandwidth`.
+        latency: the latency of each link [s]; the owner updates it.
         on_arrival: called with each message that has arrived.
-        occupancy: told which messages are on which links, if anybody wants to know.
+        occupancy: an optional tracker of the number of messages on each link.
     """
 
     env: simpy.Environment
@@ -44,29 +44,29 @@ class Carrier(ABC):
 
     @abstractmethod
     def start(self, message: Flow) -> None:
-        """Send a message off, now."""
+        """Start sending a message now."""
 
     @abstractmethod
     def give_up(self, message: Flow) -> None:
-        """Take back a message that has not arrived."""
+        """Cancel a message that has not arrived."""
 
     @abstractmethod
     def set_bandwidth(self, link: int, bandwidth: float) -> None:
-        """Take note that a link has another bandwidth from now on."""
+        """Apply a change of a link's bandwidth from now on."""
 
     @abstractmethod
     def usage(self, now: float) -> Floats:
-        """Return for each link what it has carried until now [bit], and for how long it would have been busy [s].
+        """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`.
 
-        Now is any time from the last change to the next; the shape is (links, 2).
+        `now` may be any time between the last change and the next. The result has shape (links, 2).
         """
 
 
 class FlowCarrier(Carrier):
-    """Messages are flows, once their latency has passed."""
+    """A carrier in which a message becomes a flow once its latency has passed."""
 
     def start(self, message: Flow) -> None:
-        """Let a message in after its latency."""
+        """Admit a message after its latency."""
         if message.path.delay > 0:
             self.env.timeout(message.path.delay, message).callbacks.append(self._enter)
         else:
@@ -79,18 +79,18 @@ class FlowCarrier(Carrier):
 
     @abstractmethod
     def _admit(self, message: Flow) -> None:
-        """Let a message in, now."""
+        """Admit a message now."""
 
 
 @dataclass(eq=False)
 class FluidCarrier(FlowCarrier):
-    """Messages are flows that share links max-min fairly, once their latency has passed."""
+    """A carrier whose flows share links max-min fairly."""
 
     def __post_init__(self) -> None:
         self._links = FluidLinks(self.bandwidth)
         self._is_late = False
         self._due = math.inf
-        self._through = 0.0  # flows that would end by then are through when a bandwidth changes: rounding holds none up
+        self._through = 0.0  # after a bandwidth change, flows due by this time complete despite rounding
         self._timer: simpy.Event | None = None
 
     def _admit(self, message: Flow) -> None:
@@ -102,7 +102,7 @@ class FluidCarrier(FlowCarrier):
         self._go_on(self._links.add(message, self.env.now))
 
     def give_up(self, message: Flow) -> None:
-        """Take a flow out; what it has carried so far stays counted."""
+        """Cancel a flow; the bits that it has carried so far stay counted."""
         message.is_given_up = True
         if message in self._links:
             self._links.end(message, self.env.now, is_complete=False)
@@ -111,7 +111,7 @@ class FluidCarrier(FlowCarrier):
             self._go_on(math.inf)
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:
-        """Share anew with another capacity; 0 stops all that cross the link until it changes again."""
+        """Recompute the rates for a new capacity; 0 stalls all flows on the link until the next change."""
         self._links.set_bandwidth(link, bandwidth, self.env.now)
         self._through = horizon(self.env.now)
         self._wake_at(self.env.now)
@@ -122,7 +122,7 @@ class FluidCarrier(FlowCarrier):
         return self._links.usage(now)
 
     def _go_on(self, next_finish: float) -> None:
-        """Share once everything that happens at this instant has happened; if that is not needed, wait on."""
+        """Recompute the rates after all other events of this instant, or just wait if no rate can have changed."""
         if not self._links.is_dirty:
             self._wake_at(next_finish)
         elif not self._is_late:
@@ -138,7 +138,7 @@ class FluidCarrier(FlowCarrier):
         self._wake_at(self._links.next_finish())
 
     def _wake_at(self, time: float) -> None:
-        """Look again at `time` at the latest; when that is too early, it is found out then."""
+        """Schedule a wake-up no later than `time`; one that turns out to be early just schedules the next."""
         if time >= self._due:
             return
         self._due = time
@@ -160,18 +160,18 @@ class FluidCarrier(FlowCarrier):
 
 @dataclass(eq=False)
 class IdealCarrier(Carrier):
-    """Messages do not feel each other: latency + size / bandwidth of the narrowest link (Hockney's alpha-beta model).
+    """A carrier without contention: latency + size / bottleneck bandwidth (Hockney's alpha-beta model).
 
     A change of bandwidth applies to messages that start after it.
     """
 
     def __post_init__(self) -> None:
         self._carried, self._busy = [0.0] * len(self.bandwidth), [0.0] * len(self.bandwidth)
-        self._under_way: dict[Flow, tuple[float, list[float]]] = {}  # when it arrives, at which bandwidths
-        self._stopped: dict[Flow, None] = {}  # by a link without bandwidth
+        self._under_way: dict[Flow, tuple[float, list[float]]] = {}  # arrival time, link bandwidths
+        self._stopped: dict[Flow, None] = {}  # stalled by a link without bandwidth
 
     def start(self, message: Flow) -> None:
-        """Arrive when it is time, whatever else is under way; a link without bandwidth is waited for."""
+        """Schedule the arrival regardless of other traffic; if a link has no bandwidth, wait until it recovers."""
         time = message.path.delay
         if message.nbits:
             bandwidths = [self.bandwidth[link] for link in message.path.route]
@@ -193,20 +193,20 @@ class IdealCarrier(Carrier):
         self.on_arrival(message)
 
     def _count_so_far(self, message: Flow, now: float, carried: list[float], busy: list[float]) -> None:
-        """Count what a message under way has put on its links until now."""
+        """Count the bits that a message in flight has put on its links up to `now`."""
         end, bandwidths = self._under_way[message]
         left = (end - now) * min(bandwidths, default=math.inf) if end > now else 0.0
         _count(message, max(0.0, message.nbits - left), bandwidths, carried, busy)
 
-    def set_bandwidth(self, link: int, bandwidth: float) -> None:  # noqa: ARG002 - any change may set them free
-        """Start the messages that a link without bandwidth has stopped; the others looked when they started."""
+    def set_bandwidth(self, link: int, bandwidth: float) -> None:  # noqa: ARG002 - any change may release them
+        """Retry the stalled messages; the others keep the bandwidths that they started with."""
         stopped, self._stopped = self._stopped, {}
         for message in stopped:
             if not message.is_given_up:
                 self.start(message)
 
     def give_up(self, message: Flow) -> None:
-        """Take a message out; what it has carried so far stays counted."""
+        """Cancel a message; the bits that it has carried so far stay counted."""
         message.is_given_up = True
         if message in self._under_way:
             self._count_so_far(message, self.env.now, self._carried, self._busy)

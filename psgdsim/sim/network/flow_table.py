@@ -1,4 +1,4 @@
-"""Where the numbers of flows under way are kept: a row for each, for Python one by one and for numpy all at once."""
+"""The state of flows in flight, one row per flow, accessible both as Python scalars and as numpy columns."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from psgdsim.sim.network.paths import Path
 from psgdsim.sim.network.processor_sharing import FASTEST, ProcessorSharing
 
 SMALL: Final = 32
-"""Up to so many rows, Python is quicker than a numpy call."""
+"""For up to this many rows, plain Python is faster than a numpy call."""
 
 SAME_RATE: Final = 2e-15
-"""A rate that changes by less, relatively, has not changed: its flow's finish time stays as it is, to the last bit."""
+"""Smaller relative changes of a rate are ignored, so that the flow's finish time stays bit-for-bit the same."""
 
 _UNUSED: Final = {
     "rate": 0.0,
@@ -27,18 +27,20 @@ _UNUSED: Final = {
     "penalty": 1.0,
     "ceiling": math.inf,
 }
-"""Per flow: the rate that sharing grants [bit/s], the bits that were left when it was granted, when that was [s], when
-they will be through [s], and what its path says; all in gross bits, `nbits / goodput`. This is what a row says that has
-no flow: it never ends."""
+"""The columns of the table, with the values of an unused row, which never finishes.
+
+They are the granted rate [bit/s], the bits that were left when it was granted, the time of that grant [s], the finish
+time [s], and the path's penalty and ceiling. Sizes and rates are in gross bits, `nbits / goodput`.
+"""
 
 
 _NONE: Final[tuple[Ints, Ints, Floats]] = np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0)
 
 
 class Flow:
-    """A message on its way; `owner` is whatever its user wants to find in it.
+    """A message in flight; `owner` is arbitrary data of the caller.
 
-    It is in a `FlowTable`, or in a `queue` of flows that go at one rate.
+    A flow is either in a `FlowTable`, or in a `queue` of flows with a common rate.
     """
 
     __slots__ = ("accounted", "is_given_up", "nbits", "order", "owner", "path", "queue", "row")
@@ -52,9 +54,9 @@ class Flow:
 
 
 class Queue(ProcessorSharing[Flow]):
-    """Flows that one link stops, all with that link on their way and no other one that anybody else crosses.
+    """Flows that share one bottleneck link and share no link with flows outside the queue.
 
-    Up to the rate `limit` no other link of theirs is full [bit/s]; there may be more room by now.
+    `limit` is a rate up to which none of their other links saturates [bit/s]; the true limit may since have grown.
     """
 
     def __init__(self, link: int, limit: float) -> None:
@@ -63,16 +65,16 @@ class Queue(ProcessorSharing[Flow]):
 
 
 class FlowTable:
-    """Flows with rates of their own, and when each ends; all in gross bits, `nbits / goodput`."""
+    """Flows with individual rates, and their finish times. Sizes and rates are in gross bits, `nbits / goodput`."""
 
     def __init__(self) -> None:
-        self._flows: list[Flow | None] = []  # by row; a row is used once, until the table is made anew
+        self._flows: list[Flow | None] = []  # by row; rows are not reused until the table is rebuilt
         self._num = 0
         self._columns: dict[str, Floats] = {}
         self._make(64)
 
     def _make(self, size: int) -> None:
-        """Make columns of another size, without the rows of flows that have gone."""
+        """Rebuild the columns with a new size, dropping the rows of removed flows."""
         rows = [row for row, flow in enumerate(self._flows) if flow is not None]
         before, cells = self._columns, {name: array("d", [unused]) * size for name, unused in _UNUSED.items()}
         self._columns = {name: np.frombuffer(column) for name, column in cells.items()}
@@ -81,25 +83,25 @@ class FlowTable:
         self._flows = [self._flows[row] for row in rows]
         for row, flow in enumerate(self._flows):
             flow.row = row  # type: ignore[union-attr]
-        # The same memory as lists of numbers: for a single one they are quicker than numpy.
+        # `array` views of the same memory, which are faster than numpy for single elements.
         self._rate, self._left, self._since, self._finish = (cells[n] for n in ("rate", "left", "since", "finish"))
         self._penalty, self._ceiling = cells["penalty"], cells["ceiling"]
-        self._num_listed = 0  # rows that are in the matrix of flows and links
+        self._num_listed = 0  # the number of rows already in the flow-link matrix
         self._matrix = _NONE
 
     def add(self, flow: Flow, left: float, now: float) -> None:
-        """Give a flow a row; it has some bits left and no rate yet."""
+        """Add a row for a flow that has `left` bits to carry and no rate yet."""
         if len(self._flows) == len(self._rate):
             self._make(max(64, 2 * self._num))
         row = flow.row = len(self._flows)
         self._flows.append(flow)
         self._num += 1
         self._left[row], self._since[row] = left, now
-        self._rate[row], self._finish[row] = 0.0, math.inf  # sharing has given rows without a flow a rate, too
+        self._rate[row], self._finish[row] = 0.0, math.inf  # `share` also assigns rates to unused rows
         self._penalty[row], self._ceiling[row] = flow.path.penalty, flow.path.ceiling
 
     def remove(self, flow: Flow) -> None:
-        """Let a flow go."""
+        """Remove a flow."""
         row = flow.row
         self._flows[row], flow.row = None, -1
         self._num -= 1
@@ -112,7 +114,7 @@ class FlowTable:
     # --- rates ------------------------------------------------------------------------------------------------
 
     def set_rate(self, flow: Flow, rate: float, now: float) -> None:
-        """Let a flow go on at another rate [bit/s]."""
+        """Change a flow's rate [bit/s]."""
         row = flow.row
         old, rate = self._rate[row], min(rate, FASTEST)
         if abs(rate - old) <= SAME_RATE * old and old > 0:
@@ -134,7 +136,7 @@ class FlowTable:
             rows["finish"][some] = np.where(rate > 0, now + left / rate, math.inf)
 
     def _listed(self) -> tuple[Ints, Ints, Floats]:
-        """Return the matrix of flows and links, which may still have flows that have gone."""
+        """Return the sparse flow-link matrix, which may still contain removed flows."""
         new = [flow for flow in self._flows[self._num_listed :] if flow is not None]
         if new:
             paths = [flow.path for flow in new]
@@ -146,7 +148,7 @@ class FlowTable:
         self._num_listed = len(self._flows)
         return self._matrix
 
-    # --- what is known ----------------------------------------------------------------------------------------
+    # --- queries ----------------------------------------------------------------------------------------------
 
     def next_finish(self) -> float:
         """Return when the next flow ends if no rate changes [s]; infinite if none does."""
@@ -156,7 +158,7 @@ class FlowTable:
         return min(self._finish[:top]) if top <= SMALL else float(self._columns["finish"][:top].min())
 
     def due(self, horizon: float) -> list[Flow]:
-        """Return the flows that end by a time."""
+        """Return the flows that finish by `horizon`."""
         if len(self._flows) <= SMALL:
             return [flow for flow in self._flows if flow is not None and self._finish[flow.row] <= horizon]
         rows = np.flatnonzero(self._columns["finish"][: len(self._flows)] <= horizon)
@@ -167,10 +169,10 @@ class FlowTable:
         return self._finish[flow.row]
 
     def rate(self, flow: Flow) -> float:
-        """Return what sharing has granted a flow [bit/s]."""
+        """Return the rate granted to a flow [bit/s]."""
         return self._rate[flow.row]
 
     def left(self, flow: Flow, now: float) -> float:
-        """Return what a flow has still to carry [bit]."""
+        """Return the remaining size of a flow [bit]."""
         row = flow.row
         return max(0.0, self._left[row] - self._rate[row] * (now - self._since[row]))

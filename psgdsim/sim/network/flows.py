@@ -1,4 +1,4 @@
-"""Flows that are known beforehand: when does each arrive?"""
+"""Arrival times of a set of flows that is known in advance."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 from pydantic import ValidationError
 
-from psgdsim.errors import PsgdsimError, nearest, shown
-from psgdsim.network_model import TcpModel, tcp_model
-from psgdsim.scenario.document import Document
-from psgdsim.scenario.problems import problems_of, scenario_error
+from psgdsim.base.errors import PsgdsimError, nearest, shown
+from psgdsim.core.network_model import TcpModel, tcp_model
+from psgdsim.scenario.diagnostics import problems_of, scenario_error
 from psgdsim.scenario.spec import read_spec
+from psgdsim.scenario.yaml.document import Document
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.max_min import Floats
@@ -32,20 +32,20 @@ def simulate_flows(
     *,
     num_hosts: int | None = None,
 ) -> Floats:
-    """Return when flows arrive that share a network max-min fairly.
+    """Return the arrival times of flows that share a network max-min fairly.
 
     Args:
         topology: a network; or a part or its spec as in YAML, such as `{"kind": "custom", "hosts": [...], "switches":
             [...], "links": [{"src": ..., "dst": ..., "bandwidth": "1 Gbit/s", "latency": "50 us"}, ...]}`.
         flows: for each `(src, dst, nbytes, start_time)`, hosts by name, in bytes and seconds.
         tcp: TCP's corrections: `none`, `linux`, `cm02`, `lv08` or the settings of a `TcpModel`.
-        num_hosts: how many hosts a part has that takes any number; otherwise all that it names.
+        num_hosts: the number of hosts, for a topology of any size; by default all hosts that the topology names.
 
     Returns:
         The time [s] at which each flow has arrived, in the order of `flows`.
 
     Raises:
-        PsgdsimError: a host is unknown, a size or time is no number of at least 0, or the spec is wrong.
+        PsgdsimError: a host is unknown, a size or time is negative or not finite, or the spec is invalid.
 
     Example:
         >>> links = [{"src": "a", "dst": "b", "bandwidth": "8 kbit/s", "latency": "100 ms"}]
@@ -60,7 +60,7 @@ def simulate_flows(
 
 
 def _run(links: FluidLinks, arrivals: list[tuple[float, Flow]], num: int) -> Floats:
-    """Return when each flow ends, given when each enters; a flow's owner is its place in the result."""
+    """Return each flow's finish time, given the entry times; a flow's `owner` is its index in the result."""
     ends = np.full(num, math.inf)
     arrivals.sort(key=lambda arrival: arrival[0])
     entered = 0
@@ -87,7 +87,7 @@ def _enter(links: FluidLinks, flow: Flow, ends: Floats, now: float) -> None:
 
 
 def _arrivals(network: Topology, flows: Iterable[FlowSpec], tcp: TcpModel | None) -> list[tuple[float, Flow]]:
-    """Return when each flow enters the network, once its latency has passed; refuse those that make no sense."""
+    """Validate the flows and return the time at which each enters the network, after its latency."""
     bandwidth = [link.bandwidth for link in network.links]
     paths = Paths(bandwidth, [link.latency for link in network.links], tcp)
     hosts = {name: i for i, name in enumerate(network.hosts)}
@@ -123,7 +123,7 @@ def _built(topology: Topology | TopologyPart | Mapping[str, Any], num_hosts: int
     part: TopologyPart = _part(topology) if isinstance(topology, Mapping) else topology
     size = num_hosts if num_hosts is not None else part.max_hosts
     if size is None:
-        raise PsgdsimError("num_hosts: required, for this topology has room for any number of hosts")
+        raise PsgdsimError("num_hosts: required, because this topology has room for any number of hosts")
     return part.build(size)
 
 

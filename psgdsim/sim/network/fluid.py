@@ -1,9 +1,9 @@
-"""Flows that share links max-min fairly: who is where, and who must be given another rate when something changes.
+"""Incremental max-min fair sharing: which flows use each link, and which rates a change affects.
 
-Nothing here knows a clock: its user says what time it is, and must come back at `next_finish`. Rates are shared anew
-only among flows that a change can reach through links in common. Those that one link stops, and that meet no others,
-are a queue: all go equally quickly, and nobody looks at them one by one. A few others are shared in Python, many by
-numpy.
+This module has no clock: the caller passes the current time and must call back at `next_finish`. Rates are recomputed
+only for flows that are connected to a change through shared links. Flows that have one common bottleneck and share no
+link with other flows form a queue, in which all have the same rate and need no individual updates. The remaining rates
+are computed in Python for a few flows, and with numpy for many.
 """
 
 from __future__ import annotations
@@ -20,57 +20,57 @@ from psgdsim.sim.network.flow_table import Flow, FlowTable, Queue
 from psgdsim.sim.network.max_min import TIE, Floats, few_levels
 
 FEW: Final = 24
-"""Up to so many flows are followed link by link and shared in Python; of more than that a queue forms."""
+"""Up to this many flows are traversed link by link and solved in Python; more than this can form a queue."""
 
 SAME_TIME: Final = 4e-15
-"""Flows whose finish times differ by less, relatively, end together: rounding must not tell them apart."""
+"""Flows whose finish times have a smaller relative difference finish together, so rounding cannot separate them."""
 
 
 class FluidLinks:
-    """Links of some bandwidths [bit/s], and the flows that share them."""
+    """Links with the given bandwidths [bit/s], and the flows that share them."""
 
     def __init__(self, bandwidths: Sequence[float]) -> None:
         self._bandwidth, self._capacity = list(bandwidths), np.array(bandwidths, float)
         num = len(bandwidths)
         self._on: list[dict[Flow, None]] = [{} for _ in range(num)]
         self._dirty: dict[int, None] = {}
-        self._newcomers: dict[Flow, None] = {}  # those whose rate has not been shared yet
+        self._newcomers: dict[Flow, None] = {}  # flows that have no rate yet
         self._flows: dict[Flow, None] = {}
         self._num_added = 0
         self._table = FlowTable()
         self._queues: dict[Queue, None] = {}
-        self._until_queue = 0  # so many sharings more before a queue is tried again
+        self._until_queue = 0  # the number of rate updates before a queue is tried again
         self._num_aggregates = 0
         self._carried = [0.0] * num
-        self._granted = [0.0] * num  # since the link's bandwidth last changed
-        self._busy = [0.0] * num  # until then
+        self._granted = [0.0] * num  # gross bits since the link's last bandwidth change
+        self._busy = [0.0] * num  # busy time before that change
 
     def __contains__(self, flow: object) -> bool:
         return flow in self._flows
 
     @property
     def flows(self) -> Iterable[Flow]:
-        """The flows under way; those in an aggregate count as one."""
+        """The flows in flight; an aggregate counts as one."""
         return self._flows
 
     @property
     def is_dirty(self) -> bool:
-        """Whether something has changed that `share` must see."""
+        """Whether a change requires a call of `share`."""
         return bool(self._dirty)
 
-    # --- what happens -----------------------------------------------------------------------------------------
+    # --- events -----------------------------------------------------------------------------------------------
 
     def add(self, flow: Flow, now: float) -> float:
-        """Let a flow in. If it is alone on its links it goes at once, else rates are shared at the next `share`.
+        """Add a flow. If it is alone on its links it starts immediately; otherwise the next `share` sets its rate.
 
-        Returned is when it ends if nothing changes [s]; infinite if that is not known yet.
+        Returns its finish time if nothing changes [s], or infinity if that is not known yet.
         """
         self._num_added += 1
         self._enter(flow, flow.nbits / flow.path.goodput, now, self._num_added)
         path, on = flow.path, self._on
         if isinstance(flow, Aggregate):
             self._num_aggregates += 1
-            self._num_added += len(flow.paths) - 1  # places in the order for all of them
+            self._num_added += len(flow.paths) - 1  # reserve an order number for each member
         if max([len(on[link]) for link in path.links]) == 1:
             levels = [self._bandwidth[link] / weight for link, weight in zip(path.links, path.weights, strict=True)]
             level = min(path.ceiling, *levels)
@@ -90,7 +90,7 @@ class FluidLinks:
             self._on[link][flow] = None
 
     def end(self, flow: Flow, now: float, *, is_complete: bool = True) -> None:
-        """Take a flow out: it has arrived, or it is given up."""
+        """Remove a flow that has arrived or was cancelled."""
         self._account(flow, flow.nbits if is_complete else self._carried_of(flow, now))
         del self._flows[flow]
         self._newcomers.pop(flow, None)
@@ -108,7 +108,7 @@ class FluidLinks:
                 self._dirty[link] = None
 
     def set_bandwidth(self, link: int, bandwidth: float, now: float) -> None:
-        """Change a link's capacity [bit/s]; 0 stops all that cross it."""
+        """Change a link's capacity [bit/s]; 0 stalls all flows that cross it."""
         for flow in self._on[link]:
             self._account(flow, self._carried_of(flow, now))
             if flow.queue is not None:
@@ -124,7 +124,7 @@ class FluidLinks:
         return min([self._table.next_finish(), *[queue.next_finish for queue in self._queues]])
 
     def due(self, now: float) -> list[Flow]:
-        """Return the flows that end by now, in the order in which they entered; `end` must follow for each."""
+        """Return the flows that finish by `now`, in order of entry; the caller must call `end` for each."""
         horizon = now * (1 + SAME_TIME)
         due = self._table.due(horizon)
         for queue in list(self._queues):
@@ -139,16 +139,16 @@ class FluidLinks:
             due.sort(key=lambda flow: flow.order)
         return due
 
-    # --- what is known -------------------------------------------------------------------------------------
+    # --- queries ----------------------------------------------------------------------------------------------
 
     def rate(self, flow: Flow) -> float:
-        """Return what sharing has granted a flow [bit/s]; less of it is payload where a TCP model says so."""
+        """Return the rate granted to a flow [bit/s]; with a TCP model, only part of it is payload."""
         return self._table.rate(flow) if flow.queue is None else flow.queue.rate
 
     def usage(self, now: float) -> Floats:
-        """Return what each link has carried until now [bit], and for how long it would have been busy with that [s].
+        """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`.
 
-        The second counts acknowledgements and headers, too; over the time that has passed it is the utilisation.
+        The busy time includes acknowledgements and headers. Divided by the elapsed time, it is the utilisation.
         """
         for flow in self._flows:
             self._account(flow, self._carried_of(flow, now))
@@ -159,12 +159,12 @@ class FluidLinks:
         return usage
 
     def _carried_of(self, flow: Flow, now: float) -> float:
-        """Return what a flow has carried until now [bit of payload]."""
+        """Return the payload that a flow has carried up to `now` [bit]."""
         left = self._table.left(flow, now) if flow.queue is None else flow.queue.left(flow, now)
         return flow.nbits - left * flow.path.goodput
 
     def _account(self, flow: Flow, total: float) -> None:
-        """Book what a flow has carried so far on its links."""
+        """Add a flow's progress to the counters of its links."""
         path, nbits = flow.path, total - flow.accounted
         flow.accounted = total
         if path.is_plain:
@@ -181,7 +181,7 @@ class FluidLinks:
     # --- sharing ----------------------------------------------------------------------------------------------
 
     def share(self, now: float) -> None:
-        """Share the links anew that have changed since the last time."""
+        """Recompute the rates on the links that have changed since the last call."""
         if self._num_aggregates:
             self._loosen(now)
         changed, self._dirty = self._dirty, {}
@@ -199,12 +199,12 @@ class FluidLinks:
             self._table.set_rate(flow, level / flow.path.penalty, now)
 
     def _reached(self, changed: Iterable[int]) -> list[Flow] | None:
-        """Return the flows that a change can reach, or None if they are more than a few."""
+        """Return the flows connected to the changed links, or None if there are more than `FEW`."""
         on, links, flows = self._on, list(changed), dict[Flow, None]()
         if max([len(on[link]) for link in links]) > FEW:
             return None
         seen = set(links)
-        for link in links:  # grows on the way
+        for link in links:  # the list grows during the loop
             for flow in on[link]:
                 if flow in flows:
                     continue
@@ -218,7 +218,7 @@ class FluidLinks:
         return list(flows)
 
     def _loosen(self, now: float) -> None:
-        """Let the members of aggregates go on one by one that meet others, or that do not go equally quickly."""
+        """Split aggregates into individual flows if they share a link with others or their members' rates differ."""
         met = dict.fromkeys(flow for link in self._dirty for flow in self._on[link] if isinstance(flow, Aggregate))
         for aggregate in met:
             left = self._table.left(aggregate, now)
@@ -232,7 +232,7 @@ class FluidLinks:
     # --- queues -----------------------------------------------------------------------------------------------
 
     def _settle(self, changed: dict[int, None], newcomers: Iterable[Flow], now: float) -> dict[int, None]:
-        """Let queues take newcomers in and change their rates, or end them; return the changed links that have none."""
+        """Add new flows to queues, then update or dissolve the queues; return the changed links without a queue."""
         for flow in newcomers:
             self._join(flow, now)
         found = {link: self._queue_on(link) for link in changed}
@@ -250,11 +250,11 @@ class FluidLinks:
         return {link: None for link, queue in found.items() if queue not in self._queues}
 
     def _queue_on(self, link: int) -> Queue | None:
-        """Return the queue that the flows on a link belong to; newcomers that are in none yet come last there."""
+        """Return the queue of the flows on a link, judged by the first flow; new flows without a queue come last."""
         return next(iter(self._on[link])).queue if self._on[link] else None
 
     def _join(self, flow: Flow, now: float) -> None:
-        """Let a newcomer into the queue that it meets; if it meets others, too, there is no queue any more."""
+        """Add a new flow to the queue on its links; if it also shares a link with other flows, dissolve the queue."""
         links, on = flow.path.links, self._on
         met = {queue: None for link in links if (queue := self._queue_on(link)) is not None}
         if not met:
@@ -269,14 +269,14 @@ class FluidLinks:
         queue.limit = min([queue.limit, *[self._bandwidth[e] / len(on[e]) for e in links if e != queue.link]])
 
     def _move(self, flow: Flow, queue: Queue, now: float) -> None:
-        """Take a flow from the table into a queue."""
+        """Move a flow from the table to a queue."""
         left = self._table.left(flow, now)
         self._table.remove(flow)
         flow.queue = queue
         queue.enter(flow, left, now)
 
     def _dissolve(self, queue: Queue, now: float) -> None:
-        """Give the members of a queue rows of their own in the table; they are to be shared anew."""
+        """Move the members of a queue back to the table; their rates must then be recomputed."""
         del self._queues[queue]
         for flow in self._on[queue.link]:
             if flow.queue is queue:
@@ -284,12 +284,12 @@ class FluidLinks:
                 self._table.add(flow, queue.left(flow, now), now)
 
     def _limit(self, stop: int) -> float:
-        """Return the rate of flows that one link stops at which the first other link of theirs would be full."""
+        """Return the common rate at which the flows on the bottleneck `stop` would saturate another of their links."""
         links = {link for flow in self._on[stop] for link in flow.path.links if link != stop}
         return min([self._bandwidth[link] / len(self._on[link]) for link in links], default=math.inf)
 
     def _try_queue(self, link: int, now: float) -> None:
-        """Make the flows on a link a queue if they are one; if not, wait until another try may pay."""
+        """Turn the flows on a link into a queue if they qualify; otherwise back off before the next attempt."""
         members = self._on[link]
         if self._until_queue or len(members) <= FEW:
             self._until_queue = max(0, self._until_queue - 1)

@@ -1,4 +1,4 @@
-"""What the links of a run have done: in all, over time, and how many messages were there."""
+"""Link statistics of a run: totals, time series and the number of messages on each link."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
+from psgdsim.core.trace import LinkBin, LinkReport
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.network.ring_model import Traffic
-from psgdsim.trace import LinkBin, LinkReport
 
 if TYPE_CHECKING:
     from psgdsim.sim.network.network import Network
@@ -19,23 +19,22 @@ if TYPE_CHECKING:
 MAX_BINS: Final = 256
 MIN_BINS: Final = 16
 MAX_ROWS: Final = 2**17
-"""So many pairs of bin and link are kept; with more links there are fewer bins, but never fewer than `MIN_BINS`."""
+"""The maximum number of (bin, link) pairs. More links mean fewer bins, but never fewer than `MIN_BINS`."""
 
 _FIRST_WIDTH: Final = 2.0**-30
-"""Of a bin [s]; a power of two, so that the edges of all widths are exact."""
+"""The initial bin width [s]; a power of two, so that bin edges are exact at every width."""
 
 
 def num_bins_for(num_links: int) -> int:
-    """Return how many bins there are for so many links; an even number."""
+    """Return the number of bins for `num_links` links, which is always even."""
     return max(MIN_BINS, min(MAX_BINS, MAX_ROWS // max(1, num_links) // 2 * 2))
 
 
 class Series:
-    """Counters of links, read at the edges of bins of equal width; when time outgrows them, they double it.
+    """Link counters sampled at the edges of equal-width bins; the width doubles when the run outgrows the bins.
 
-    Counters are read where time passes an edge, and nowhere else. Whoever moves the clock calls `advance` when it is
-    about to pass `edge` [s]: until the next event links go on as they do, so what they will have carried by then is
-    known.
+    Counters are read only when time passes an edge. The code that advances the clock calls `advance` just before it
+    passes `edge` [s]. Link rates are constant until the next event, so the counters at the edge are already known.
     """
 
     def __init__(self, read: Callable[[float], Floats], num_bins: int) -> None:
@@ -43,10 +42,10 @@ class Series:
             raise ValueError(f"num_bins: expected an even number of at least 2; got {num_bins}")
         self._source, self._num_bins = read, num_bins
         self._width = self.edge = _FIRST_WIDTH
-        self._readings: list[Floats] = []  # at the end of each bin that is over: links x (bits, seconds)
+        self._readings: list[Floats] = []  # at the end of each completed bin: links x (bits, seconds)
 
     def advance(self, time: float) -> None:
-        """Let time pass `edge`, before the first thing happens that is later, at `time` [s]."""
+        """Record the bins that end before `time` [s], the time of the first event after `edge`."""
         while time > self._width * self._num_bins:
             self._width *= 2
             self._readings = self._readings[1::2]
@@ -58,19 +57,19 @@ class Series:
         return np.array(self._source(time))
 
     def amend(self, since: float, missing: Callable[[float], Floats]) -> None:
-        """Add to counters that have been read since a time [s] what comes to light only now."""
+        """Add traffic that is accounted for late to the readings taken after `since` [s]."""
         for i in range(int(since / self._width), len(self._readings)):
             self._readings[i] = self._readings[i] + missing((i + 1) * self._width)
 
     def bins(self, now: float) -> tuple[Floats, Floats, Floats]:
-        """Return the bins until now, which is at or before `edge`.
+        """Return the bins up to `now`, which must not be after `edge`.
 
-        That is where each bin begins, and the last one ends [s]; the bytes that each link carried in it, whole numbers
-        that add up to the rounded total (bins x links); and the part of its capacity that it used (bins x links).
+        The result holds the bin edges [s]; the bytes that each link carried per bin, as whole numbers that add up to
+        the rounded total (bins x links); and the utilisation (bins x links).
         """
         edges = np.array([*(i * self._width for i in range(len(self._readings) + 1)), now])
         last = self._read(now)
-        readings = np.maximum.accumulate(np.array([np.zeros_like(last), *self._readings, last]))  # rounding may go back
+        readings = np.maximum.accumulate(np.array([np.zeros_like(last), *self._readings, last]))  # undo rounding dips
         nbytes = np.diff(np.rint(readings[..., 0] / 8.0), axis=0)
         length = np.diff(edges)[:, None]
         busy = np.diff(readings[..., 1], axis=0)
@@ -79,12 +78,12 @@ class Series:
 
 @dataclass(frozen=True)
 class LinkUsage:
-    """What a link has done so far.
+    """The usage of a link so far.
 
     Args:
-        name: the link's.
-        nbytes: what it has carried, headers of messages included [byte].
-        busy: for how long it would have been busy with that at its full bandwidth [s]; counts what TCP adds, too.
+        name: the link's name.
+        nbytes: the traffic that it has carried, including message headers [byte].
+        busy: the equivalent busy time at full bandwidth, including TCP's overhead [s].
     """
 
     name: str
@@ -93,9 +92,9 @@ class LinkUsage:
 
 
 class Occupancy:
-    """Count the messages on links: those that share a link, or the one on it and those that wait for it.
+    """The number of messages on each link, including those that are queued for it.
 
-    A number that lasts for no time does not count.
+    Counts that last for zero time are ignored.
     """
 
     def __init__(self, num_links: int) -> None:
@@ -105,11 +104,11 @@ class Occupancy:
         self._max = [0] * num_links
 
     def enter(self, links: Iterable[int], now: float) -> None:
-        """Let a message come to links; to one that is named twice it comes twice."""
+        """Record that a message enters links; a link that is listed twice counts twice."""
         self._add(1, links, now)
 
     def leave(self, links: Iterable[int], now: float) -> None:
-        """Let a message leave the links to which it came."""
+        """Record that a message leaves the links that it entered."""
         self._add(-1, links, now)
 
     def _add(self, change: int, links: Iterable[int], now: float) -> None:
@@ -124,15 +123,15 @@ class Occupancy:
             all_num[link] = num + change
 
     def until(self, now: float) -> list[tuple[float, int]]:
-        """Return for each link the mean over the time until now, and the maximum."""
+        """Return each link's time-averaged and maximum number of messages up to `now`."""
         self._add(0, range(len(self._num)), now)
         return [(each / now if now > 0 else 0.0, most) for each, most in zip(self._integral, self._max, strict=True)]
 
 
 class LinkStats:
-    """Accounts of a network's first links, which are those of its scenario.
+    """Statistics of the first `num_links` links of a network, which are those of its scenario.
 
-    Whoever moves the clock must look after the `edge` of `series`.
+    The code that advances the clock must call `series.advance` before it passes `series.edge`.
     """
 
     def __init__(self, network: Network | ServerLinks, occupancy: Occupancy, num_links: int) -> None:
@@ -140,12 +139,12 @@ class LinkStats:
         self._names = [link.name for link in network.topology.links[:num_links]]
         self.series = Series(self._counters, num_bins_for(num_links))
         self._booked: Traffic | None = None
-        self._before = np.zeros((len(network.topology.links), 3))  # of what was booked before that
+        self._before = np.zeros((len(network.topology.links), 3))  # totals of earlier bookings
 
     def book(self, traffic: Traffic) -> None:
-        """Count messages that the network does not carry; those that were booked before have come to their end.
+        """Count traffic that bypasses the network; all previously booked traffic must have finished.
 
-        They may have begun in the past, and end in the future.
+        The traffic may start in the past and end in the future.
         """
         if self._booked is not None:
             self._before += self._booked.ring.total
@@ -157,11 +156,11 @@ class LinkStats:
         return counters if self._booked is None else counters + self._not_carried(now)[:, :2]
 
     def _not_carried(self, now: float) -> Floats:
-        """Return what has been booked until now: bits, busy seconds, and seconds with a message for each link."""
+        """Return the booked traffic of each link up to `now`: bits, busy seconds, and seconds with a message."""
         return self._before if self._booked is None else self._before + self._booked.until(now)
 
     def reports(self, now: float) -> list[LinkReport]:
-        """Return what each link has done until now."""
+        """Return the totals of each link up to `now`."""
         reports = [
             LinkReport(name, round(nbits / 8.0), busy / (now or 1.0))
             for name, (nbits, busy) in zip(self._names, self._counters(now).tolist(), strict=False)
@@ -179,7 +178,7 @@ class LinkStats:
         ]
 
     def bins(self, now: float) -> list[LinkBin]:
-        """Return what each link has done over time, bin after bin until now."""
+        """Return the time series of each link up to `now`, ordered by bin."""
         edges, nbytes, used = (each.tolist() for each in self.series.bins(now))
         return [
             LinkBin(start, end, name, int(number), part)

@@ -1,13 +1,13 @@
-"""Max-min fair sharing: how fast each flow goes when many cross the same links.
+"""Max-min fair rates for flows that share links.
 
-All flows rise together, each in inverse proportion to its penalty, until a link is full or a flow has reached its
-bound; those flows are frozen there and the rest rise on (progressive filling; Bertsekas and Gallager, "Data Networks",
-2nd ed. 1992, section 6.5.2). The height at which a flow is frozen is its level; its rate is level / penalty.
+All rates rise together, each in inverse proportion to its flow's penalty, until a link saturates or a flow reaches its
+bound. The affected flows are frozen and the others keep rising (progressive filling; Bertsekas and Gallager, "Data
+Networks", 2nd ed. 1992, section 6.5.2). The height at which a flow is frozen is its level; its rate is level / penalty.
 
-Filling need not go from the lowest level upwards: a link is full first for all flows on it (a local bottleneck) as soon
-as none of them would be stopped lower elsewhere, for what happens elsewhere can only leave more for its flows' other
-links. `levels` freezes all local bottlenecks of a round at once, in a few numpy calls; `few_levels` does without numpy,
-whose calls cost more than a handful of flows.
+Links need not be processed in order of level. A link is a local bottleneck for all its flows as soon as none of them
+would be frozen at a lower level elsewhere, because freezing other flows can only leave more capacity on their other
+links. `levels` freezes all local bottlenecks of a round at once, in a few numpy calls. `few_levels` avoids numpy, whose
+call overhead dominates for a handful of flows.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Ints = NDArray[np.int64]
 Bools = NDArray[np.bool_]
 
 TIE: Final = 1e-13
-"""Levels that differ by less, relatively, are reached at once; rounding must not cost a round each."""
+"""Levels with a smaller relative difference are frozen in the same round, so that rounding adds no rounds."""
 
 
 def levels(
@@ -37,12 +37,12 @@ def levels(
     Flows and links form a sparse matrix; `flow`, `link` and `weight` are its entries in any order.
 
     Args:
-        capacity: of each link.
+        capacity: the capacity of each link.
         flow: the flow of each entry.
-        link: its link.
-        weight: its coefficient / penalty, more than 0. (An entry on a link without a limit means nothing.)
+        link: the link of each entry.
+        weight: each entry's coefficient / penalty, which is positive. Entries on unlimited links have no effect.
         ceiling: the level at which each flow reaches its own bound; infinite without one.
-        is_live: which flows there are, all by default; the rest gets meaningless levels.
+        is_live: a mask of the active flows (default: all); the levels of the others are meaningless.
 
     Returns:
         The level of each flow.
@@ -56,7 +56,7 @@ def levels(
         share = _shares(left, np.bincount(link, weight, len(left)), share)
         lowest = share.argmin()
         if ceiling.min() >= share[lowest] and np.count_nonzero(link == lowest) == num_pending:
-            # One link stops them all: the common case, worth a short cut.
+            # Fast path for the common case: one link is the bottleneck of all flows.
             return np.where(pending, share[lowest], level)
         reach = ceiling.copy()
         np.minimum.at(reach, flow, share[link])
@@ -74,7 +74,7 @@ def levels(
 
 
 def _shares(left: Floats, use: NDArray[Any], previous: Floats) -> Floats:
-    """Return the level at which each link is full; in exact arithmetic it never falls from one round to the next."""
+    """Return the level at which each link saturates; in exact arithmetic it never falls from one round to the next."""
     share = np.full(len(left), np.inf)
     np.divide(left, use, out=share, where=use > 0)
     np.maximum(share, previous, out=share)
@@ -82,7 +82,7 @@ def _shares(left: Floats, use: NDArray[Any], previous: Floats) -> Floats:
 
 
 def _without(left: Floats, flow: Ints, link: Ints, weight: Floats, stops: Bools, reach: Floats) -> Floats:
-    """Return what the flows that stop here leave of each link; `left` is used up."""
+    """Return each link's remaining capacity after the flows in `stops` are frozen; `left` is overwritten."""
     gone = np.flatnonzero(stops[flow])
     used = np.bincount(link[gone], weight[gone] * reach[flow[gone]], len(left))
     np.subtract(left, used, out=left, where=np.isfinite(left))
@@ -90,17 +90,17 @@ def _without(left: Floats, flow: Ints, link: Ints, weight: Floats, stops: Bools,
 
 
 def few_levels(flows: Sequence[Path], capacity: Sequence[float]) -> list[float]:
-    """Return the level of each flow, as `levels` does, given the paths of all on their links; quicker for a few."""
+    """Return the same levels as `levels`, faster for a few flows; `flows` must include all flows on their links."""
     use: dict[int, float] = {}
     for each in flows:
         for link, weight in zip(each.links, each.weights, strict=True):
             use[link] = use.get(link, 0.0) + weight
     height = {link: capacity[link] / used for link, used in use.items()}
-    # A flow's own bound is like a link that it has for itself; those count from -1 downwards.
+    # A flow's own bound is treated as a private link; these links are numbered from -1 downwards.
     height |= {-1 - i: each.ceiling for i, each in enumerate(flows) if each.ceiling < math.inf}
     full = min(height, key=height.__getitem__, default=0)
     if height and all(full in each.links for each in flows):
-        return [height[full]] * len(flows)  # one link stops them all: the common case
+        return [height[full]] * len(flows)  # the common case: one bottleneck for all flows
     level, left = [math.inf] * len(flows), {link: capacity[link] for link in use}
     members: dict[int, dict[int, float]] = {link: {} for link in use}
     for i, each in enumerate(flows):

@@ -1,4 +1,4 @@
-"""The network in virtual time: messages cross a topology's links and share them as the network model says."""
+"""The network in virtual time: messages cross a topology's links and share them according to the network model."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 
 import simpy
 
-from psgdsim.network_model import NetworkModel
+from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.network.batches import Aggregate, Batch, OnArrivals, Part
 from psgdsim.sim.network.carriers import Carrier, FluidCarrier, IdealCarrier
@@ -21,18 +21,18 @@ from psgdsim.sim.network.store_and_forward import StoreAndForward
 from psgdsim.topologies.base import Topology
 
 MAX_KNOWN: Final = 2**16
-"""So many paths are remembered."""
+"""The maximum number of cached paths."""
 
 FEWEST: Final = 4
-"""Fewer messages than this are sent one by one, though they are of one size."""
+"""The minimum number of equally sized messages that are sent as one aggregate flow."""
 
 _CARRIERS: dict[str, type[Carrier]] = {"fluid": FluidCarrier, "fifo": StoreAndForward, "ideal": IdealCarrier}
 
 
 class Delivery(simpy.Event):
-    """A message under way; fires when all of it has arrived at its receivers, hosts by index.
+    """The event of a message in flight; it fires when the whole message has arrived at `receivers` (host indices).
 
-    There are none if nobody's processor is to be charged.
+    `receivers` is empty if no host is charged CPU time for the message.
     """
 
     def __init__(self, env: simpy.Environment, receivers: Sequence[int] = ()) -> None:
@@ -43,10 +43,10 @@ class Delivery(simpy.Event):
 
 
 class Network:
-    """Carry messages over a topology, from host to host by index; sizes are in bytes, without the model's overhead.
+    """A network that carries messages between host indices. Sizes are in bytes and exclude the model's overhead.
 
-    `occupancy` is told which messages are on which links; `server_links` are what messages cross if they meet nowhere
-    else.
+    `occupancy` tracks the number of messages on each link. `server_links` replaces the general model if messages
+    contend only on a server's links.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class Network:
         self._latency = [link.latency for link in topology.links]
         self._paths = Paths(self._bandwidth, self._latency, self.model.tcp_model)
         self._slow_start = SlowStart.of(self.model.tcp_model, self._bandwidth)
-        self._known: dict[tuple[int, int], Path] = {}  # from host to host
+        self._known: dict[tuple[int, int], Path] = {}  # by (src, dst) host
         self._has_hops = self.model.model == "fifo"
         self._carrier: Carrier
         if server_links is not None:
@@ -84,7 +84,7 @@ class Network:
     def send(self, src: int, dst: int, nbytes: float, routes: Topology | None = None) -> Delivery:
         """Send one message; the event fires when all of it has arrived.
 
-        `routes` has the same links as `topology`, but maybe other routes between them.
+        `routes` has the same links as `topology`, but possibly different routes.
         """
         delivery = Delivery(self._env, (dst,))
         path = self._path(src, dst) if routes is None else self._find_path(src, dst, routes)
@@ -94,17 +94,17 @@ class Network:
     def send_many(
         self, srcs: Sequence[int], dsts: Sequence[int], nbytes: Sequence[float], on_arrival: OnArrivals
     ) -> None:
-        """Send messages that start together, as many as there are senders.
+        """Send one message per entry of `srcs`, all starting now.
 
-        Nothing else than sending one after the other, but quicker where they are equally large and meet no others.
-        `on_arrival` is called whenever messages have arrived, with the places in `srcs` of those that have at that
-        instant, ascending; once more if others arrive at the same instant in consequence.
+        This is equivalent to calling `send` for each, but faster if the messages have equal sizes and share no link
+        with others. At each instant at which messages arrive, `on_arrival` is called with their ascending indices in
+        `srcs`. It is called again if that causes further arrivals at the same instant.
         """
         if not len(srcs) == len(dsts) == len(nbytes):
             raise ValueError(
                 f"expected as many receivers and sizes as senders, {len(srcs)}; got {len(dsts)} and {len(nbytes)}"
             )
-        if len(srcs) == 1:  # nothing to gather, so do it for what `send` costs
+        if len(srcs) == 1:  # a single message needs no batch, and `send` is cheaper
             self.send(srcs[0], dsts[0], nbytes[0]).callbacks.append(lambda _: on_arrival([0]))
             return
         batch, paths = Batch(self._env, on_arrival), list(map(self._path, srcs, dsts))
@@ -115,7 +115,7 @@ class Network:
             self._start(Part(batch, (i,), (dsts[i],)), path, nbytes[i], srcs[i])
 
     def _go_together(self, paths: Sequence[Path], nbytes: Sequence[float]) -> bool:
-        """Whether messages are equally large and enter at the same time, and nothing but links slows them down."""
+        """Return whether messages have equal sizes, enter at the same time, and are limited only by links."""
         return (
             self._has_aggregates
             and len(paths) >= FEWEST
@@ -125,7 +125,7 @@ class Network:
         )
 
     def _path(self, src: int, dst: int) -> Path:
-        """Return how a message gets from host to host, and remember it."""
+        """Return the path between two hosts, cached."""
         path = self._known.get((src, dst))
         if path is None:
             if len(self._known) >= MAX_KNOWN:
@@ -140,10 +140,10 @@ class Network:
         return path._replace(hops=hops(routes)) if self._has_hops else path
 
     def multicast(self, src: int, dsts: Sequence[int], nbytes: float, routes: Topology | None = None) -> Delivery:
-        """Send one message to several hosts, copied by the network on the way: each link of the tree carries it once.
+        """Send one message to several hosts by native multicast: each link of the tree carries it once.
 
-        It goes at the rate of its slowest branch, and the event fires when the last bit has reached the last host.
-        TCP's corrections treat it as one flow without acknowledgements.
+        It travels at the rate of its slowest branch, and the event fires when the last bit has reached the last host.
+        The TCP model treats it as one flow without acknowledgements.
         """
         topology = routes or self.topology
         branches = [topology.route(src, dst) for dst in dsts]
@@ -154,9 +154,9 @@ class Network:
         return delivery
 
     def carry(self, links: Sequence[int], nbytes: float, *, latency: float | None = None) -> Delivery:
-        """Send one message over links given by hand; no host's processor is charged for it.
+        """Send one message over an explicit list of links, without charging CPU time to any host.
 
-        It waits for `latency` before it enters [s], by default the sum over the links.
+        The message enters after `latency` [s], by default the sum of the links' latencies.
         """
         path = self._paths.path(links, (), latency)
         delivery = Delivery(self._env)
@@ -164,9 +164,9 @@ class Network:
         return delivery
 
     def cancel(self, delivery: Delivery) -> None:
-        """Give a message up: it leaves the network where it is, and its event never fires.
+        """Cancel a message: it is removed from the network, and its event never fires.
 
-        Nothing happens if it has arrived. What a link has carried of it stays counted.
+        Nothing happens if it has already arrived. The bits that links have carried stay counted.
         """
         if delivery.triggered or delivery.is_cancelled:
             return
@@ -190,14 +190,14 @@ class Network:
             self._carrier.start(message)
 
     def _cpu_until(self, host: int) -> float:
-        """Keep a host's processor busy for one message, after those before; return when it is through."""
+        """Queue one message's overhead on a host's CPU, and return the time at which it is done."""
         until = max(self._cpu_is_free.get(host, 0.0), float(self._env.now)) + self._cpu
         self._cpu_is_free[host] = until
         return until
 
     def _arrive(self, message: Flow) -> None:
         delivery: Delivery | Part = message.owner
-        delivery.flow = None  # they name each other; nothing of that should wait for the garbage collector
+        delivery.flow = None  # break the reference cycle, so that neither waits for the garbage collector
         if not (self._cpu and delivery.receivers):
             delivery.succeed()
             return
@@ -212,9 +212,9 @@ class Network:
     # --- links ------------------------------------------------------------------------------------------------
 
     def set_link(self, link: int, *, bandwidth: float | None = None, latency: float | None = None) -> None:
-        """Change a link's bandwidth [bit/s] or latency [s] from now on; None leaves it as it is.
+        """Change a link's bandwidth [bit/s] or latency [s] from now on; None keeps the current value.
 
-        With a bandwidth of 0, what crosses the link stops until it changes again.
+        A bandwidth of 0 stalls all messages on the link until it changes again.
         """
         if bandwidth is not None:
             self._bandwidth[link] = bandwidth
@@ -224,19 +224,19 @@ class Network:
         self._known.clear()
 
     def bandwidth(self, link: int) -> float:
-        """Return a link's capacity now [bit/s]."""
+        """Return a link's current capacity [bit/s]."""
         return self._bandwidth[link]
 
     def usage(self) -> list[LinkUsage]:
-        """Return what each link has done until now, in the order of the topology's links."""
+        """Return the usage of each link so far, in the order of the topology's links."""
         return [
             LinkUsage(link.name, nbits / 8.0, busy)
             for link, (nbits, busy) in zip(self.topology.links, self.counters(self._env.now).tolist(), strict=True)
         ]
 
     def counters(self, now: float) -> Floats:
-        """Return for each link what it has carried until a time [bit], and for how long it would have been busy [s].
+        """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`.
 
-        That may be any time from the last event to the next: links go on as they do until something happens.
+        `now` may be any time between the last event and the next, because rates are constant between events.
         """
         return self._carrier.usage(now)

@@ -1,4 +1,4 @@
-"""What a message's way through the network means for sharing: its weights, its bound and its delay."""
+"""Paths: the weights, rate bound and delay that a message's route implies for sharing."""
 
 from __future__ import annotations
 
@@ -6,24 +6,24 @@ import math
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from psgdsim.network_model import TcpModel
+from psgdsim.core.network_model import TcpModel
 from psgdsim.topologies.base import Topology
 
 
 class Path(NamedTuple):
-    """How a message crosses the network.
+    """A message's route and its parameters for sharing.
 
     Args:
         route: the links that carry its bytes.
-        links: all links that its rate loads: the route, and the way back of its acknowledgements.
-        coefficients: what each of `links` carries per unit of the rate that sharing grants.
-        penalty: its rate on a shared bottleneck is in proportion to 1 / penalty.
-        ceiling: bound on its rate times penalty; infinite without a bound.
+        links: all links that it loads: the route, and the reverse route of its acknowledgements.
+        coefficients: the load on each of `links` per unit of the granted rate.
+        penalty: its rate on a shared bottleneck is proportional to 1 / penalty.
+        ceiling: the upper bound on its rate times penalty; infinite without a bound.
         weights: coefficients / penalty.
-        goodput: payload per bit of the rate that sharing grants.
-        delay: how long it waits before it enters [s].
-        is_plain: whether it shares like any other: each link carries it once, and it has no bound.
-        hops: its way, link by link, where links carry messages whole.
+        goodput: payload per bit of the granted rate.
+        delay: the delay before it enters the network [s].
+        is_plain: whether it shares links without corrections: each link carries it once, and it has no bound.
+        hops: its route as a tree of hops, for store and forward.
     """
 
     route: tuple[int, ...]
@@ -39,7 +39,7 @@ class Path(NamedTuple):
 
 
 class Hop(NamedTuple):
-    """One link of a message's way; `after` are the next hops by index, none if it has arrived."""
+    """One link of a message's route; `after` holds the indices of the next hops, and is empty at a destination."""
 
     link: int
     is_first: bool
@@ -47,7 +47,7 @@ class Hop(NamedTuple):
 
 
 def hops(routes: Iterable[Sequence[int]]) -> tuple[Hop, ...]:
-    """Return the tree of a message that takes several routes; routes are one as long as they begin alike."""
+    """Return the tree of hops of a message that takes several routes; common prefixes are merged."""
     known: dict[tuple[int, ...], int] = {}
     after: list[list[int]] = []
     for route in routes:
@@ -63,7 +63,7 @@ def hops(routes: Iterable[Sequence[int]]) -> tuple[Hop, ...]:
 
 
 class Paths:
-    """Make paths over links of some bandwidth [bit/s] and latency [s], as these are when a path is asked for."""
+    """A factory of paths that uses the links' current bandwidths [bit/s] and latencies [s]."""
 
     def __init__(self, bandwidth: Sequence[float], latency: Sequence[float], tcp: TcpModel | None = None) -> None:
         self._bandwidth, self._latency, self._tcp = bandwidth, latency, tcp
@@ -76,7 +76,7 @@ class Paths:
     def path(self, route: Iterable[int], reverse: Iterable[int] = (), latency: float | None = None) -> Path:
         """Return the path of a message; by default its latency is the sum over the route [s].
 
-        `reverse` is the route back, where acknowledgements matter.
+        `reverse` is the route of the acknowledgements, if they are modelled.
         """
         route = tuple(route)
         latency = sum(self._latency[link] for link in route) if latency is None else latency
@@ -85,8 +85,8 @@ class Paths:
     def _corrected(self, tcp: TcpModel, route: tuple[int, ...], reverse: Iterable[int], latency: float) -> Path:
         """Return the path of a TCP flow.
 
-        As in SimGrid, only a route with latency has a penalty and a window. A flow keeps the penalty that it starts
-        with when a link changes, and a link that is down adds nothing to it.
+        As in SimGrid, only a route with latency has a penalty and a window. A flow keeps its initial penalty when a
+        link changes, and a link that is down adds nothing to it.
         """
         load = _load(route)
         for link in reverse:
@@ -114,12 +114,12 @@ class Paths:
 
 
 def _load(route: tuple[int, ...]) -> dict[int, float]:
-    """Return how often each link carries the bytes."""
+    """Return the number of times that a route crosses each link."""
     return {link: float(route.count(link)) for link in route}
 
 
 def plain_path(route: tuple[int, ...], latency: float = 0.0) -> Path:
-    """Return the path of a flow that nothing but its links limits."""
+    """Return the path of a flow that is limited only by its links."""
     if len(set(route)) == len(route):
         ones = (1.0,) * len(route)
         return Path(route, route, ones, 1.0, math.inf, ones, 1.0, latency, is_plain=True)

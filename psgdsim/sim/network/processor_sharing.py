@@ -1,8 +1,8 @@
-"""Messages that one link stops: all go equally quickly, so what each has carried since it came rises alike.
+"""Messages that share one bottleneck link and therefore all progress at the same rate.
 
-In the bits that a message has carried which was there all the time, each message is through at a number that is known
-when it comes: a heap of these is all there is, however many messages there are. Source: processor sharing in virtual
-time, as in Parekh and Gallager, IEEE/ACM Trans. Networking 1(3), 1993.
+Virtual time is the number of bits that a permanently active message would have carried. Each message's virtual finish
+time is known when it enters, so a heap of these times suffices for any number of messages. Source: processor sharing in
+virtual time, as in Parekh and Gallager, IEEE/ACM Trans. Networking 1(3), 1993.
 """
 
 from __future__ import annotations
@@ -13,26 +13,26 @@ from heapq import heappop, heappush
 from typing import Final, Generic, TypeVar
 
 FASTEST: Final = 1e200
-"""The rate of a message that nothing limits [bit/s]; an infinite one would make times of nothing."""
+"""The rate of an unlimited message [bit/s]; it is finite because infinity would produce NaN in time arithmetic."""
 
 Key = TypeVar("Key", bound=Hashable)
 
 
 class ProcessorSharing(Generic[Key]):
-    """Messages that go at one rate [bit/s]; the next is through at `next_finish` [s] if nothing changes."""
+    """Messages with a common rate [bit/s]; the next one finishes at `next_finish` [s] if nothing changes."""
 
     def __init__(self) -> None:
         self.rate, self.next_finish = 0.0, math.inf
-        self._since = self._carried = 0.0  # by `_since`, by a message that was there all the time
-        self._ends: dict[Key, float] = {}  # what `_carried` will be when each is through
-        self._heap: list[tuple[float, int, Key]] = []  # of these, and of messages that have been taken out
+        self._since = self._carried = 0.0  # `_carried` is the virtual time at `_since`
+        self._ends: dict[Key, float] = {}  # the virtual finish time of each message
+        self._heap: list[tuple[float, int, Key]] = []  # the same, plus stale entries of removed messages
         self._order = 0
 
     def __len__(self) -> int:
         return len(self._ends)
 
     def enter(self, key: Key, nbits: float, now: float) -> None:
-        """Let a message of some bits in; `set_rate` must follow."""
+        """Add a message of `nbits` bits; the caller must then call `set_rate`."""
         if self._ends:
             self._pass(now)
         else:
@@ -42,18 +42,18 @@ class ProcessorSharing(Generic[Key]):
         heappush(self._heap, (end, self._order, key))
 
     def leave(self, key: Key) -> None:
-        """Take a message out, through or not; `set_rate` must follow if any are left."""
+        """Remove a message, finished or not; the caller must then call `set_rate` if any remain."""
         del self._ends[key]
 
     def finish(self) -> Key:
-        """Let out the message that is through at `next_finish`, and return its name; `set_rate` must follow."""
+        """Remove the message that finishes at `next_finish` and return its key; then call `set_rate`."""
         self._pass(self.next_finish)
         self._carried, _, key = heappop(self._heap)
         del self._ends[key]
         return key
 
     def set_rate(self, rate: float, now: float) -> None:
-        """Let all go on at a rate [bit/s]."""
+        """Set the rate of all messages from `now` on [bit/s]."""
         self._pass(now)
         self.rate = rate = min(rate, FASTEST)
         heap, ends = self._heap, self._ends
@@ -66,12 +66,12 @@ class ProcessorSharing(Generic[Key]):
         self.next_finish = self._since + left / rate if left > 0 else self._since
 
     def _pass(self, now: float) -> None:
-        """Let time pass with as many messages as there are."""
+        """Advance the virtual time to `now` at the current rate."""
         seconds = now - self._since
         if seconds > 0:
             self._carried += self.rate * seconds
             self._since = now
 
     def left(self, key: Key, now: float) -> float:
-        """Return what a message has still to carry [bit]."""
+        """Return the remaining size of a message [bit]."""
         return max(0.0, self._ends[key] - self._carried - self.rate * (now - self._since))

@@ -1,12 +1,12 @@
-"""A ring all-reduce whose parts are passed on in chunks: the latency of one chunk hides behind the others.
+"""A pipelined ring all-reduce: parts are forwarded in chunks, which hides the latency of each chunk.
 
-In phase p rank i begins to pass on a part when its first chunk has come and its own link is free; it ends when all is
-sent, the last chunk that came included:
+In phase p, rank i starts forwarding a part once its first chunk has arrived and its own link is free. It finishes when
+the whole part has been sent, including the last chunk that it received:
 
     begin(i, p) = max(end(i, p - 1), begin(i - 1, p - 1) + chunk + latency)
     end(i, p) = max(begin(i, p) + part, end(i - 1, p - 1) + latency + chunk)
 
-This is a flow shop of equal jobs, of which the first and the last say everything.
+This is a flow shop of equal jobs, which is fully determined by its first and last job.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from psgdsim.sim.network.ring_model import Course, Ring, Traffic, Ways
 
 
 class ChunkedRing(Ring):
-    """A ring all-reduce of vectors of one size, passed on in chunks [bit]."""
+    """A ring all-reduce of vectors of a fixed size, forwarded in chunks of `chunk` bits."""
 
     def __init__(self, ways: Ways, nbits: Floats, chunk: float) -> None:
         super().__init__(ways, nbits)
@@ -29,7 +29,7 @@ class ChunkedRing(Ring):
         self._before = np.arange(len(nbits)) - 1
 
     def course(self, starts: Floats) -> Course:
-        """Find out how it goes; see `Ring.course`."""
+        """Compute the timing of the all-reduce; see `Ring.course`."""
         gaps, times, phases = np.zeros_like(starts), np.empty((2 * len(self._spans), len(starts))), self.phases(starts)
         for num_phases, first, last in zip(self._spans, times[::2], times[1::2], strict=True):
             for i, (begin, end) in enumerate(itertools.islice(phases, num_phases)):

@@ -1,10 +1,10 @@
-"""A ring all-reduce without its messages: when each rank is done, and what its links carry, if no link is ever shared.
+"""An analytic ring all-reduce: finish times and link traffic without simulated messages, if no link is shared.
 
-In phase p rank i sends chunk i - p to its successor, which takes t, and goes on when it has got one from its
-predecessor: end(i, p) = start(i, p) + t and start(i, p + 1) = max(end(i, p), end(i - 1, p)). That is linear in the
-algebra of max and +, so each phase is one step for all ranks. A rank always sends, or waits for what is on its way to
-it, but for the time from end(i, p) to start(i - 1, p) where its predecessor begins that late.
-Source: Baccelli, Cohen, Olsder and Quadrat, "Synchronization and Linearity", Wiley 1992, section 1.2.
+In phase p, rank i sends chunk i - p to its successor, which takes time t, and continues once it has received a chunk
+from its predecessor: end(i, p) = start(i, p) + t and start(i, p + 1) = max(end(i, p), end(i - 1, p)). This recurrence
+is linear in the max-plus algebra, so each phase is one vectorized step for all ranks. A rank is always sending or
+waiting for a message in flight, except from end(i, p) to start(i - 1, p) if its predecessor starts that late. Source:
+Baccelli, Cohen, Olsder and Quadrat, "Synchronization and Linearity", Wiley 1992, section 1.2.
 """
 
 from __future__ import annotations
@@ -18,21 +18,22 @@ from typing import Any, Final
 
 import numpy as np
 
-from psgdsim.collectives.base import offsets
-from psgdsim.compilation import lazy_jit
-from psgdsim.node import Kernel
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.collectives.base import offsets
+from psgdsim.core.node import Kernel
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import Path
 
 MAX_SPANS: Final = 256
-"""So many spans of time are told apart of each rank; with more phases, several are one span of even traffic."""
+"""The maximum number of time spans recorded per rank; with more phases, several form one span of uniform traffic."""
 
 
 class Ways:
-    """The ways from each rank of a ring to the next, no two of which have a link in common.
+    """The paths from each rank of a ring to its successor; no two of them share a link.
 
-    A message of rank i waits for `delay[i]` before it enters, and then each of its bits takes `pace[i]` [s];
-    `are_alike` says whether that is the same for all.
+    A message of rank i enters after `delay[i]`, and each of its bits then takes `pace[i]` [s]. `are_alike` is true if
+    all ranks have the same pace.
     """
 
     def __init__(self, paths: Sequence[Path], bandwidth: Sequence[float]) -> None:
@@ -58,10 +59,10 @@ class Ways:
         return len(set(links)) == len(links) and all(len(set(path.route)) == len(path.route) for path in paths)
 
     def on_links(self, nbits: Floats) -> Floats:
-        """Return what becomes of links when each rank has sent so many bits.
+        """Return the link counters after each rank i has sent `nbits[i]` bits.
 
-        That is for each link the bits that it has carried, for how long it would have been busy with that at its full
-        bandwidth [s], and for how long there was a message on it [s].
+        Each link's row holds the bits that it has carried, the equivalent busy time at full bandwidth [s], and the time
+        during which it had a message [s].
         """
         amounts = np.zeros((self._num_links, 3))
         amounts[self._link] = nbits[self._rank, None] * self._per_bit
@@ -76,9 +77,9 @@ def rate_alone(path: Path, bandwidth: Sequence[float]) -> float:
 
 @dataclass(frozen=True)
 class Traffic:
-    """What the ranks of a ring have sent at which time.
+    """The traffic of a ring's ranks over time.
 
-    `times` are moments of each rank, ascending, as many as the ring tells apart [s], shape (K, N); the first is
+    `times` holds K ascending sample times for each of the N ranks [s], with shape (K, N). The traffic begins at
     `start`.
     """
 
@@ -87,7 +88,7 @@ class Traffic:
     times: Floats
 
     def until(self, time: float) -> Floats:
-        """Return what links have done until a time [s]; see `Ways.on_links`."""
+        """Return the link counters up to `time` [s]; see `Ways.on_links`."""
         num_past, last = self._num_past(time), len(self.times) - 1
         before, after = np.maximum(num_past - 1, 0), np.minimum(num_past, last)
         ranks = np.arange(self.times.shape[1])
@@ -97,20 +98,20 @@ class Traffic:
         return self.ring.ways.on_links(n0 + part * (n1 - n0))
 
     def _num_past(self, time: float) -> Ints:
-        """Return how many moments of each rank are not after a time [s]."""
+        """Return the number of each rank's sample times that are not after `time` [s]."""
         first, last = self._range
         begin, end = last.searchsorted(time, "right"), first.searchsorted(time, "right")
         return begin + np.count_nonzero(self.times[begin:end] <= time, axis=0)  # type: ignore[no-any-return]
 
     @cached_property
     def _range(self) -> tuple[Floats, Floats]:
-        """Where each moment comes first, and last [s]."""
+        """The minimum and maximum of each sample time over all ranks [s]."""
         return self.times.min(axis=1), self.times.max(axis=1)
 
 
 @dataclass(frozen=True)
 class Course:
-    """When each rank of a ring is done [s], and for how long it sent, or waited for what was on its way [s]."""
+    """Each rank's finish time [s], its time spent sending or waiting for messages in flight [s], and the traffic."""
 
     ends: Floats
     transfer: Floats
@@ -118,9 +119,9 @@ class Course:
 
 
 class Ring:
-    """A ring all-reduce of vectors of one size, given the size of the message that carries each chunk [bit].
+    """A ring all-reduce of vectors of a fixed size; `nbits` is the size of the message for each chunk [bit].
 
-    `total` is what becomes of links by it (see `Ways.on_links`).
+    `total` holds the link counters of one whole all-reduce (see `Ways.on_links`).
     """
 
     def __init__(self, ways: Ways, nbits: Floats) -> None:
@@ -129,7 +130,7 @@ class Ring:
         width = math.ceil(num_phases / MAX_SPANS)
         edges = np.minimum(np.arange(0, num_phases + width, width), num_phases)
         self._spans = np.diff(edges).tolist()
-        self._phases = np.repeat(edges, 2)[1:-1]  # how many messages a rank has sent at each moment that is told apart
+        self._phases = np.repeat(edges, 2)[1:-1]  # messages sent per rank at each sample time
         self._sums, self._ranks = np.cumsum(np.tile(nbits, 3)), np.arange(2 * len(nbits), 3 * len(nbits))
         self.total = ways.on_links(self.sent(np.full(len(nbits), -1)))
         self._delay, pace = _with_last(ways.delay), _with_last(ways.pace)
@@ -138,12 +139,12 @@ class Ring:
         self._windows, self._pace = windows[::-1], None if ways.are_alike else pace
 
     def sent(self, moments: Ints) -> Floats:
-        """Return what each rank has sent at a moment of its own, given by its place among those told apart [bit]."""
+        """Return the bits that each rank has sent by one of its sample times, given by index."""
         sent: Floats = self._sums[self._ranks] - self._sums[self._ranks - self._phases[moments]]
         return sent
 
     def course(self, starts: Floats) -> Course:
-        """Find out how it goes, given when each rank begins [s]."""
+        """Compute the timing of the all-reduce from each rank's start time [s]."""
         gaps, lengths = np.zeros(self._num), self._lengths()
         times, start = np.empty((2 * len(self._spans), self._num + 1)), _with_last(starts)
         before, after = start[:-1], start[1:]
@@ -155,12 +156,12 @@ class Ring:
                 gaps += np.maximum(before - own, 0.0)
                 np.maximum(own, others, out=after)
                 start[0] = start[-1]
-                begin = end  # noqa: PLW2901 - only the first of some phases has a moment of its own
+                begin = end  # noqa: PLW2901 - only the first phase of a span has its own sample time
         ends = after.copy()
         return Course(ends, ends - starts - gaps, Traffic(self, float(starts.min()), times[:, 1:]))
 
     def phases(self, starts: Floats) -> Iterator[tuple[Floats, Floats]]:
-        """Yield when each rank begins to pass on a chunk, and when that has arrived [s], phase by phase."""
+        """Yield, for each phase, the times at which each rank starts sending a chunk and that chunk arrives [s]."""
         start = _with_last(starts)
         for length in itertools.islice(self._lengths(), 2 * (self._num - 1)):
             end = start + self._delay + length
@@ -168,27 +169,23 @@ class Ring:
             start = _with_last(np.maximum(end[1:], end[:-1]))
 
     def _lengths(self) -> Iterator[Floats]:
-        """Return for each phase how long the bits of the message of the last rank, and then of each, take [s]."""
+        """Return each phase's transmission times [s]: that of the last rank's message, then those of all ranks."""
         rows = itertools.chain.from_iterable(itertools.repeat(self._windows))
         return rows if self._pace is None else map(self._pace.__mul__, rows)
 
 
 def _with_last(vector: Floats) -> Floats:
-    """Return a vector with its last element before its first, too: before the first rank stands the last one."""
+    """Prepend a vector's last element, because the last rank is the predecessor of the first."""
     return np.concatenate([vector[-1:], vector])
 
 
 def _sum(vectors: Sequence[Any]) -> Any:
-    num, starts = len(vectors), offsets(vectors[0].shape[0], len(vectors))
-    return _sum_by_chunk(list(vectors), np.repeat(np.arange(num, dtype=np.int32), np.diff(starts)))
-
-
-def _sum_along_the_ring(vectors: Sequence[Any], chunk: Any) -> Any:
-    """Sum chunk c, to which an element belongs, from rank c on along the ring, as its messages would."""
-    import jax
-    import jax.numpy as jnp
-
-    stacked, element = jnp.stack(vectors), jnp.arange(len(chunk))
+    """Sum each element in ring order, starting at the rank with its chunk's index, as the messages would."""
+    if len(vectors[0]) >= 2**31:  # too long for jax's indices; such a model is simulated without values
+        return sum(vectors[1:], vectors[0])
+    stacked, element = jnp.stack(vectors), jnp.arange(len(vectors[0]))
+    ends = np.array(offsets(len(element), len(vectors))[1:], np.int32)
+    chunk = jnp.searchsorted(ends, element, side="right", method="scan_unrolled")
 
     def add(distance: Any, total: Any) -> Any:
         return stacked[(chunk + distance) % len(vectors), element] + total
@@ -196,7 +193,5 @@ def _sum_along_the_ring(vectors: Sequence[Any], chunk: Any) -> Any:
     return jax.lax.fori_loop(1, len(vectors), add, stacked[chunk, element])
 
 
-_sum_by_chunk = lazy_jit(_sum_along_the_ring)
-
-SUM = Kernel("ring_sum", _sum)
-"""`(vectors of all ranks) -> vector`: the sum that a ring all-reduce ends with, bit for bit."""
+SUM = Kernel("ring_sum", lazy_jit(_sum))
+"""`(vectors of all ranks) -> vector`: the result of a ring all-reduce, bit for bit."""

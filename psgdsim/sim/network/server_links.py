@@ -1,4 +1,4 @@
-"""The links between a server and its workers, where one stops all messages of a direction; they meet nowhere else."""
+"""The links between a server and its workers, if each direction has one bottleneck and no other contention."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from psgdsim.network_model import NetworkModel
+from psgdsim.core.network_model import NetworkModel
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.network.carriers import FlowCarrier, OnArrival
@@ -21,25 +21,25 @@ from psgdsim.topologies.base import Topology
 
 
 class SharedLink(ProcessorSharing[int]):
-    """One direction of a server's link; each worker has one message there at most.
+    """One direction of a server's link, with at most one message per worker.
 
-    No message goes at a higher rate than `ceiling` [bit/s].
+    The rate of each message is at most `ceiling` [bit/s].
     """
 
     def __init__(self, capacity: float, ceiling: float, num_workers: int) -> None:
         super().__init__()
         self._capacity, self._ceiling = capacity, ceiling
-        self._size = array("d", [0.0]) * num_workers  # of a message that is under way
-        self._total = array("d", [0.0]) * num_workers  # bits of messages that are through
+        self._size = array("d", [0.0]) * num_workers  # bits of the message in flight
+        self._total = array("d", [0.0]) * num_workers  # bits of finished messages
 
     def enter(self, worker: int, nbits: float, now: float) -> None:
-        """Let a worker's message in."""
+        """Add a worker's message."""
         super().enter(worker, nbits, now)
         self._size[worker] = nbits
         self.set_rate(min(self._ceiling, self._capacity / len(self)), now)
 
     def finish(self) -> int:
-        """Let out the message that is through at `next_finish`, and return whose it is."""
+        """Remove the message that finishes at `next_finish`, and return its worker."""
         now = self.next_finish
         worker = super().finish()
         self._total[worker] += self._size[worker]
@@ -47,7 +47,7 @@ class SharedLink(ProcessorSharing[int]):
         return worker
 
     def carried(self, now: float) -> Floats:
-        """Return what the messages of each worker have carried until now [bit]."""
+        """Return the bits that each worker's messages have carried up to `now`."""
         carried, workers = np.array(self._total), np.array(list(self._ends), int)
         size = np.array(self._size)[workers]
         left = np.array(list(self._ends.values())) - self._carried - self.rate * (now - self._since)
@@ -57,10 +57,10 @@ class SharedLink(ProcessorSharing[int]):
 
 @dataclass(frozen=True)
 class Direction:
-    """The ways from all workers to a server, or back.
+    """The routes from all workers to a server, or back.
 
-    Each message waits for `delay` before it enters [s], and crosses links of its worker's `own`, a row each, and some
-    that are `common` to all. `link` is what stops them.
+    Each message enters after `delay` [s]. It crosses its worker's private links (one row of `own` per worker) and the
+    `common` links. `link` models the bottleneck.
     """
 
     delay: float
@@ -76,7 +76,7 @@ class Direction:
 
     @staticmethod
     def of(topology: Topology, ways: Sequence[tuple[int, int]]) -> Direction | None:
-        """Return a direction, given the hosts between which messages go; None if not all go at one rate there."""
+        """Return the direction for these (src, dst) host pairs, or None if their messages would differ in rate."""
         routes = [topology.route(*way) for way in ways]
         num = len(routes)
         counts = np.zeros(len(topology.links), int)
@@ -89,7 +89,7 @@ class Direction:
         if any(len(set(route)) < len(route) for route in routes) or crossed != list(map(len, routes)):
             return None  # a route crosses a link twice, or shares one with some of the others
         if len(num_own) > 1 or (num_own == {0} and num > 1):
-            return None  # or is another's
+            return None  # or two routes are identical
         delays = {topology.latency(route) for route in routes}
         capacity = min((topology.links[link].bandwidth for link in common), default=math.inf)
         ceilings = {topology.bandwidth(each) for each in own}
@@ -102,9 +102,9 @@ class Direction:
 
 
 class ServerLinks:
-    """Both directions, and what they do to the links of a network.
+    """Both directions between a server and its workers, and their link counters.
 
-    By `now` everything has happened [s].
+    `now` is the time up to which all events have been processed [s].
     """
 
     def __init__(self, topology: Topology, model: NetworkModel, up: Direction, down: Direction) -> None:
@@ -115,7 +115,7 @@ class ServerLinks:
 
     @staticmethod
     def of(experiment: Experiment, topology: Topology) -> ServerLinks | None:
-        """Return those of an experiment with an asynchronous server; None if messages may meet in other ways."""
+        """Return the server links of an asynchronous server experiment, or None if messages may contend elsewhere."""
         model, num_workers = experiment.scenario.network, experiment.world_size
         if experiment.strategy.as_they_come is None or experiment.faults or experiment.changes:
             return None
@@ -130,11 +130,11 @@ class ServerLinks:
         return ServerLinks(topology, model, up, down) if are_apart else None
 
     def way(self, route: tuple[int, ...]) -> tuple[SharedLink, int]:
-        """Return what stops the messages on a route, and whose they are."""
+        """Return the bottleneck of a route, and the worker that uses the route."""
         return self._ways[route]
 
     def counters(self, now: float) -> Floats:
-        """Return for each link the bits that it has carried until now, and how long it would have been busy [s]."""
+        """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`."""
         nbits = np.zeros(len(self._bandwidth))
         for each in (self.up, self.down):
             by_worker = each.link.carried(now)
@@ -144,9 +144,10 @@ class ServerLinks:
 
 
 class ServerCarrier(FlowCarrier):
-    """What `FluidCarrier` does, in the very arithmetic of `async_server`.
+    """The equivalent of `FluidCarrier`, with exactly the floating-point arithmetic of `async_server`.
 
-    Which of many workers comes first may hang on the last bit of a time, and all that follows hangs on that.
+    The order in which workers arrive can depend on the last bit of a time, and the rest of the run depends on that
+    order.
     """
 
     def __init__(
@@ -155,7 +156,7 @@ class ServerCarrier(FlowCarrier):
         super().__init__(env, (), (), on_arrival, occupancy)
         self._clock, self._links = env, links
         self._under_way: dict[SharedLink, dict[int, Flow]] = {links.up.link: {}, links.down.link: {}}
-        self._due = dict.fromkeys(self._under_way, math.inf)  # when somebody looks whether a message is through
+        self._due = dict.fromkeys(self._under_way, math.inf)  # the time of each link's next wake-up
 
     def _admit(self, message: Flow) -> None:
         link, worker = self._links.way(message.path.route)
@@ -167,7 +168,7 @@ class ServerCarrier(FlowCarrier):
         self._wait(link)
 
     def _wait(self, link: SharedLink) -> None:
-        """Look again when the next message is through, as it seems now."""
+        """Schedule a wake-up for the current estimate of the next finish time."""
         time = link.next_finish
         if time < self._due[link]:
             self._due[link] = time
@@ -180,7 +181,7 @@ class ServerCarrier(FlowCarrier):
             self._wait(link)
 
     def _let_out(self, link: SharedLink) -> None:
-        """Hand over the messages that are through by now."""
+        """Deliver the messages that have finished by now."""
         while link.next_finish <= self.env.now:
             message = self._under_way[link].pop(link.finish())
             if self.occupancy is not None:
@@ -188,11 +189,11 @@ class ServerCarrier(FlowCarrier):
             self.on_arrival(message)
 
     def give_up(self, message: Flow) -> None:
-        """Refuse: where messages are lost, `FluidCarrier` carries them."""
+        """Not supported: runs that can lose messages use `FluidCarrier`."""
         raise NotImplementedError
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:
-        """Refuse, likewise."""
+        """Not supported: runs with link changes use `FluidCarrier`."""
         raise NotImplementedError
 
     def usage(self, now: float) -> Floats:

@@ -1,4 +1,4 @@
-"""Store and forward: each link carries one message after the other, whole."""
+"""Store and forward: each link carries one whole message at a time."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from typing import Any
 import numpy as np
 import simpy
 
+from psgdsim.base.units import horizon
 from psgdsim.sim.network.carriers import Carrier
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.max_min import Floats
-from psgdsim.units import horizon
 
 
 class _Copy:
-    """A message, or one copy of a multicast, at one link of its way: a place in `message.path.hops`."""
+    """A message, or one copy of a multicast, at one link of its route; `hop` indexes `message.path.hops`."""
 
     __slots__ = ("hop", "message")
 
@@ -25,7 +25,7 @@ class _Copy:
 
 
 class _Queue:
-    """What waits for a link; the first is on it."""
+    """The FIFO queue of a link; the first message is being transmitted."""
 
     def __init__(self, carrier: StoreAndForward, link: int) -> None:
         self._carrier, self._env = carrier, carrier.env
@@ -37,7 +37,7 @@ class _Queue:
         self._carried = self._busy = 0.0
 
     def join(self, copy: _Copy) -> None:
-        """Wait for the link, behind those that came before."""
+        """Append a message to the queue."""
         self._waiting.append(copy)
         if self._occupancy is not None:
             self._occupancy.enter(self._links, self._env.now)
@@ -45,7 +45,7 @@ class _Queue:
             self._begin()
 
     def _begin(self) -> None:
-        """Put the first on the link."""
+        """Start transmitting the first message."""
         if self._waiting:
             self._left, self._since = self._waiting[0].message.nbits, self._env.now
             self._set_timer()
@@ -69,13 +69,13 @@ class _Queue:
         self._carrier.forward(copy)
 
     def _settle(self, nbits: float) -> None:
-        """Count bits that the link has carried of the message on it."""
+        """Count `nbits` of the current message as carried."""
         self._carried += nbits
         self._busy += self._env.now - self._since if nbits else 0.0
         self._left, self._since = self._left - nbits, self._env.now
 
     def _done(self, now: float) -> float:
-        """Return the bits carried since the last time anything changed."""
+        """Return the bits carried since the last change."""
         elapsed = now - self._since
         return min(self._left, self._bandwidth * elapsed) if self._waiting and elapsed else 0.0
 
@@ -85,7 +85,7 @@ class _Queue:
         return self._carried + done, self._busy + (now - self._since if done else 0.0)
 
     def change(self, bandwidth: float) -> None:
-        """Go on at another bandwidth; what is through by now, but for rounding, holds nobody up."""
+        """Change the bandwidth; a message that has finished up to rounding error completes now."""
         now = self._env.now
         is_through = self._done(horizon(now)) == self._left
         self._settle(self._left if is_through else self._done(now))
@@ -94,7 +94,7 @@ class _Queue:
             self._set_timer()
 
     def drop(self, message: Flow) -> None:
-        """Take a message out, and go on with the next if it was on the link."""
+        """Remove a message; if it was being transmitted, start the next one."""
         kept = deque(copy for copy in self._waiting if copy.message is not message)
         num = len(self._waiting) - len(kept)
         if not num:
@@ -112,14 +112,14 @@ class _Queue:
 
 @dataclass(eq=False)
 class StoreAndForward(Carrier):
-    """A link carries whole messages in the order in which they come, then they need its latency to the next link."""
+    """A carrier whose links transmit whole messages in FIFO order; each then takes the link's latency to propagate."""
 
     def __post_init__(self) -> None:
         self._queues = [_Queue(self, link) for link in range(len(self.bandwidth))]
-        self._num_ends: dict[Flow, int] = {}  # that a message has not reached yet
+        self._num_ends: dict[Flow, int] = {}  # destinations that each message has not reached yet
 
     def start(self, message: Flow) -> None:
-        """Queue a message at the first link of each branch of its way."""
+        """Queue a message at the first link of each branch of its route."""
         self._num_ends[message] = sum(not hop.after for hop in message.path.hops)
         if not message.path.hops:
             self.env.timeout(message.path.delay, message).callbacks.append(lambda timer: self._finish(timer.value))
@@ -128,7 +128,7 @@ class StoreAndForward(Carrier):
                 self._queues[hop.link].join(_Copy(message, i))
 
     def forward(self, copy: _Copy) -> None:
-        """Let a message that has left a link propagate to the next ones."""
+        """Propagate a message that has left a link to the next links."""
         hop = copy.message.path.hops[copy.hop]
         self.env.timeout(self.latency[hop.link], copy).callbacks.append(self._reach)
 
@@ -151,14 +151,14 @@ class StoreAndForward(Carrier):
             self.on_arrival(message)
 
     def give_up(self, message: Flow) -> None:
-        """Take a message out of all queues."""
+        """Remove a message from all queues."""
         message.is_given_up = True
         self._num_ends.pop(message, None)
         for hop in message.path.hops:
             self._queues[hop.link].drop(message)
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:
-        """Go on at another bandwidth, in the middle of a message if need be; 0 stops the link."""
+        """Change a link's bandwidth, even in the middle of a message; 0 stalls the link."""
         self._queues[link].change(bandwidth)
 
     def usage(self, now: float) -> Floats:

@@ -1,8 +1,8 @@
-"""Messages between ranks, and who can still reach whom.
+"""Messages between ranks, and which ranks can still reach each other.
 
-A rank that has lost another one is told so by every `send` to it and every `recv` from it, by the rules of real mode:
-what has arrived may still be received; those that receive from any rank are told of each loss once; a multicast that
-the network copies reaches those that are left.
+After a rank has lost a peer, every `send` to that peer and every `recv` from it fails, by the same rules as in real
+mode: messages that have already arrived can still be received; a receive from any rank reports each loss once; and a
+multicast that the network copies reaches the remaining ranks.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 import simpy
 
-from psgdsim.errors import PeerLost
-from psgdsim.node import Message
+from psgdsim.base.errors import PeerLost
+from psgdsim.core.node import Message
 from psgdsim.sim.network.network import Delivery, Network
 from psgdsim.sim.network.virtual_links import RELAY
 from psgdsim.topologies.base import Topology
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 
 
 class Transfer:
-    """A message under way; its event fires when it has arrived, and fails if the rank that it is for is lost.
+    """A message in flight; its event fires on arrival, and fails if the destination rank is lost.
 
-    Of one that is for several, or for the relay to copy, nobody minds a receiver that is gone.
+    A multicast, or a message for the relay to copy, ignores lost receivers.
     """
 
     __slots__ = ("copies_to", "delivery", "dsts", "event", "is_group", "is_over", "message", "nbytes", "src", "start")
@@ -47,15 +47,15 @@ class Transfer:
         self.src, self.dsts, self.message, self.nbytes, self.start = src, list(dsts), message, nbytes, start
         self.event, self.is_group = event, is_group
         self.delivery: Delivery | None = None
-        self.copies_to: list[int] = []  # who gets a copy once it has arrived at the relay
+        self.copies_to: list[int] = []  # the ranks that get a copy once it has reached the relay
         self.is_over = False
 
 
 class Transport:
-    """Carry messages from rank to rank.
+    """The transport of messages from rank to rank.
 
-    `deliver` takes each message that has arrived, and `delay` says what comes on top of the network's own time. For
-    each rank, `lost` has the ranks that it has lost, and why.
+    `deliver` is called with each message that arrives, and `delay` gives the delay in addition to the network's own
+    time. `lost` maps each rank to the peers that it has lost, and the causes.
     """
 
     def __init__(
@@ -75,12 +75,12 @@ class Transport:
 
     @property
     def is_busy(self) -> bool:
-        """Whether any message is under way."""
+        """Whether any message is in flight."""
         return bool(self._under_way) or self._num_others > 0
 
     @contextmanager
     def busy(self) -> Iterator[None]:
-        """Hold that a message is under way that is none of these here, for the length of a block."""
+        """Count a message that bypasses this transport as in flight for the duration of a `with` block."""
         self._num_others += 1
         try:
             yield
@@ -125,7 +125,7 @@ class Transport:
         return begin
 
     def _routes(self, transfer: Transfer, ends: Sequence[int]) -> Topology:
-        """Return the network with the routes that a message takes."""
+        """Return the topology whose routes a message takes."""
         if self._delay is None:
             return self._topology
         return self._delay.topology(transfer.src, ends, transfer.nbytes)
@@ -138,7 +138,7 @@ class Transport:
         self._start(copy, lambda: self._network.carry(route, nbytes), (dst,))
 
     def _start(self, transfer: Transfer, begin: Callable[[], Delivery], ends: Sequence[int]) -> simpy.Event:
-        """Put a message on the network, later if something delays it."""
+        """Put a message on the network after its extra delay, if any."""
         self._take(transfer)
         delays = [self._delay(transfer.src, end, transfer.nbytes) for end in ends] if self._delay is not None else []
         self._after(max(delays, default=0.0), transfer, begin)
@@ -162,7 +162,7 @@ class Transport:
             return self._topology.relay_route(dst, False)
         return self._topology.relay_route(src, True) if dst == RELAY else self._topology.route(src, dst)
 
-    # --- on its way -------------------------------------------------------------------------------------------
+    # --- in flight --------------------------------------------------------------------------------------------
 
     def _take(self, transfer: Transfer) -> None:
         self._under_way[transfer] = None
@@ -188,7 +188,7 @@ class Transport:
             self._deliver(dst, message)
 
     def _give_up(self, transfer: Transfer, error: PeerLost | None) -> None:
-        """Take a message off the network; its sender sees the error, or nothing."""
+        """Cancel a message; its sender gets `error`, or no error if that is None."""
         transfer.is_over = True
         del self._under_way[transfer]
         for dst in transfer.dsts:
@@ -202,14 +202,14 @@ class Transport:
             transfer.event.fail(error)
             transfer.event.defused = True
 
-    # --- ranks come and go ------------------------------------------------------------------------------------
+    # --- failures and restarts --------------------------------------------------------------------------------
 
     def lost_by(self, rank: int) -> dict[int, str]:
         """Return the ranks that a rank has lost, and why."""
         return self.lost.get(rank, {})
 
     def crash(self, rank: int, cause: str) -> None:
-        """Lose what is on its way from or to a rank that is no more, and let all others know."""
+        """Drop the messages in flight from or to a crashed rank, and notify all other ranks."""
         for transfer in list(self._under_way):
             if transfer.src == rank and not transfer.event.triggered:
                 self._give_up(transfer, None)
@@ -222,7 +222,7 @@ class Transport:
                 self._lose(node.rank, rank, cause)
 
     def part(self, causes: Mapping[tuple[int, int], str]) -> None:
-        """Let ranks lose each other, and what is on its way between them; for each pair, the lower first, why."""
+        """Disconnect pairs of ranks and drop the messages between them; `causes` is keyed by (lower, higher) rank."""
         between: dict[tuple[int, int], list[tuple[Transfer, int]]] = defaultdict(list)
         for transfer in self._under_way:
             for dst in transfer.dsts:
@@ -236,14 +236,14 @@ class Transport:
             self._lose(other, rank, cause)
 
     def strand(self, rank: int, cause: str) -> None:
-        """Give up what a rank was sending to a relay that it cannot reach."""
+        """Cancel a rank's uploads to a relay that it cannot reach."""
         for transfer in list(self._under_way):
             if transfer.src == rank and transfer.is_group and not (transfer.dsts or transfer.event.triggered):
                 peer = next(iter(self.lost_by(rank)), rank)
                 self._give_up(transfer, PeerLost(rank, peer, cause))
 
     def _drop_receiver(self, transfer: Transfer, rank: int, cause: str, *, is_stuck: bool = False) -> None:
-        """Take a receiver off a message; the message itself, if nobody is left or it is stuck because of that one."""
+        """Remove a receiver from a message; cancel the message if none remain, or resend it if it was stuck."""
         if transfer.event.triggered or (transfer.is_group and len(transfer.dsts) > 1):
             transfer.dsts.remove(rank)
             self._nodes[rank].log.leave("transfer")
@@ -260,7 +260,7 @@ class Transport:
             self._nodes[rank].lose(peer, cause)
 
     def restart(self, rank: int) -> None:
-        """Let a rank that is up again reach all others that are up, and the other way round."""
+        """Reconnect a restarted rank with all other ranks that are up."""
         self.lost[rank] = {}
         for node in self._nodes:
             if not node.is_up:

@@ -1,8 +1,8 @@
-"""Virtual links: they limit or stop what passes between certain hosts, besides the cables in between.
+"""Virtual links: extra links on the routes between certain hosts, which limit or block their traffic.
 
-A partition cannot be had by cutting cables alone: hosts on one side of it may need the very cables that must not carry
-anything to the other side. And a connection whose rate TCP limits has that limit for itself. Both are
-links on routes that no cable stands for.
+Cutting cables alone cannot model a partition, because hosts on one side may need the same cables that must not carry
+traffic to the other side. Likewise, a TCP rate limit applies to a single connection. Both are modelled as links that
+correspond to no cable.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ class VirtualTopology:
     Args:
         bare: the network without them.
         topology: the network with virtual links on its routes; they come after its own links.
-        unlimited: the same links, but routes without the virtual links that limit the rate of TCP.
-        of_fault: the virtual links that a fault shuts, by its number.
+        unlimited: the same links, with routes that omit the virtual links for TCP rate limits.
+        of_fault: the virtual links that each fault takes down, by fault index.
     """
 
     bare: Topology
@@ -58,7 +58,7 @@ def _is_partition(fault: Fault) -> bool:
 
 
 def ways(topology: Topology) -> Iterator[tuple[Ends, tuple[int, ...]]]:
-    """Yield the ends of every route, and the links that it crosses; those to and from the relay, too."""
+    """Yield the ends and the links of every route, including the routes to and from the relay."""
     hosts = range(len(topology.hosts))
     for src in hosts:
         for dst in hosts:
@@ -81,12 +81,12 @@ class _Builder:
         self.limits: list[Rule] = []
 
     def _add(self, name: str, bandwidth: float = math.inf) -> int:
-        # A virtual link has no ends: it leads from where a message is to where it is.
+        # A virtual link has no endpoints, because it does not move a message between nodes.
         self._links.append(Link(name, bandwidth, 0.0))
         return len(self._bare.links) + len(self._links) - 1
 
     def add_sides(self, fault: Fault) -> tuple[int, ...]:
-        """Put a link on the way out of each host on one side, and one on its way in; the relay is on the other."""
+        """Add an outgoing and an incoming link for each host on one side of a partition; the relay is on the other."""
         inside = dict.fromkeys(self._bare.host_of(rank) for rank in fault.ranks or ())
         out_of = {host: self._add(f"{self._bare.hosts[host]}.cut.out") for host in inside}
         into = {host: self._add(f"{self._bare.hosts[host]}.cut.in") for host in inside}
@@ -100,7 +100,7 @@ class _Builder:
         return (*out_of.values(), *into.values())
 
     def add_limits(self, index: int, loss: Loss) -> None:
-        """Put a link of the highest rate that TCP reaches between two hosts on each route that loses segments."""
+        """Add a link to each lossy route, with the highest rate that TCP reaches between its two hosts."""
         bare = self._bare
         lossy, between = frozenset(links_matching("links", loss.links, bare)), {}
         for ends, route in ways(bare):
@@ -112,7 +112,7 @@ class _Builder:
         self.limits.append(lambda src, dst: between.get((src, dst), ()))
 
     def topology(self, rules: Sequence[Rule]) -> Topology:
-        """Return the network with the virtual links of some rules on its routes."""
+        """Return the topology with the virtual links of the given rules on its routes."""
         bare = self._bare
         if not rules:
             return bare

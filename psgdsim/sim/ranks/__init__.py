@@ -1,1 +1,1 @@
-"""Ranks in virtual time: what their programs await, one by one or all workers as one program."""
+"""Simulated ranks: the operations that programs await, per rank or for all workers as one program."""

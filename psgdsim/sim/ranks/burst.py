@@ -1,4 +1,4 @@
-"""Messages between one rank and all of those that run as one program, each when its rank is there."""
+"""Messages between one rank and all ranks that run as one program, each sent at its own rank's time."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from typing import Any
 
 import numpy as np
 
-from psgdsim.per_rank import Parted
+from psgdsim.base.per_rank import Parted
 from psgdsim.sim.clock import Clock, Signal
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.network.network import Network
 
 
 class Burst:
-    """One message of each of many ranks, or to each of them.
+    """One message from, or to, each of many ranks.
 
-    `start` is told how many set out, and `arrive` how many arrive, whenever some do. At `ends` each has arrived [s],
-    and `over` fires when the last one has.
+    `start` and `arrive` are called with the number of messages whenever some depart or arrive. `ends` holds each
+    message's arrival time [s], and `over` fires when the last one has arrived.
     """
 
     def __init__(

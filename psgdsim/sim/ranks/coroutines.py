@@ -1,4 +1,4 @@
-"""Run coroutines on SimPy's events, and bring them their messages in order.
+"""Run coroutines on SimPy's events, and deliver their messages in order.
 
 A program awaits `wait(event)`, which yields the event to the runner here; the runner resumes the program
 when the event fires. SimPy's own `Process` would do for the plain case, but it rebuilds the exceptions of failed
@@ -15,12 +15,12 @@ from typing import Any
 
 import simpy
 
-from psgdsim.errors import ProgramError
-from psgdsim.mailbox import Mailbox
-from psgdsim.node import Message, snapshot
+from psgdsim.base.errors import ProgramError
+from psgdsim.core.mailbox import Mailbox
+from psgdsim.core.node import Message, snapshot
 
 MAX_CLOSINGS = 100
-"""How many awaits in `finally` blocks are cut short before a coroutine counts as one that cannot be cancelled."""
+"""The number of awaits in `finally` blocks that are aborted before a coroutine counts as uncancellable."""
 
 
 @types.coroutine
@@ -30,10 +30,10 @@ def wait(event: simpy.Event) -> Generator[simpy.Event, Any, Any]:
 
 
 class Running:
-    """A coroutine under way; its first step happens within the constructor.
+    """A running coroutine; the constructor runs it up to its first suspension.
 
-    `on_end` is called once, with this object, when it has returned, failed or been cancelled: then there is a `result`
-    or an `error`.
+    `on_end` is called once, with this object, when the coroutine has returned, failed or been cancelled. `result` and
+    `error` are set by then.
     """
 
     __slots__ = (
@@ -56,7 +56,7 @@ class Running:
         self._step(coroutine.send, None)
 
     def _resume(self, event: simpy.Event) -> None:
-        if self.is_done:  # another coroutine that the same event woke before has cancelled this one
+        if self.is_done:  # cancelled by another coroutine that the same event woke first
             event.defused = True
             return
         self._waits_for = None
@@ -74,7 +74,7 @@ class Running:
                 event = self._coroutine.throw(self._foreign(event))
         except StopIteration as stop:
             self._end(stop.value, None)
-        except Exception as error:  # whatever a program raises is its result
+        except Exception as error:  # any exception from a program becomes its outcome
             self._end(None, error)
         else:
             if self._must_end:
@@ -84,26 +84,27 @@ class Running:
 
     def _wait_for(self, event: simpy.Event) -> None:
         self._waits_for, self._callback = event, self._resume
-        if event.callbacks is None:  # it fired before: resume at this instant, after what is due already
+        if event.callbacks is None:  # already fired: resume now, after the events that are already due
             self._waits_for, self._callback = self._env.timeout(0), lambda _: self._resume(event)
         self._waits_for.callbacks.append(self._callback)
 
     def _end(self, result: Any, error: BaseException | None) -> None:
         self.result, self.error, self.is_done = result, error, True
         on_end = self._on_end
-        # These lead back to this object; whatever the coroutine has held must not wait for the garbage collector.
+        # Break reference cycles, so that the coroutine's objects are freed without the garbage collector.
         del self._on_end, self._callback, self._coroutine
         on_end(self)
 
     def cancel(self) -> None:
-        """End it now, at the place where it waits; its `finally` blocks run. Nothing happens if it has ended.
+        """Cancel the coroutine at its current `await` and run its `finally` blocks; do nothing if it has ended.
 
-        What a `finally` block awaits is cut short, too, and takes no time. What one raises is the coroutine's error.
+        Awaits in `finally` blocks are also aborted and take no time. An exception raised there becomes the coroutine's
+        error.
         """
         if self.is_done:
             return
         coroutine: Any = self._coroutine
-        if coroutine.cr_running:  # it cancels itself, or what it is a part of
+        if coroutine.cr_running:  # it is cancelling itself or its parent
             self._must_end = True
             return
         if self._waits_for is not None and self._waits_for.callbacks is not None:
@@ -121,13 +122,13 @@ class Running:
             try:
                 coroutine.close()
             except Exception as error:
-                if coroutine.cr_frame is None:  # it has ended: with this error
+                if coroutine.cr_frame is None:  # it has ended with this error
                     return error
             else:
                 return None
         code = coroutine.cr_code
         return ProgramError(
-            f"{code.co_filename}:{code.co_firstlineno}: program {code.co_qualname!r} cannot be cancelled: it goes on "
+            f"{code.co_filename}:{code.co_firstlineno}: program {code.co_qualname!r} cannot be cancelled: it keeps "
             f"awaiting; let GeneratorExit and CancelledError pass"
         )
 
@@ -172,7 +173,7 @@ async def gather(env: simpy.Environment, coroutines: Sequence[Coroutine[Any, Any
 class SimJob:
     """A coroutine that a program spawned (see `node.Job`).
 
-    It is among `siblings` until it has ended; `fail` is told of an error that nobody waits for.
+    The job stays in `siblings` until it ends. `fail` is called with its error if no coroutine is waiting for it.
     """
 
     def __init__(
@@ -196,12 +197,12 @@ class SimJob:
         self._tell()
 
     def _tell(self) -> None:
-        """See to it that an error gets lost in no case."""
+        """Report the job's error if no coroutine is waiting for it, so that it is never lost."""
         if self._unheard is not None and not self._num_waiters:
             self._fail(self._unheard)
 
     def cancel(self) -> None:
-        """Stop it where it waits."""
+        """Cancel the job at its current `await`."""
         self._running.cancel()
 
     async def wait(self) -> Any:
@@ -230,9 +231,9 @@ class _Due:
 
 
 class OrderedMailbox(Mailbox):
-    """A mailbox whose messages of one sender come in the order in which they were sent, as over one TCP connection.
+    """A mailbox that delivers each sender's messages in the order they were sent, like one TCP connection.
 
-    The network lets a small message overtake a large one; here it waits for it.
+    The network lets a small message overtake a large one; the mailbox holds it back until the large one arrives.
     """
 
     def __init__(self) -> None:
@@ -241,9 +242,9 @@ class OrderedMailbox(Mailbox):
         self._dues: dict[int, _Due] = {}
 
     def expect(self, message: Message, stream: Hashable, *, is_shared: bool = False) -> None:
-        """Take note that a message has been sent off, after all before it in that stream of its sender.
+        """Record that a message has been sent, after all earlier ones in the same stream of its sender.
 
-        If it is shared, others receive the same object.
+        `is_shared` means that other ranks receive the same object.
         """
         queue = self._streams.get((message.src, stream))
         if queue is None:
@@ -252,7 +253,7 @@ class OrderedMailbox(Mailbox):
         queue.append(due)
 
     def put(self, message: Message) -> None:
-        """Deliver a message, in containers of its own, and what has waited for it; or let it wait for others."""
+        """Deliver a message in new containers, and any that waited for it; or hold it until earlier ones arrive."""
         due = self._dues.get(id(message))
         if due is None:
             super().put(_copy(message))
@@ -264,7 +265,7 @@ class OrderedMailbox(Mailbox):
             super().put(_copy(first.message) if first.is_shared else first.message)
 
     def forget(self, src: int) -> None:
-        """Expect nothing more of a rank that is gone; what waits behind a message that was lost is lost with it."""
+        """Drop the pending messages of a lost rank, including those held back behind a lost message."""
         for key in [key for key in self._streams if key[0] == src]:
             for due in self._streams.pop(key):
                 del self._dues[id(due.message)]

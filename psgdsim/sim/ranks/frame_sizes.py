@@ -1,15 +1,15 @@
-"""How large frames are; found out once for payloads that look alike."""
+"""Frame sizes, computed once for payloads with the same structure, shapes and dtypes."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from psgdsim import wire
+from psgdsim.core import wire
 from psgdsim.sim.values import Value
 
 
 class FrameSizes:
-    """Remember the sizes of frames."""
+    """A cache of frame sizes."""
 
     def __init__(self) -> None:
         from jax.tree_util import tree_flatten
@@ -18,13 +18,17 @@ class FrameSizes:
         self._known: dict[Any, tuple[int, int]] = {}
 
     def of(self, payload: Any) -> tuple[int, int]:
-        """Return the size of a payload's frame and of the tensors in it [byte]; no frame depends on a number's value.
+        """Return the size of a payload's frame and of the tensors in it [byte]; neither depends on the values.
 
         Raises:
-            CodecError: no frame can carry it.
+            CodecError: the payload cannot be serialized.
         """
-        leaves, tree = self._flatten(payload)
-        key = (tree, *[leaf.code if isinstance(leaf, Value) else type(leaf) for leaf in leaves])
+        key: Any
+        if isinstance(payload, Value):  # the messages of collectives
+            leaves, key = [payload], payload.code
+        else:
+            leaves, tree = self._flatten(payload)
+            key = (tree, *[leaf.code if isinstance(leaf, Value) else type(leaf) for leaf in leaves])
         sizes = self._known.get(key)
         if sizes is None:
             sizes = wire.nbytes(payload), wire.tensor_nbytes(payload)

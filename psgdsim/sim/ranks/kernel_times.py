@@ -1,4 +1,4 @@
-"""How long kernels take on one rank."""
+"""The simulated duration of kernels on one rank."""
 
 from __future__ import annotations
 
@@ -6,19 +6,20 @@ import math
 from collections.abc import Callable
 from typing import Any
 
-from psgdsim.compute_times import Draw
-from psgdsim.node import Kernel
+from psgdsim.base.lazy import jax
+from psgdsim.core.compute_times import Draw
+from psgdsim.core.node import Kernel
 
 
 class KernelTimes:
     """The times of the kernels of one rank.
 
     Args:
-        draw: the time of a gradient, as a compute model has it.
-        rank_rows: rows of the batch that this is the time of.
-        speed: of the rank's machine, 1 for one that the compute model describes.
-        codec_rate: bytes per second that a codec works on; it takes no time if None.
-        update_rate: the same of sums and updates.
+        draw: the compute model's function that draws the time of a gradient.
+        rank_rows: the batch size that this time refers to.
+        speed: the relative speed of the rank's machine; 1 for the machine that the compute model describes.
+        codec_rate: a codec's throughput in bytes per second; None if it takes no time.
+        update_rate: the same for sums and updates.
     """
 
     def __init__(
@@ -29,26 +30,29 @@ class KernelTimes:
 
     def is_free(self, kernel: Kernel) -> bool:
         """Whether a kernel takes no time."""
+        if kernel.timed == ():
+            return True
         return kernel.rows is None and (self._codec_rate if kernel.kind == "codec" else self._update_rate) is None
 
     def timer(self, kernel: Kernel, arguments: tuple[Any, ...], result: Any) -> Callable[[float], float]:
-        """Return what finds out, once, how long a call of a kernel takes, given when it begins [s]."""
+        """Return a function, to be called once, from a call's start time to its duration [s]."""
         return lambda begin: self.seconds(kernel, *self.measure(kernel, arguments, result), begin)
 
     def measure(self, kernel: Kernel, arguments: tuple[Any, ...], result: Any) -> tuple[float, float | None]:
-        """Return how much a call works on, and its share of the time if it is one of several.
+        """Return a call's amount of work, and its share of the time if it is one of several kernels.
 
-        That is the bytes of a codec or an update, else how many times that batch of rows.
+        The amount is in bytes for a codec or an update, and otherwise in batches of `rank_rows` samples.
         """
         if kernel.kind == "codec" and self._codec_rate is not None:
-            return float(max(map(_nbytes, (arguments, result)))), None
+            counted = (arguments, result) if kernel.timed is None else ([arguments[i] for i in kernel.timed],)
+            return float(max(map(_nbytes, counted))), None
         if kernel.rows is None:
             return 0.0 if self.is_free(kernel) else float(_nbytes(arguments)), None
         share = None if kernel.share is None else kernel.share(*arguments)
         return 0.0 if kernel.continues else kernel.rows(*arguments) / self._rank_rows, share
 
     def seconds(self, kernel: Kernel, amount: float, share: float | None, begin: float) -> float:
-        """Find out, once, how long a call takes [s] that begins at a time [s]; `measure` says how much it does."""
+        """Draw the duration [s] of a call that starts at `begin` [s], once per call; `amount` is from `measure`."""
         if kernel.kind == "codec" and self._codec_rate is not None:
             return amount / self._codec_rate / self._speed
         if kernel.rows is None:
@@ -60,6 +64,4 @@ class KernelTimes:
 
 def _nbytes(tree: Any) -> int:
     """Return the size of the arrays in a pytree [byte]."""
-    import jax
-
     return sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree) if hasattr(leaf, "dtype"))

@@ -1,4 +1,4 @@
-"""Checks of results that may be no good, made when the numbers are there."""
+"""Deferred validity checks of results, run once their values have been computed."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from typing import Any
 
 import numpy as np
 
-from psgdsim.node import Kernel
+from psgdsim.core.node import Kernel
+from psgdsim.core.trace import RankLog
 from psgdsim.sim.values import Value
 from psgdsim.sim.values.rows import Rows
 from psgdsim.sim.values.shapes import Blank
-from psgdsim.trace import RankLog
 
 
 class LateChecks:
-    """The checks of a run that are still to be made: no number is computed for one before the run's end."""
+    """The pending checks of a run; they trigger no computation before the run ends."""
 
     def __init__(self) -> None:
         self._open: deque[tuple[Value, Callable[[Any], bool], RankLog]] = deque()
@@ -25,7 +25,7 @@ class LateChecks:
         """Return the result of a kernel whose output is `(result, mark)`; an earlier mark may raise an error."""
         assert kernel.judge is not None
         result, mark = output
-        if isinstance(mark, Blank):
+        if isinstance(mark, Blank) or (type(mark) is Rows and mark.is_blank):
             return result
         self._open.append((mark, kernel.judge(*arguments), log))
         while self._open and self._open[0][0].is_ready:
@@ -33,7 +33,7 @@ class LateChecks:
         return result
 
     def finish(self) -> None:
-        """Make all checks; one may raise an error."""
+        """Run all pending checks; any of them may raise an error."""
         while self._open:
             self._check_oldest()
 

@@ -1,4 +1,4 @@
-"""The node of the simulator: what a program awaits, in virtual time."""
+"""The simulator's `Node`: the operations that a program awaits, in virtual time."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 import simpy
 
-from psgdsim import rng, wire
-from psgdsim.errors import PeerLost, ProgramError, RecvTimeout
-from psgdsim.mailbox import Loss, Waiter
-from psgdsim.node import ANY, Collective, Job, Kernel, Message, Node, Take, snapshot
-from psgdsim.per_rank import Each, Parted, PerRank
+from psgdsim.base import rng
+from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
+from psgdsim.base.per_rank import Each, Parted, PerRank
+from psgdsim.core import wire
+from psgdsim.core.mailbox import Loss, Waiter
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Take, snapshot
+from psgdsim.core.trace import Activity, Moment, RankReport
+from psgdsim.core.views.protocol import Request
 from psgdsim.sim.clock import Clock, Signal
 from psgdsim.sim.ranks.burst import Burst
 from psgdsim.sim.ranks.coroutines import OrderedMailbox, SimJob, gather, wait
 from psgdsim.sim.ranks.kernel_times import KernelTimes
 from psgdsim.sim.ranks.processor import Processor
 from psgdsim.sim.values import Digests
-from psgdsim.trace import Activity, Moment, RankReport
 
 if TYPE_CHECKING:
     from psgdsim.sim.simulation import Simulation
@@ -30,20 +32,21 @@ class SimNode(Node):
     """One rank in virtual time.
 
     Args:
-        simulation: what it is part of.
-        rank: which one it is.
+        simulation: the simulation that it belongs to.
+        rank: its rank.
 
     Attributes:
-        ranks: this one.
+        ranks: a range with only this rank.
         log: what this rank did.
-        mailbox: what came for it.
+        mailbox: the messages that it has received.
         models: the models of the last checkpoint.
         step: the last step that ended.
-        host: where it lives, by index.
-        processor: what it computes with.
+        host: the index of its host.
+        processor: its CPU.
         is_up: whether its process lives.
         is_returning: whether it is down, but will be up again.
         fate: why it is down.
+        thaw: while it is frozen, the event that fires when it continues; otherwise None.
     """
 
     def __init__(self, simulation: Simulation, rank: int) -> None:
@@ -64,15 +67,17 @@ class SimNode(Node):
             codec_rate=experiment.scenario.codec_rate,
             update_rate=experiment.scenario.server_rate if rank >= self.world_size else None,
         )
-        self._values = simulation.resuming.start(self)
+        self._values = simulation.values_of(self)
+        self.fuses_steps = simulation.resuming.fuses_steps
         self.host = topology.host_of(rank)
         self.processor = Processor(simulation.env)
         self.is_up, self.is_returning, self.fate = True, False, ""
+        self.thaw: simpy.Event | None = None
         self._incarnation = 1
         self._alarms = 0
         self._waiting: dict[Waiter, Signal] = {}
         self._jobs: dict[SimJob, None] = {}
-        self._bursts: dict[str, Any] = {}  # by tag, what has come from all workers that run as one program
+        self._bursts: dict[str, Any] = {}  # by tag, the messages of all workers that run as one program
         self._burst_events: dict[str, simpy.Event] = {}
 
     @property
@@ -84,6 +89,8 @@ class SimNode(Node):
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         """Run the kernel now, and let the time pass that the machine needs for it."""
+        if self.thaw is not None:
+            await self._await_thaw()
         start = self.now
         if kernel.forwards is None:
             result = self._values.call(kernel, arguments)
@@ -93,13 +100,43 @@ class SimNode(Node):
             result = tuple([arguments[place] for place in kernel.forwards])
         activity: Activity = "encode" if kernel.kind == "codec" else "compute"
         if not kernel.is_concurrent and not (self.processor.is_idle and self._times.is_free(kernel)):
-            self.log.enter(activity)
-            try:
-                await self.processor.run(self._times.timer(kernel, arguments, result))
-            finally:
-                self.log.leave(activity)
+            await self._work(activity, self._times.timer(kernel, arguments, result))
+        self.log.count_samples(kernel, arguments)
         self.log.add_event(activity, kernel.name, start)
         return result
+
+    async def iterate(self, kernel: Kernel, num: int, carry: Any, *arguments: Any) -> Any:
+        """Let the time of each iteration pass, and compute all of them with the last; a cancelled call costs less."""
+        arguments = carry, 0, num, *arguments
+        timer = self._times.timer(kernel, arguments, None)
+        for _ in range(num - 1):
+            start = self.now
+            await self._work("compute", timer)
+            self.log.count_samples(kernel, arguments)
+            self.log.add_event("compute", kernel.name, start)
+        return await self.compute(kernel, *arguments)
+
+    async def _work(self, activity: Activity, timer: Callable[[float], float]) -> None:
+        self.log.enter(activity)
+        try:
+            await self.processor.run(timer)
+        finally:
+            self.log.leave(activity)
+
+    async def _await_thaw(self) -> None:
+        assert self.thaw is not None
+        self._alarms += 1
+        try:
+            await wait(self.thaw)
+        finally:
+            self._alarms -= 1
+
+    async def consult(self, request: Request) -> Any:
+        """Return the coordinator's answer."""
+        if self.thaw is not None:
+            await self._await_thaw()
+        views = self._simulation.views
+        return await (super().consult(request) if views is None else views.consult(self, request))
 
     async def read(self, value: Any) -> Any:
         """Return the numbers; takes no time."""
@@ -107,6 +144,8 @@ class SimNode(Node):
 
     async def send(self, dst: int, payload: Any, *, tag: str) -> None:
         """Send one frame over the route to `dst`."""
+        if self.thaw is not None:
+            await self._await_thaw()
         self._check_peer(dst)
         nbytes, start = self._count(payload, tag), self.now
         message = Message(self.rank, tag, snapshot(payload))
@@ -121,6 +160,8 @@ class SimNode(Node):
 
     async def multicast(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
         """Send one payload to several ranks, at the cost that the topology says."""
+        if self.thaw is not None:
+            await self._await_thaw()
         for dst in dsts:
             self._check_peer(dst)
         if not dsts:
@@ -172,7 +213,7 @@ class SimNode(Node):
         self.log.enter("wait")
         try:
             message: Message | None = await wait(arrived)
-        except GeneratorExit:  # cancelled when it was about to fail: another must be told of that loss
+        except GeneratorExit:  # cancelled just before failing: report the loss to another receive
             if arrived.triggered and src is ANY:
                 lost: Any = arrived.value
                 self._fail(self.mailbox.tell(Loss(lost.peer, lost.cause)), lost)
@@ -204,7 +245,7 @@ class SimNode(Node):
         return Each(result, num)  # type: ignore[return-value]
 
     def _repeat_events(self, first: int, times: Sequence[float]) -> None:
-        """Let what was done for a message of one rank have been done for those of all, when each had come."""
+        """Replicate the events of handling one rank's message for all ranks, at each message's arrival time."""
         done = self.log.events[first:]
         del self.log.events[first:]
         for time in times:
@@ -212,7 +253,7 @@ class SimNode(Node):
                 self.log.add_event(event.kind, event.name, time, end=time)
 
     def note_received(self, tag: str, starts: Any, ends: Any, nbytes: int) -> None:
-        """Take note of a message of each rank that runs as one program."""
+        """Record one received message from each rank that runs as one program."""
         for peer, (start, end) in enumerate(zip(starts.tolist(), ends.tolist(), strict=True)):
             self.log.add_event("receive", tag, start, end=end, peer=peer, nbytes=nbytes)
 
@@ -223,7 +264,7 @@ class SimNode(Node):
         self._bursts[tag] = payload, arrivals
         arrived = self._burst_events.pop(tag, None)
         if arrived is not None:
-            arrived.succeed()  # not at once: those that have sent it go on first
+            arrived.succeed()  # not immediately: the senders continue first
 
     async def send_each(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
         """Send to ranks that run as one program, in one go."""
@@ -245,7 +286,7 @@ class SimNode(Node):
         workers.burst_ends(burst, self.rank, sizes[0])
 
     async def collective(self, operation: Collective, vector: Any, *, tag: str) -> Any:
-        """Find out what comes of an operation without its messages where that can be."""
+        """Compute the result of a collective without simulating its messages, where possible."""
         return await self._simulation.collectives.way_of(operation)(self, vector, tag=tag)
 
     def _check_alive(self, src: int | None) -> None:
@@ -289,7 +330,7 @@ class SimNode(Node):
 
     @property
     def is_idle(self) -> bool:
-        """Whether it can do nothing until a message comes or the others are there, too."""
+        """Whether the rank is blocked until a message arrives or the others reach a barrier."""
         return not self._alarms and self.log.is_only_waiting
 
     @property
@@ -314,14 +355,14 @@ class SimNode(Node):
             job.cancel()
 
     def crash(self, cause: str) -> None:
-        """Lose all that is in memory; the program has been ended already."""
-        self.is_up, self.fate = False, cause
+        """Discard all in-memory state; the program has already been stopped."""
+        self.is_up, self.fate, self.thaw = False, cause, None
         self.end_jobs()
         self.processor.stop()
         self.mailbox = OrderedMailbox()
 
     def restart(self) -> None:
-        """Be as at the beginning, but for the log."""
+        """Reset the rank to its initial state, except for the log."""
         self.is_up, self.is_returning, self.fate = True, False, ""
         self._incarnation += 1
         self.step, self.models = 0, ()
@@ -340,22 +381,22 @@ class SimNode(Node):
         return await gather(self._env, coroutines)
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
-        """Start a coroutine beside this one; an error that nobody waits for ends the run."""
+        """Start a concurrent coroutine; an error that is never awaited ends the run."""
         return SimJob(self._env, coroutine, self._jobs, lambda error: self._simulation.fail(self.rank, error))
 
     def record(self, **values: Any) -> None:
-        """Add numbers to the row of the step under way."""
+        """Add numbers to the row of the current step."""
         self.log.record(values)
 
-    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
-        """End a step, and meet the others where the schedule says so."""
+    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:  # noqa: ARG002 - `hold` keeps it
+        """End a step, and wait at a barrier if the schedule has one."""
         self._close(step)
         self.models = models
         goes_on = await self._simulation.checkpoint(self)
         if goes_on:
             self._simulation.faults.begin_step(self.rank, step + 1)
         else:
-            self._simulation.resuming.hold(state)
+            self._simulation.resuming.hold()
         return goes_on
 
     async def is_last(self, step: int) -> bool:

@@ -1,7 +1,8 @@
-"""A rank's processor: one computation after the other, at a speed that may change meanwhile."""
+"""A rank's CPU: it runs one computation at a time, at a speed that may change meanwhile."""
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 
@@ -60,6 +61,9 @@ class Processor:
         return True
 
     def _set_timer(self) -> None:
+        if self._factor == math.inf:
+            self._timer = None
+            return
         self._timer = self._env.timeout(self._left * self._factor)
         self._timer.callbacks.append(self._end)
 
@@ -71,7 +75,7 @@ class Processor:
         done.fire()
 
     def _next(self) -> None:
-        """Go on with what has waited longest."""
+        """Start the computation that has waited longest."""
         self._done = self._timer = None
         while self._queue and self._done is None:
             seconds, done = self._queue.popleft()
@@ -79,7 +83,7 @@ class Processor:
                 done.succeed()  # not at once: others are still to begin
 
     def slow_down(self, factor: float) -> None:
-        """Take so many times longer from now on, for what is under way, too; 1 is full speed."""
+        """Make computations take `factor` times as long, including the running one; 1 is full speed, and inf none."""
         if self._done is not None:
             now = float(self._env.now)
             self._left = max(0.0, self._left - (now - self._since) / self._factor)

@@ -1,14 +1,13 @@
-"""Simulations that are saved after some steps, and go on from there.
+"""Checkpointing and resuming of simulations.
 
-Nobody can restore the locals of a program. But what programs do follows from the scenario: so a simulation that goes on
-plays its clock from the beginning, and computes nothing that has been computed before. What was saved is what the run
-had in use at that moment: the tensors that anybody still held, each by the call that had returned it, and the few
-numbers that programs had read, for they decide what happens.
+A coroutine's local variables cannot be restored, but the scenario determines what programs do. A resumed simulation
+therefore replays its clock from the start and skips all computations that were already done. A checkpoint holds the
+tensors that were still referenced, each keyed by the call that returned it, and the few numbers that programs had read,
+because these determine the control flow.
 """
 
 from __future__ import annotations
 
-import inspect
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
@@ -18,17 +17,23 @@ from weakref import WeakValueDictionary
 
 import numpy as np
 
-from psgdsim.errors import ScenarioError
-from psgdsim.node import Kernel
-from psgdsim.outlines import filled, named_like, outline
-from psgdsim.run_states import RunState
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.io.treedef import filled, named_like, outline
+from psgdsim.base.lazy import jax
+from psgdsim.base.per_rank import Each, PerRank
+from psgdsim.core.node import Kernel
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.trace import Journal
 from psgdsim.sim.values import Value, Values, numbers
+from psgdsim.sim.values.row_by_row import RowByRow
+from psgdsim.sim.values.rows import Rows
 from psgdsim.sim.values.shapes import Blank, Shapes
-from psgdsim.trace import Journal
+from psgdsim.sim.values.side_by_side import SideBySide
 
 if TYPE_CHECKING:
     from psgdsim.scenario.experiment import Experiment
     from psgdsim.sim.ranks.node import SimNode
+    from psgdsim.sim.ranks.spmd import SpmdNode
 
 _ASTRAY = (
     "the strategy's steps before the checkpoint are not those that were saved, as if they depended on where the run "
@@ -37,10 +42,14 @@ _ASTRAY = (
 
 
 class RankValues:
-    """The values of one rank in a run that is saved, or that goes on from what `state` returned."""
+    """The values of one rank in a run that is checkpointed, or resumed from the result of `state`."""
 
-    def __init__(self, values: Values, shapes: Shapes, saved: Mapping[str, Any] | None) -> None:
+    def __init__(
+        self, values: Values, shapes: Shapes, saved: Mapping[str, Any] | None, changed: set[RankValues]
+    ) -> None:
         self._values, self._shapes = values, shapes
+        self._changed = changed  # shared: the ranks with calls since their last `hold`
+        self._held: dict[tuple[int, int], Value] = {}
         self._num_calls, self._num_known = 0, 0 if saved is None else saved["num_calls"]
         self._known = {} if saved is None else _tensors(saved)
         self._decisions: list[Any] = [] if saved is None else list(saved["decisions"])
@@ -52,10 +61,9 @@ class RankValues:
 
     def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         """Return the result of a kernel."""
-        import jax
-
         place = self._num_calls
         self._num_calls += 1
+        self._changed.add(self)
         result = (self._recall if place < self._num_known else self._compute)(kernel, arguments)
         leaves = jax.tree.leaves(result)
         self._course = zlib.crc32(f"{kernel.kind} {len(leaves)}".encode(), self._course)
@@ -66,9 +74,14 @@ class RankValues:
         for i, leaf in enumerate(leaves):
             if isinstance(leaf, Value):
                 self._in_use[place, i] = leaf
-                if isinstance(leaf, Blank):
-                    leaf.give(self._known.get((place, i)))
+                if place < self._num_known:
+                    self._give(leaf, (place, i))
         return result
+
+    def _give(self, value: Value, place: tuple[int, int]) -> None:
+        """Supply the saved contents of a recalled value."""
+        if isinstance(value, Blank):
+            value.give(self._known.get(place))
 
     def _compute(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         result = self._values.call(kernel, arguments)
@@ -82,7 +95,7 @@ class RankValues:
             return self._shapes.call(kernel, arguments)
         found = _read(next(self._decided), lambda dtype, _, shape: Blank(shape, dtype))
         state = arguments[1] if kernel.kind == "codec" else None  # the one part of a result with named tuples in it
-        return named_like(found, (None, state))
+        return named_like(found, (None, state) if kernel.judge is None else ((None, state), None))
 
     def read(self, value: Any) -> Any:
         """Return the numbers behind a value."""
@@ -93,15 +106,21 @@ class RankValues:
         self._decisions.append(_noted(found, lambda leaf: leaf.tobytes().hex()))
         return found
 
+    def hold(self) -> None:
+        """Keep the values that are in use now until the run ends."""
+        self._held.update(self._in_use.items())
+
     def state(self) -> dict[str, Any]:
-        """Return all that is needed to go on from here."""
+        """Return the state needed to resume."""
         tensors, scalars = {}, defaultdict[str, list[Any]](list)
         in_use = dict(self._in_use)
         self._scalars = {place: number for place, number in self._scalars.items() if place in in_use}
         for place, value in in_use.items():
             if isinstance(value, Blank) and not value.is_ready:
-                continue  # nobody had it when the run was saved before
-            if value.shape == ():
+                continue  # it was unreferenced at the previous checkpoint
+            if type(value) is Rows and (value.is_blank or value.call is not None):
+                continue  # likewise, or it is deferred
+            if value.shape == () and type(value) is not Rows:
                 number = self._scalars.get(place)
                 if number is None:
                     number = self._scalars[place] = value.numbers
@@ -118,8 +137,49 @@ class RankValues:
         }
 
 
+class SpmdValues(RankValues):
+    """The values of all ranks in a checkpointed run whose workers are one program.
+
+    Saving computes nothing, or rounding would depend on when a run is saved. A deferred call keeps its inputs alive,
+    so these are saved, and the resumed run defers the call again.
+    """
+
+    _values: RowByRow
+
+    def __init__(
+        self, values: RowByRow, shapes: Shapes, saved: Mapping[str, Any] | None, changed: set[RankValues]
+    ) -> None:
+        super().__init__(values, shapes, saved, changed)
+        self._deferred = set() if saved is None else {tuple(place) for place in saved["deferred"]}
+
+    def _compute(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+        return (self._values.call if _is_per_rank(arguments) else super()._compute)(kernel, arguments)
+
+    def _recall(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+        return (self._values.recall if _is_per_rank(arguments) else super()._recall)(kernel, arguments)
+
+    def _give(self, value: Value, place: tuple[int, int]) -> None:
+        if type(value) is Rows and place not in self._deferred:
+            value.settle(jax.device_put(self._known[place]) if place in self._known else None)
+        super()._give(value, place)
+
+    def state(self) -> dict[str, Any]:
+        """Return the state needed to resume."""
+        deferred = [place for place, value in self._in_use.items() if type(value) is Rows and value.call is not None]
+        return {**super().state(), "deferred": deferred}
+
+
+def _is_per_rank(arguments: tuple[Any, ...]) -> bool:
+    return any(type(leaf) in (Rows, PerRank, Each) for leaf in jax.tree.leaves(arguments))
+
+
+def is_of_spmd(saved: RunState) -> bool:
+    """Return whether a checkpoint was written by workers that ran as one program."""
+    return "deferred" in saved.ranks[0]
+
+
 def _tensors(saved: Mapping[str, Any]) -> dict[tuple[int, int], Any]:
-    """Return what was in use, by the call that had returned it and the leaf of its result."""
+    """Return the saved tensors, keyed by the call that returned them and the leaf of its result."""
     known = dict(saved["tensors"])
     for calls, leaves, values in saved["scalars"].values():
         known |= zip(zip(calls.tolist(), leaves.tolist(), strict=True), values, strict=True)
@@ -133,13 +193,13 @@ def _noted(tree: Any, data: Callable[[Any], Any]) -> Any:
 
 
 def _read(noted: Any, leaf: Callable[[Any, Any, tuple[int, ...]], Any]) -> Any:
-    """Return the tree that was noted down."""
+    """Rebuild a tree from the result of `_noted`."""
     plain, leaves = noted
     return filled(plain, [leaf(np.dtype(dtype), data, tuple(shape)) for dtype, data, *shape in leaves])
 
 
 class Resuming:
-    """Saves a simulation after the steps that the scenario says, and goes on from where one was saved."""
+    """Checkpoints a simulation on the scenario's schedule, and resumes it from a checkpoint."""
 
     def __init__(self, experiment: Experiment, values: Values, journal: Journal | None) -> None:
         self._saved, self._schedule, self._journal = experiment.resumed, experiment.task.schedule, journal
@@ -149,55 +209,80 @@ class Resuming:
         self._last_step = 0 if self._saved is None else self._saved.step
         self._former_ends: list[int] = [] if self._saved is None else self._saved.ranks[0]["ends"]
         self._ends = set(self._former_ends)
-        self._held: list[Any] = []
+        self.fuses_steps: bool = self._saved is None or self._saved.ranks[0].get("fuses_steps", False)
+        self._changed: set[RankValues] = set()
+        self._why = _ASTRAY
 
-    def hold(self, state: Any) -> None:
-        """Keep the calling program's state and variables in use, for it may end before the last step is saved."""
-        if not self._is_saved:
-            return
-        self._held.append(state)
-        frame = inspect.currentframe()
-        while frame and (frame := frame.f_back) and frame.f_code.co_flags & inspect.CO_COROUTINE:
-            self._held += frame.f_locals.values()
+    def hold(self) -> None:
+        """Keep all values that are in use now: the calling program may end before the last step is saved.
+
+        A program also uses values that other ranks have computed. Only ranks with new calls need another look.
+        """
+        while self._is_saved and self._changed:
+            self._changed.pop().hold()
 
     def is_last(self, step: int, *, is_over: bool) -> bool:
-        """Return whether a step is the last, or once was: the round that was cut short there must be so again."""
+        """Return whether a step is the last, or was in an earlier run: a round cut short then must be cut again."""
         if is_over:
             self._ends.add(step)
         return is_over or step in self._former_ends
 
-    def refuse_if_astray(self) -> None:
-        """Refuse a run that has failed before all ranks were where they had been saved; its folder stays as it was."""
-        if not all(values.has_caught_up for values in self._ranks.values()):
-            raise ScenarioError(_ASTRAY)
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether all ranks have passed the point at which they were saved."""
+        return all(values.has_caught_up for values in self._ranks.values())
 
-    def _is_due(self, step: int) -> bool:
-        seconds = self._schedule.checkpoint_seconds
-        return self._schedule.is_checkpoint(step) or (seconds is not None and monotonic() - self._saved_at >= seconds)
+    def refuse_if_astray(self) -> None:
+        """Raise if the run failed before all ranks reached the checkpoint; its folder stays unchanged."""
+        if not self.has_caught_up:
+            raise ScenarioError(self._why)
 
     @property
     def evals(self) -> tuple[int, list[dict[str, Any]]]:
         """The step after which the run was saved, and the rows of all evaluations until then."""
         return (0, []) if self._saved is None else (self._saved.step, self._saved.evals)
 
-    def start(self, node: SimNode) -> Values:
-        """Return who computes the values of a rank."""
+    def start(self, node: SimNode | SpmdNode) -> Values:
+        """Return the `Values` that computes a node's values; workers that are one program share it with servers."""
+        rank = node.ranks[0]
+        values = self._values.of_rank(rank) if isinstance(self._values, SideBySide) else self._values
         if self._saved is None and not self._is_saved:
-            return self._values
-        saved = None if self._saved is None else self._saved.ranks[node.rank]
+            return values
+        saved = None if self._saved is None else self._saved.ranks[rank]
         if saved is not None:
             node.log.num_replaced = saved["num_replaced"]
-        values = self._ranks[node.rank] = RankValues(self._values, self._shapes, saved)
-        return values
+        if not isinstance(self._values, RowByRow):
+            self._ranks[rank] = RankValues(values, self._shapes, saved, self._changed)
+        elif rank == 0:
+            self._ranks[rank] = SpmdValues(self._values, self._shapes, saved, self._changed)
+        return self._ranks[rank if rank in self._ranks else 0]
 
     def end_step(
         self, step: int, nodes: Iterable[SimNode], evals: Callable[[], list[dict[str, Any]]], *, is_end: bool
     ) -> None:
-        """Save the run if that is due now that the rank that leads it has ended a step, maybe the last."""
-        if not self._is_saved or step <= self._last_step or not (is_end or self._is_due(step)):
+        """Save a checkpoint if one is due, after the leading rank has ended a step, possibly the last."""
+        if not self.is_due(step, is_end=is_end):
             return
+        ranks: dict[int, dict[str, Any]] = {node.ranks[0]: {"num_replaced": node.log.num_replaced} for node in nodes}
+        for rank, values in self._ranks.items():
+            ranks[rank] |= values.state()
+        self.save(step, ranks, evals())
+
+    def is_due(self, step: int, *, is_end: bool) -> bool:
+        """Return whether to save after a step; raise if it ends a resumed run before its checkpoint."""
+        if is_end and self._saved is not None and step < self._saved.step:
+            self._why = f"the run would end after step {step}, before its checkpoint of step {self._saved.step}"
+            raise ScenarioError(self._why)
+        if not self._is_saved or step <= self._last_step:
+            return False
+        seconds = self._schedule.checkpoint_seconds
+        is_late = seconds is not None and monotonic() - self._saved_at >= seconds
+        return is_end or is_late or self._schedule.is_checkpoint(step)
+
+    def save(self, step: int, ranks: dict[int, dict[str, Any]], evals: list[dict[str, Any]]) -> None:
+        """Write the checkpoint of a step."""
         assert self._journal is not None
         self._last_step, self._saved_at = step, monotonic()
-        ranks = {node.rank: {**self._ranks[node.rank].state(), "num_replaced": node.log.num_replaced} for node in nodes}
         ranks[0]["ends"] = sorted(self._ends | ({step} if step >= self._schedule.last_step else set()))
-        self._journal.save(RunState(step, ranks, evals()))
+        ranks[0]["fuses_steps"] = self.fuses_steps
+        self._journal.save(RunState(step, ranks, evals))

@@ -1,9 +1,9 @@
-"""Workers that do the same as one program: it runs once, and each worker has a time of its own.
+"""SPMD simulation: one program runs for all workers, and each worker has its own time.
 
-Values do not decide when things happen, so the program may run ahead of the clock: a computation adds to the times of
-the ranks, and the clock is waited for only where they meet others. Messages set out at their rank's time, and the
-program goes on when the last of them has arrived; what is sent next must not be due before that. Where ranks would
-part, in what they do or by what they know, `Parted` is raised, and the run begins anew, rank by rank (`run_sim`).
+Values do not affect timing, so the program may run ahead of the clock: a computation advances the ranks' times, and the
+program waits for the clock only to communicate. Messages leave at their rank's time, and the program continues when the
+last one has arrived; the next send must not be due earlier. If the ranks' actions or data would diverge, `Parted` is
+raised and the run restarts rank by rank (`run_sim`).
 """
 
 from __future__ import annotations
@@ -14,16 +14,18 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import numpy as np
 
-from psgdsim import rng, wire
-from psgdsim.node import ANY, Collective, Job, Kernel, Message, Node, snapshot
-from psgdsim.per_rank import Parted, PerRank, per_rank
+from psgdsim.base import rng
+from psgdsim.base.lazy import jax
+from psgdsim.base.per_rank import Parted, PerRank, per_rank
+from psgdsim.core import wire
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, snapshot
+from psgdsim.core.trace import Activity, RankReport
 from psgdsim.sim.ranks.burst import Burst
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.kernel_times import KernelTimes
 from psgdsim.sim.ranks.timeline import Timeline
-from psgdsim.sim.values import Digests, Value
+from psgdsim.sim.values import Digests
 from psgdsim.sim.values.rows import Rows, row_of
-from psgdsim.trace import Activity, RankReport
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,6 +43,7 @@ class SpmdNode(Node):
 
     rank: Any
     is_up, is_returning, is_restarted = True, False, False
+    fuses_steps = False  # `RowByRow` compiles a step's calls together, for all ranks
 
     def __init__(self, simulation: Simulation, ranks: range) -> None:
         experiment, topology = simulation.experiment, simulation.topology
@@ -53,6 +56,7 @@ class SpmdNode(Node):
         self.timeline = Timeline(len(ranks), experiment.max_events)
         self.hosts = [topology.host_of(rank) for rank in ranks]
         self._simulation, self._env = simulation, simulation.env
+        self.values = simulation.resuming.start(self)
         self._all_models: Sequence[Any] = ()
         self._kernel_times = [
             KernelTimes(
@@ -73,7 +77,7 @@ class SpmdNode(Node):
 
     @property
     def earliest(self) -> float:
-        """The time of the rank that is first [s]."""
+        """The earliest time of any rank [s]."""
         return float(self.times.min())
 
     @property
@@ -89,9 +93,9 @@ class SpmdNode(Node):
     # --- values -----------------------------------------------------------------------------------------------
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        """Put the kernel off for all ranks, and let each of them have spent its time on it."""
+        """Defer the kernel for all ranks, and advance each rank's time by its duration."""
         if kernel.forwards is None:
-            result = self._simulation.values.call(kernel, arguments)
+            result = self.values.call(kernel, arguments)
             if kernel.judge is not None:
                 result = self._simulation.late_checks.take(kernel, arguments, result, self.log)
         else:
@@ -103,16 +107,15 @@ class SpmdNode(Node):
                 amount, share = self._kernel_times[0].measure(kernel, arguments, result)
                 pairs = zip(self._kernel_times, self.times.tolist(), strict=True)
                 self.times = self.times + [each.seconds(kernel, amount, share, begin) for each, begin in pairs]
+        self.log.count_samples(kernel, arguments)
         self.timeline.add(activity, kernel.name, starts, self.times, self.log.step)
         return result
 
     async def read(self, value: Any) -> Any:
         """Return the numbers, which must not differ between ranks."""
-        import jax
-
         if any(type(leaf) in (Rows, PerRank) for leaf in jax.tree.leaves(value)):
             raise Parted("a program reads numbers of its own rank")
-        return jax.tree.map(lambda leaf: leaf.numbers if isinstance(leaf, Value) else leaf, value)
+        return self.values.read(value)
 
     # --- messages ---------------------------------------------------------------------------------------------
 
@@ -134,8 +137,6 @@ class SpmdNode(Node):
 
     def _count(self, payload: Any, tag: str) -> int:
         """Count a message that each rank sends; return its size [byte]."""
-        import jax
-
         wire.check_tag(tag)
         if any(type(leaf) is PerRank for leaf in jax.tree.leaves(payload)):
             self._part("send numbers of its own")
@@ -155,7 +156,7 @@ class SpmdNode(Node):
         return Message(src, tag, payload)
 
     def burst_starts(self, src: int, tag: str) -> None:
-        """Take note that messages set out to all ranks now."""
+        """Record that messages to all ranks are being sent now."""
         if self._waits_for != (src, tag) or self.times.max() > self._env.now:
             self._part("get a message that it does not wait for yet")
         self.times = np.full(len(self.ranks), self._env.now)
@@ -175,19 +176,19 @@ class SpmdNode(Node):
         self._part(f"multicast {tag!r}")
 
     async def collective(self, operation: Collective, vector: Any, *, tag: str) -> Any:
-        """Find out what comes of an operation of all workers without its messages."""
+        """Compute the result of a collective of all workers without simulating its messages."""
         return await self._simulation.collectives.take_together(self, operation, vector, tag=tag)
 
     # --- time -------------------------------------------------------------------------------------------------
 
     async def catch_up(self) -> None:
-        """Wait until the clock is where the last of the ranks is."""
+        """Wait until the clock reaches the latest time of any rank."""
         last = float(self.times.max())
         if last > self._env.now:
             await wait(self._env.at(last, lambda: None))
 
     def set_time(self, time: float) -> None:
-        """Let it be so late for all ranks."""
+        """Set the time of all ranks."""
         self.times = np.full(len(self.ranks), time)
 
     async def sleep(self, seconds: float) -> None:
@@ -215,23 +216,27 @@ class SpmdNode(Node):
     # --- steps ------------------------------------------------------------------------------------------------
 
     def record(self, **values: Any) -> None:
-        """Add numbers to the rows of the step under way."""
+        """Add numbers to the rows of the current step."""
         if any(isinstance(value, np.ndarray) for value in values.values()):
             self._part("record arrays")
         self.log.record(values)
 
-    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:  # noqa: ARG002 - not saved
-        """End a step, and meet the others where the schedule says so."""
-        import jax
-
+    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:  # noqa: ARG002 - it is alive
+        """End a step, and wait at a barrier if the schedule has one."""
         self.end_step(step)
         self._all_models = models
         self.models = jax.tree.map(lambda leaf: row_of(leaf, 0), list(models))
         return await self._simulation.checkpoint(self)
 
+    def models_of_each(self) -> list[Any]:
+        """Return the models of each rank at the last checkpoint."""
+        models = list(self._all_models)
+        return [jax.tree.map(lambda leaf, i=place: row_of(leaf, i), models) for place in range(len(self.ranks))]
+
     async def is_last(self, step: int) -> bool:
         """Return whether time ends the run with a step."""
-        return self._simulation.ends.is_last(self.earliest, step)
+        simulation = self._simulation
+        return simulation.resuming.is_last(step, is_over=simulation.ends.is_last(self.earliest, step))
 
     def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002 - all ranks end it now
         """Close the rows of a step, and begin the next; without a trace, only the first rank keeps older ones."""
@@ -253,8 +258,6 @@ class SpmdNode(Node):
 
     def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
         """Return the report of each rank; without `digests`, nothing more can be computed."""
-        import jax
-
         self.times = np.maximum(self.times, self.clock_time)  # until the end of the run, those that have ended wait
         num = len(self.ranks)
         whole = self.log.report(lambda value: _column(value, read), "", 0)
@@ -265,10 +268,7 @@ class SpmdNode(Node):
             _spread(each, num) for each in (whole.sent_nbytes, whole.payload_nbytes, whole.num_replaced)
         )
         # Digests tell models apart by their identity, so all of them live until all digests are known.
-        models: list[Any] = [
-            [] if digests is None else jax.tree.map(lambda leaf, i=place: row_of(leaf, i), list(self._all_models))
-            for place in range(num)
-        ]
+        models = [] if digests is None else self.models_of_each()
         return [
             dataclasses.replace(
                 whole,
@@ -291,7 +291,7 @@ class SpmdNode(Node):
 
 
 def _of_first(value: Any) -> Any:
-    """Return what the first rank has of what may differ between ranks."""
+    """Return the first rank's part of a value that may differ between ranks."""
     return value[0].item() if isinstance(value, np.ndarray) else row_of(value, 0)
 
 
@@ -306,7 +306,7 @@ def _column(value: Any, read: Callable[[Any], Any]) -> Any:
 
 
 def _spread(value: Any, num: int) -> Sequence[Any]:
-    """Return what each of so many ranks has."""
+    """Return one value for each of `num` ranks."""
     if isinstance(value, np.ndarray):
         return value.tolist()  # type: ignore[no-any-return]
     return value if isinstance(value, list) else [value] * num

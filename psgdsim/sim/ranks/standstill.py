@@ -1,30 +1,30 @@
-"""Notice that no time passes where nothing else ends a run."""
+"""Detect that virtual time stands still in a run that only `max_time` can end."""
 
 from __future__ import annotations
 
 import math
 from typing import Final
 
-from psgdsim.errors import Standstill
+from psgdsim.base.errors import Standstill
+from psgdsim.base.units import ROUNDING
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.units import ROUNDING
 
 MAX_STEPS: Final = 1000
-"""So many steps of a rank at one time mean that no more will pass, besides those of the period of its strategy."""
+"""Time has stalled if a rank takes this many steps, plus the strategy's period, without time advancing."""
 
 
 class PassingTime:
-    """Looks whether time passes from step to step."""
+    """Checks that virtual time advances from step to step."""
 
     def __init__(self, experiment: Experiment) -> None:
         schedule = experiment.task.schedule
         self._is_needed = math.isinf(schedule.last_step)
-        self._least = (schedule.max_time or 0.0) * ROUNDING  # less is no time: nobody lives to see a billion times that
+        self._least = (schedule.max_time or 0.0) * ROUNDING  # less counts as zero: a billion such steps never finish
         self._max_steps = MAX_STEPS + (experiment.scenario.strategy.parameters.get("period") or 0)
         self._passed: dict[int, tuple[float, int]] = {}
 
     def look(self, rank: int, step: int, time: float) -> Standstill | None:
-        """Take note of the end of a rank's step at a time [s]; return what is wrong if the run would never end."""
+        """Record the end of a rank's step at `time` [s]; return an error if the run would never end."""
         if not self._is_needed:
             return None
         since, first = self._passed.get(rank, (-1.0, 0))

@@ -1,4 +1,4 @@
-"""The timeline of ranks that run as one program: columns with a place for each, until somebody wants the events."""
+"""The timeline of ranks that run as one program, stored as columns with one entry per rank until it is read."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import Any
 
 import numpy as np
 
-from psgdsim.trace import Event
+from psgdsim.core.trace import Event
 
 
 class Timeline:
-    """The events of several ranks that do the same; of each, `num_dropped` were too many to keep."""
+    """The events of ranks that run the same operations; `num_dropped` counts those beyond the limit, per rank."""
 
     def __init__(self, num_ranks: int, max_events: int) -> None:
         self._num, self._max_events = num_ranks, max_events
@@ -20,11 +20,11 @@ class Timeline:
 
     @property
     def is_kept(self) -> bool:
-        """Whether anybody wants events."""
+        """Whether events are recorded."""
         return self._max_events > 0
 
     def add(self, kind: str, name: str, starts: Any, ends: Any, step: int, *, peer: Any = -1, nbytes: Any = 0) -> None:
-        """Keep one event of each rank (see `Event`); what is not an array is the same for all."""
+        """Record one event per rank (see `Event`); arguments that are not arrays apply to all ranks."""
         if len(self._columns) < self._max_events:
             self._columns.append((kind, name, starts, ends, step, peer, nbytes))
         elif self._max_events:
@@ -42,7 +42,7 @@ class Timeline:
         ]
 
     def _table(self, columns: Sequence[Any], dtype: type) -> Any:
-        """Return for each rank the list of what it has in the columns."""
+        """Return, for each rank, the list of its entries in the columns."""
         table: Any = np.empty((len(columns), self._num), dtype)
         for i, column in enumerate(columns):
             table[i] = column

@@ -1,4 +1,4 @@
-"""Where arrays are if jax has several devices: rows are spread over them, what rows share is on each."""
+"""Array placement on several jax devices: rows are sharded, and shared values are replicated."""
 
 from __future__ import annotations
 
@@ -8,33 +8,52 @@ from typing import Any, Final
 
 import numpy as np
 
+from psgdsim.base.lazy import jax
+from psgdsim.base.xla.jit import device_name
 from psgdsim.sim.values import processes
 
 AXIS: Final = "rows"
 """The only axis of the mesh."""
 
+MEMORY_PARTS: Final = 16
+"""A chunk takes at most one of this many parts of an accelerator's memory; the estimates of its size are rough."""
+
+ASSUMED_NBYTES: Final = 4 << 30
+"""The memory of an accelerator that does not report it [byte]."""
+
 
 class Devices:
-    """The devices that so many rows are spread over: as many as divide their number."""
+    """The devices that `num_rows` rows are sharded over: the largest number of devices that divides it."""
 
     def __init__(self, num_rows: int) -> None:
-        import jax
-
         devices = jax.devices() if processes.are_several() else jax.local_devices()
         self.num = next(num for num in range(len(devices), 0, -1) if num_rows % num == 0)
         self._devices = devices[: self.num]
 
+    @property
+    def names(self) -> list[str]:
+        """The names of the devices; those of other processes are only known by their model."""
+        local = jax.local_devices()
+        return [device_name(each, is_local=each in local) for each in self._devices]
+
+    @cached_property
+    def chunk_nbytes(self) -> int | None:
+        """The memory for the rows that an accelerator computes at once [byte]; None on a CPU, whose cache decides."""
+        device = jax.local_devices()[0]
+        if device.platform == "cpu":
+            return None
+        # Chunks decide the order of sums, so they follow the total memory, rounded down, and not the free memory.
+        limit = int((device.memory_stats() or {}).get("bytes_limit", ASSUMED_NBYTES))
+        return (1 << limit.bit_length() - 1) // MEMORY_PARTS
+
     @cached_property
     def _mesh(self) -> Any:
-        import jax
-
         return jax.sharding.Mesh(self._devices, (AXIS,))
 
     def put(self, array: Any, *, is_row: bool) -> Any:
-        """Return an array that is where it should be: the same one if it is there already."""
+        """Shard or replicate an array; return it unchanged if it is already placed correctly."""
         if self.num == 1:
             return array
-        import jax
 
         sharding = jax.sharding.NamedSharding(self._mesh, _spec(is_row=is_row))
         if isinstance(array, jax.Array) and array.sharding.is_equivalent_to(sharding, array.ndim):
@@ -47,7 +66,7 @@ class Devices:
         return jax.make_array_from_single_device_arrays(shape, sharding, parts)
 
     def settled(self, rows: Any) -> Any:
-        """Return results of all rows; several processes wait for them, and each gets all that are single numbers."""
+        """Return the results of all rows; with several processes, wait for them and replicate per-row scalars."""
         if not processes.are_several():
             return rows
         return (part(rows.block_until_ready(), np.arange(len(rows))) if rows.ndim == 1 else rows).block_until_ready()
@@ -55,12 +74,11 @@ class Devices:
     def spread(self, function: Callable[..., Any], are_rows: Sequence[bool]) -> Callable[..., Any]:
         """Return a function that is run on all devices, on each with its part of the rows; totals are added up.
 
-        It is `(consts, inputs, weights) -> (leaves of all rows, totals)`; `are_rows` says of which inputs each row has
-        one of its own.
+        Its signature is `(consts, inputs, weights) -> (leaves of all rows, totals)`; `are_rows` marks the per-row
+        inputs.
         """
         if self.num == 1:
             return function
-        import jax
 
         def on_each(consts: Any, inputs: Any, weights: Any) -> tuple[Any, Any]:
             rows, totals = function(consts, inputs, weights)
@@ -77,8 +95,6 @@ class Devices:
 
 
 def _spec(*, is_row: bool) -> Any:
-    import jax
-
     spec: Any = jax.sharding.PartitionSpec
     return spec(AXIS) if is_row else spec()
 
@@ -90,8 +106,6 @@ def part(rows: Any, place: Any) -> Any:
 
 @cache
 def _taker(mesh: Any) -> Any:
-    import jax
-
     return jax.jit(lambda rows, place: rows[place], out_shardings=jax.sharding.NamedSharding(mesh, _spec(is_row=False)))
 
 
@@ -99,6 +113,5 @@ def on_one(array: Any) -> Any:
     """Return an array on one device, where single values are computed."""
     if len(array.devices()) == 1:
         return array
-    import jax
 
     return array.addressable_data(0) if array.is_fully_replicated else jax.device_put(array, jax.local_devices()[0])

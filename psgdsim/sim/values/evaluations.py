@@ -1,81 +1,120 @@
-"""Evaluations of a simulated run: they take no time of the run's, so they can be put off."""
+"""The evaluations of a simulated run; they take no virtual time, so they can be deferred."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from itertools import takewhile
+from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.lazy import jax
+from psgdsim.core.metrics.base import Best
+from psgdsim.core.trace import Journal
 from psgdsim.sim.values import Value, processes, unwrap
-from psgdsim.task import Task
+
+if TYPE_CHECKING:
+    from psgdsim.scenario.experiment import Experiment
 
 MAX_KEPT: Final = 32
-"""Evaluations that are put off at most; each keeps its models in memory."""
+"""The maximum number of deferred evaluations; each keeps its models in memory."""
 
 
 @dataclass(eq=False)
 class Snapshot:
-    """Models that were there when a step had ended, and what was found of them, once that is known."""
+    """The models at the end of a step, and their evaluation rows once these are computed.
+
+    If the evaluation needs the models of all workers, `replicas` has them by rank, and `num_awaited` is their number.
+    """
 
     time: float
     step: int
     models: Sequence[Any]
+    replicas: Mapping[int, Sequence[Any]]
+    num_awaited: int = 0
     rows: list[dict[str, Any]] | None = None
 
     @property
-    def is_ready(self) -> bool:
-        """Whether the parameters are there."""
-        import jax
+    def is_complete(self) -> bool:
+        """Whether all workers that are awaited have ended the step."""
+        return len(self.replicas) >= self.num_awaited
 
-        return all(leaf.is_ready for leaf in jax.tree.leaves(list(self.models)) if isinstance(leaf, Value))
+    @property
+    def is_ready(self) -> bool:
+        """Whether the parameters have been computed."""
+        leaves = jax.tree.leaves([list(self.models), *self.replicas.values()])
+        return self.is_complete and all(leaf.is_ready for leaf in leaves if isinstance(leaf, Value))
 
 
 class Evaluations:
-    """Evaluate models, at once if the run may end with that, else later, when more can be computed together.
+    """Evaluate models immediately if the result may end the run, otherwise later, when more can be batched.
 
-    `saved` is the step after which the run was saved that goes on here, and the rows until then.
+    For a resumed run, `saved` holds the step of the checkpoint and the evaluation rows up to it.
     """
 
-    def __init__(self, task: Task, saved: tuple[int, Sequence[dict[str, Any]]] = (0, ())) -> None:
-        self._task, self._saved = task, saved
+    def __init__(
+        self, experiment: Experiment, journal: Journal | None, saved: tuple[int, Sequence[dict[str, Any]]] = (0, ())
+    ) -> None:
+        self._experiment, self._task, self._journal = experiment, experiment.task, journal
+        self._last, self._saved = saved
+        if self._task.measures.needs_replicas:  # the checkpoint lacks evaluations that were still awaiting workers
+            self._last = max((row["step"] for row in self._saved), default=0)
+        self._replicas: dict[int, dict[int, Sequence[Any]]] = {}
         self._kept: list[Snapshot] = []
         self._rows: list[dict[str, Any]] = []
 
-    def add(self, time: float, step: int, models: Sequence[Any]) -> float | None:
-        """Evaluate models after a step; return the best test accuracy if a target may be reached with it."""
-        last, saved = self._saved
-        rows = [row for row in saved if row["step"] == step]
-        if rows or step <= last:
-            self._rows += rows
+    def begin(self) -> None:
+        """Evaluate the initial models, if the scenario asks for it."""
+        self._rows += [row for row in self._saved if row["step"] == 0]
+        if self._task.schedule.evaluates_start and not self._rows:
+            self._kept.append(Snapshot(0.0, 0, self._experiment.initial_models(), {}))
+
+    def add_replicas(self, step: int, replicas: Mapping[int, Sequence[Any]]) -> None:
+        """Keep the models of some workers, by rank, for the evaluation of a step; they may come before or after it."""
+        if step > self._last:
+            self._replicas.setdefault(step, {}).update(replicas)
+            self._settle(len(self._kept))
+
+    def add(self, time: float, step: int, models: Sequence[Any], num_awaited: int = 0) -> float | None:
+        """Evaluate models after a step, once `num_awaited` workers have added theirs; return `Schedule.score`."""
+        if step <= self._last:
+            self._rows += [row for row in self._saved if row["step"] == step]
             return None
-        self._kept.append(Snapshot(time, step, models))
-        if self._task.schedule.target_accuracy is not None:
-            rows = self._settle(1)
-            return max((row["test_accuracy"] for row in rows if row["test_accuracy"] is not None), default=None)
+        schedule, needs_replicas = self._task.schedule, self._task.measures.needs_replicas
+        replicas = self._replicas.setdefault(step, {}) if needs_replicas else {}
+        self._kept.append(Snapshot(time, step, models, replicas, num_awaited))
+        if schedule.has_target or needs_replicas:
+            return schedule.score(row for row in self._settle(len(self._kept)) if row["step"] == step)
         if len(self._kept) > MAX_KEPT or processes.are_several():
             self._settle(MAX_KEPT // 2)
         return None
 
-    def _settle(self, num: int) -> list[dict[str, Any]]:
-        """Evaluate the oldest that were put off, and let go of their models."""
-        todo, self._kept = self._kept[:num], self._kept[num:]
+    def _settle(self, num: int, *, is_end: bool = False) -> list[dict[str, Any]]:
+        """Run the `num` oldest deferred evaluations, as far as they await no workers, and release their models."""
+        todo = list(takewhile(lambda snapshot: is_end or snapshot.is_complete, self._kept[:num]))
+        self._kept = self._kept[len(todo) :]
+        for snapshot in todo:
+            self._replicas.pop(snapshot.step, None)
         rows = [row for snapshot in todo for row in self._evaluate(snapshot)]
         self._rows += rows
         return rows
 
     def _evaluate(self, snapshot: Snapshot) -> list[dict[str, Any]]:
         if snapshot.rows is None:
+            models, replicas = unwrap((list(snapshot.models), snapshot.replicas if snapshot.is_complete else None))
+            rows = self._task.evaluator.evaluate_all(models, replicas)
             start = {"time": snapshot.time, "step": snapshot.step}
-            snapshot.rows = [
-                {**start, "model": i, **self._task.evaluate(unwrap(model))} for i, model in enumerate(snapshot.models)
-            ]
+            snapshot.rows = [{**start, "model": i, **row} for i, row in enumerate(rows)]
+            criterion = self._task.schedule.keep_best
+            best = None if criterion is None else Best.of(criterion, snapshot.step, rows)
+            if best is not None and self._journal is not None:
+                self._journal.keep_best(best, models[best.model])
         return snapshot.rows
 
     def known(self) -> list[dict[str, Any]]:
-        """Return the rows of all evaluations whose models are there, in order; nothing else is computed for that.
+        """Return, in order, the rows of all evaluations whose models are ready, without computing other values.
 
-        Their models are kept as long as if nobody had asked: what is computed together, and so how it is rounded, must
-        not depend on when that is.
+        This call does not release the models early: batching, and therefore rounding, must not depend on when it is
+        made.
         """
         rows = self._rows[:]
         for snapshot in self._kept:
@@ -85,8 +124,8 @@ class Evaluations:
         return rows
 
     def rows(self, *, has_failed: bool = False) -> list[dict[str, Any]]:
-        """Return one row per evaluation and model, in order; if the run has failed, what was put off is given up."""
+        """Return one row per evaluation and model, in order; a failed run drops its deferred evaluations."""
         if has_failed:
             return [*self._rows, *(row for snapshot in self._kept for row in snapshot.rows or [])]
-        self._settle(len(self._kept))
+        self._settle(len(self._kept), is_end=True)
         return self._rows

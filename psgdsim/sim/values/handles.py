@@ -1,12 +1,13 @@
-"""Handles: what a program holds instead of numbers in a simulation."""
+"""Handles: the placeholders that a program holds instead of arrays in a simulation."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, Final, NoReturn
 
-from psgdsim import trees
-from psgdsim.errors import ProgramError
+from psgdsim.base import trees
+from psgdsim.base.errors import ProgramError
+from psgdsim.base.lazy import jax, np
 
 ADVICE: Final = "pass it to node.compute(kernel, ...), or read it with await node.read(value)"
 
@@ -14,12 +15,12 @@ _codes: dict[tuple[tuple[int, ...], Any], int] = {}
 
 
 def code_of(shape: tuple[int, ...], dtype: Any) -> int:
-    """Return a number that stands for a shape and a dtype, in this process."""
+    """Return an integer that identifies a shape and a dtype within this process."""
     return _codes.setdefault((shape, dtype), len(_codes))
 
 
 class Value:
-    """A tensor that a program holds; its shape and dtype are known, its numbers only through `Node.read`."""
+    """A tensor held by a program; its shape and dtype are known, but its contents require `Node.read`."""
 
     __slots__ = ()
 
@@ -30,14 +31,12 @@ class Value:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the numbers are there."""
+        """Whether the tensor has been computed."""
         return True
 
     @property
     def numbers(self) -> Any:
-        """The numbers, in numpy."""
-        import numpy as np
-
+        """The contents as a numpy array."""
         return np.asarray(self.array)
 
     def __repr__(self) -> str:
@@ -66,7 +65,7 @@ class Value:
 
 
 class Computed(Value):
-    """A tensor whose numbers are there."""
+    """A tensor that has already been computed."""
 
     __slots__ = ("__weakref__", "array", "code", "dtype", "shape")
 
@@ -77,22 +76,16 @@ class Computed(Value):
 
 def wrap(tree: Any) -> Any:
     """Return a pytree with every array replaced by a handle."""
-    import jax
-
     return jax.tree.map(lambda leaf: Computed(leaf) if hasattr(leaf, "dtype") else leaf, tree)
 
 
 def unwrap(tree: Any) -> Any:
     """Return a pytree with every handle replaced by its array."""
-    import jax
-
     return jax.tree.map(lambda leaf: leaf.array if isinstance(leaf, Value) else leaf, tree)
 
 
 def numbers(tree: Any) -> Any:
     """Return a pytree with every handle or array replaced by a numpy array."""
-    import jax
-    import numpy as np
 
     def number(leaf: Any) -> Any:
         if isinstance(leaf, Value):
@@ -103,22 +96,20 @@ def numbers(tree: Any) -> Any:
 
 
 def known(leaf: Any) -> Any:
-    """Return a number if it is there, else None: nothing is computed for it."""
+    """Return a leaf's contents if they are ready, otherwise None; this never triggers a computation."""
     if not isinstance(leaf, Value):
         return leaf
     return leaf.numbers if leaf.is_ready else None
 
 
 class Digests:
-    """Digests of models, each computed once however many ranks have the very same."""
+    """A cache of model digests, so that a model shared by several ranks is hashed once."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[int, ...], str] = {}
 
     def of(self, models: Sequence[Any]) -> str:
-        """Return the sha256 of models (see `trees.digest`); they must stay alive as long as this does."""
-        import jax
-
+        """Return the sha256 of models (see `trees.digest`); they must stay alive as long as this cache."""
         key = tuple(map(id, jax.tree.leaves(list(models))))
         if key not in self._known:
             self._known[key] = trees.digest(numbers(list(models)))

@@ -1,19 +1,19 @@
-"""The last loss that is known, for whoever wants to know how a run is getting on."""
+"""The most recent computed loss, for progress reports."""
 
 from __future__ import annotations
 
 import itertools
 from typing import Final
 
+from psgdsim.core.trace import RankLog
 from psgdsim.sim.values import Value
-from psgdsim.trace import RankLog
 
 MAX_LOOK_BACK: Final = 256
-"""Steps in which a loss that is known is looked for."""
+"""The number of recent steps to search for a computed loss."""
 
 
 def last_loss(log: RankLog) -> float | None:
-    """Return the last loss of a rank that is known; nothing is computed for that."""
+    """Return a rank's most recent computed loss, without triggering a computation."""
     for row in itertools.islice(reversed(log.rows), MAX_LOOK_BACK):
         loss = row.get("loss")
         if not isinstance(loss, Value):

@@ -1,7 +1,7 @@
-"""Processes that simulate one run together: each plays the whole clock, and computes the rows on its own devices.
+"""Multi-process simulation: each process runs the whole clock and computes the rows on its own devices.
 
-They meet in compiled programs, so all must run the same ones in the same order. Nothing that one of them does by the
-time on the wall, or when a signal comes, may therefore compute anything that is spread over them.
+The processes synchronize inside compiled programs, so all must run the same programs in the same order. Code that is
+triggered by wall time or by a signal must therefore not compute on sharded arrays.
 """
 
 from __future__ import annotations
@@ -13,21 +13,24 @@ from typing import Any, Final
 
 import numpy as np
 
-from psgdsim.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.lazy import jax
 
-PATIENCE: Final = 120
-"""How long a process waits for the others to come, and to leave [s]."""
+TIMEOUT: Final = 120
+"""The timeout for the other processes to join, and to leave [s]."""
 
 STEPS_OF_GARBAGE: Final = 256
 
 
 @contextlib.contextmanager
 def joined(address: str, rank: int, size: int, gpus: list[int] | None) -> Iterator[None]:
-    """Be one of several processes, the first of which listens at an address; jax must not have computed yet."""
-    import jax
-
+    """Join a group of processes whose first listens at `address`; jax must not have computed anything yet."""
     config: Any = jax.config
     config.update("jax_enable_preemption_service", False)  # it would take SIGTERM for itself
+    # Collectives only meet if all processes run the very same program, down to the Python call stacks that jax notes
+    # in it. Those of the first process, which writes the run folder, differ; so may those of a cached program.
+    config.update("jax_traceback_in_locations_limit", 0)
+    config.update("jax_enable_compilation_cache", False)
     try:
         jax.distributed.initialize(
             address,
@@ -35,13 +38,13 @@ def joined(address: str, rank: int, size: int, gpus: list[int] | None) -> Iterat
             rank,
             gpus,
             cluster_detection_method="deactivate",
-            initialization_timeout=PATIENCE,
-            shutdown_timeout_seconds=PATIENCE,
+            initialization_timeout=TIMEOUT,
+            shutdown_timeout_seconds=TIMEOUT,
             coordinator_bind_address=address if address.startswith("127.") else None,
         )
     except RuntimeError as error:
         raise PsgdsimError(f"--distributed: process {rank} cannot meet the others at {address}: {error}") from None
-    gc.disable()  # what is garbage decides what is computed: see `end_step`
+    gc.disable()  # garbage collection affects what is computed: see `end_step`
     _is_joined.append(True)
     try:
         yield
@@ -59,9 +62,7 @@ def are_several() -> bool:
 
 
 def leave() -> None:
-    """Go on alone."""
-    import jax
-
+    """Leave the group and continue as a single process."""
     if are_several():
         _is_joined.clear()
         gc.enable()
@@ -70,14 +71,14 @@ def leave() -> None:
 
 
 def gather(number: int) -> list[int]:
-    """Return the number that each process has come with, from 0 to 2**32 - 1."""
+    """All-gather one number, from 0 to 2**32 - 1, from each process."""
     from jax.experimental.multihost_utils import process_allgather
 
     return [int(each) for each in process_allgather(np.uint32(number))]
 
 
 def end_step(step: int, signum: int) -> int:
-    """Return the signal that any of the processes has got, given that of this one; 0 for none."""
+    """Given this process's signal, return the signal that any process has received; 0 for none."""
     if step % STEPS_OF_GARBAGE == 0:
         gc.collect()
     return max(gather(signum))

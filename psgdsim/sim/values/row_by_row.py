@@ -1,8 +1,9 @@
-"""Values of ranks that run as one program: what they compute between two sums over them is one function of a row.
+"""Compute the values of ranks that run as one program, as a function of one row (one rank) mapped over all.
 
-Nothing in a simulation depends on a number before somebody reads one. So calls of all ranks are put off until a sum
-over the ranks is wanted, or a number. What that needs is then one compiled function of a row, mapped over the ranks in
-chunks that stay in the processor's cache. Where only a sum of gradients is wanted it is the gradient of the sum.
+Nothing in a simulation depends on a value until it is read. The ranks' calls are therefore deferred until a sum over
+the ranks or a value's contents are needed. The required calls are then compiled into one function of a row, and mapped
+over the ranks in chunks that suit the device. If only a sum of gradients is needed, it is computed as the gradient of
+the sum.
 """
 
 from __future__ import annotations
@@ -14,22 +15,24 @@ from typing import Any, Final
 
 import numpy as np
 
-from psgdsim import trees
-from psgdsim.node import Kernel
-from psgdsim.per_rank import Each, Parted, PerRank
+from psgdsim.base import trees
+from psgdsim.base.lazy import jax
+from psgdsim.base.per_rank import Each, Parted, PerRank
+from psgdsim.core.node import Kernel
 from psgdsim.sim.values import processes
 from psgdsim.sim.values.devices import Devices, on_one
 from psgdsim.sim.values.handles import Computed, Value, numbers, wrap
 from psgdsim.sim.values.one_by_one import OneByOne, piecewise
 from psgdsim.sim.values.row_programs import Input, Plan, Source, compile_plan
 from psgdsim.sim.values.rows import Call, Rows
+from psgdsim.sim.values.shapes import Blank, Shapes
 from psgdsim.sim.values.tracing import Traced, trace
 
 MAX_PENDING: Final = 64
-"""Calls that are put off at most: each holds what it will be computed from."""
+"""The maximum number of deferred calls; each keeps its inputs alive."""
 
 _Held = tuple[tuple[Source, bool], ...]
-"""Results that somebody holds, each with whether it is asked for now."""
+"""Results that are still referenced, each with whether it is needed now."""
 
 
 class RowByRow:
@@ -37,37 +40,47 @@ class RowByRow:
 
     def __init__(self, num_ranks: int) -> None:
         self._num = num_ranks
-        self._alone = OneByOne()
+        self._alone: OneByOne | Shapes = OneByOne()
+        self._shapes = Shapes()
         self._devices = Devices(num_ranks)
-        self._kernels: list[Kernel] = []  # their ids must stay theirs
+        self._kernels: list[Kernel] = []  # kept alive so that their ids are not reused
         self._traced: dict[Any, Traced | None] = {}
         self._programs: dict[Any, Any] = {}
         self._consts: dict[int, tuple[Any, Any]] = {}
         self._pending: deque[weakref.ref[Call]] = deque()
+        self._is_recalling = False
 
     # --- what programs call -----------------------------------------------------------------------------------
 
     def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
-        """Return handles for the result of a kernel that all ranks have called, or one server."""
+        """Return handles for the result of a kernel called by all ranks or by one server."""
         if kernel.is_weighted_sum and type(arguments[1]) is Each:
             return self._sum(kernel, arguments[0], arguments[1])
         return piecewise(self._call, kernel, arguments)
 
+    def recall(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+        """Like `call` for all ranks, but compute nothing: shared results are blank, and the others stay deferred."""
+        alone, self._alone, self._is_recalling = self._alone, self._shapes, True
+        try:
+            return self.call(kernel, arguments)
+        finally:
+            self._alone, self._is_recalling = alone, False
+
     def read(self, value: Any) -> Any:
-        """Return the numbers behind a value of a server."""
+        """Return the contents of a server's value."""
         return numbers(value)
 
     def _call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
-        import jax
-
         leaves, tree = jax.tree.flatten(arguments)
         if not any(type(leaf) in (Rows, PerRank, Each) for leaf in leaves):
             return self._alone.call(kernel, arguments)
         traced = self._trace(kernel, tree, leaves)
         data = [_frozen(leaves[i]) for i in traced.dynamic]
-        if not any(type(leaf) in (Rows, PerRank) for leaf in data):  # it looks at shapes alone
+        if not any(type(leaf) in (Rows, PerRank) for leaf in data):  # the kernel uses only their shapes
+            if self._is_recalling:
+                return traced.out_tree.unflatten([Blank(tuple(aval.shape), aval.dtype) for aval in traced.out_avals])
             return traced.out_tree.unflatten(wrap(self._run_alone(traced, data)))
-        return traced.out_tree.unflatten(self._put_off(traced, data))
+        return traced.out_tree.unflatten(self._defer(traced, data))
 
     def _trace(self, kernel: Kernel, tree: Any, leaves: list[Any]) -> Traced:
         samples = [_sample(leaf) for leaf in leaves]
@@ -85,9 +98,9 @@ class RowByRow:
             raise Parted(f"kernel {kernel.name!r} needs numbers of its own for each rank")
         return traced
 
-    def _put_off(self, traced: Traced, data: list[Any]) -> list[Any]:
-        """Put a call off, and return what stands for the leaves of its result."""
-        if traced.kernel.kind == "gradient":  # of models that are still to be computed: a step at a time is enough
+    def _defer(self, traced: Traced, data: list[Any]) -> list[Any]:
+        """Defer a call, and return handles for the leaves of its result."""
+        if traced.kernel.kind == "gradient":  # compute pending models first: deferring one step is enough
             self.run(_calls_of(data))
         call = Call(traced, data)
         results = [Rows(self, aval, call, leaf) for leaf, aval in enumerate(traced.out_avals)]
@@ -100,30 +113,30 @@ class RowByRow:
         return [rows if place is None else data[place] for rows, place in zip(results, traced.forwards, strict=True)]
 
     def _sum(self, kernel: Kernel, weights: Sequence[Any], addends: Each) -> Any:
-        import jax
-
         leaves, tree = jax.tree.flatten(addends.tree)
         if not all(type(leaf) is Rows for leaf in leaves) or any(isinstance(each, Value) for each in weights):
             raise Parted(f"kernel {kernel.name!r} of other values than one of each rank")
+        if self._is_recalling:
+            return jax.tree.unflatten(
+                tree, [Blank(leaf.shape, np.dtype(trees.sum_dtype(leaf.dtype))) for leaf in leaves]
+            )
         totals = self.run(_calls_of(leaves), leaves, np.asarray(weights, np.float32))
         return jax.tree.unflatten(tree, [Computed(on_one(each)) for each in totals])
 
     # --- running ----------------------------------------------------------------------------------------------
 
     def _run_alone(self, traced: Traced, data: list[Any]) -> Any:
-        import jax
-
         if traced not in self._programs:
             self._programs[traced] = jax.jit(traced.program)
         return self._programs[traced](traced.consts, [leaf.array if isinstance(leaf, Value) else leaf for leaf in data])
 
     def run(self, calls: Sequence[Call], addends: Sequence[Rows] = (), weights: Any = None) -> list[Any]:
-        """Run calls and all that they wait for; return the sums of addends over the ranks, weighted in float32.
+        """Run calls and their dependencies; return the sums of `addends` over the ranks, weighted in float32.
 
-        If there are any, gradients that programs still hold are not computed: hardly anybody reads one, and who does
-        has it computed then.
+        If there are addends, gradients that programs still hold are not materialized. They are rarely read, and are
+        computed on demand.
         """
-        if not (calls or addends):
+        if self._is_recalling or not (calls or addends):
             return []
         graph = _Graph(calls, addends)
         wanted = graph.plan(), graph.held(must_have=() if addends else calls)
@@ -140,16 +153,16 @@ class RowByRow:
         return [each.block_until_ready() if processes.are_several() else each for each in totals]
 
     def _compile(self, outline: Plan, held: _Held) -> tuple[Plan, Any]:
-        """Return the whole plan and its program, and remember both; of gradients it keeps those that it must have."""
+        """Return and cache the complete plan and its compiled function; only required gradients are kept."""
         kept = tuple(source for source, is_needed in held if is_needed or not outline.is_gradient(source))
-        plan = outline._replace(kept=kept).for_rows(self._num // self._devices.num)
+        plan = outline._replace(kept=kept).for_rows(self._num // self._devices.num, self._devices.chunk_nbytes)
         if plan not in self._programs:
             self._programs[plan] = compile_plan(plan, self._devices)
         found = self._programs[outline, held] = plan, self._programs[plan]
         return found
 
     def _on_all(self, consts: Sequence[Any]) -> list[Any]:
-        """Return what a kernel closes over, on all devices; kernels share it."""
+        """Return a kernel's constants, replicated on all devices and shared between kernels."""
         for each in consts:
             if id(each) not in self._consts:
                 self._consts[id(each)] = each, self._devices.put(each, is_row=False)
@@ -157,9 +170,9 @@ class RowByRow:
 
 
 class _Graph:
-    """Calls in an order in which they can run, and where each finds its data.
+    """Calls in topological order, with the source of each input.
 
-    In `outside` is what none of them computes, each with its dtype.
+    `outside` lists the external inputs, each with its dtype.
     """
 
     def __init__(self, wanted: Sequence[Call], addends: Sequence[Rows]) -> None:
@@ -177,7 +190,7 @@ class _Graph:
         self._sum_dtypes = tuple(trees.sum_dtype(leaf.dtype) for leaf in addends)
 
     def _add(self, call: Call) -> None:
-        """Add a call behind all that it waits for."""
+        """Add a call after all its dependencies."""
         if id(call) not in self._places:
             for before in _calls_of(call.inputs):
                 self._add(before)
@@ -194,13 +207,13 @@ class _Graph:
         return Source(-1, place)
 
     def plan(self) -> Plan:
-        """Return what is to be computed, as yet without the results that are kept."""
+        """Return the plan of the computation, with `kept` still empty."""
         inputs = tuple(_input_kind(leaf) for leaf, _ in self.outside)
         calls, sources = tuple(call.traced for call in self.calls), tuple(self._sources)
         return Plan(calls, sources, inputs, (), self._addends, self._sum_dtypes)
 
     def held(self, must_have: Sequence[Call]) -> _Held:
-        """Return the results that anybody holds."""
+        """Return the results that are still referenced."""
         return tuple(
             (Source(place, leaf), call in must_have)
             for place, call in enumerate(self.calls)
@@ -210,24 +223,24 @@ class _Graph:
 
 
 def _calls_of(leaves: Sequence[Any]) -> list[Call]:
-    """Return the calls that some data waits for."""
+    """Return the pending calls that these leaves depend on."""
     return list(dict.fromkeys(leaf.call for leaf in leaves if type(leaf) is Rows and leaf.call is not None))
 
 
 def _sample(leaf: Any) -> Any:
-    """Return what the first rank has in place of what each rank has."""
+    """Return the first rank's item of a per-rank leaf, or any other leaf unchanged."""
     if type(leaf) is Each:
         raise Parted("a list of all ranks in a kernel that is no sum of them")
     return leaf.items[0] if type(leaf) is PerRank else leaf
 
 
 def _frozen(leaf: Any) -> Any:
-    """Return an array that stays what it is now."""
+    """Copy a writable numpy array, so that later changes do not affect a deferred call."""
     return leaf.copy() if isinstance(leaf, np.ndarray) and leaf.flags.writeable else leaf
 
 
 def _kind(leaf: Any) -> Any:
-    """Return what tells apart leaves for which a kernel must be traced anew."""
+    """Return a leaf's key in the trace cache; a different key requires a new trace."""
     if isinstance(leaf, Value):
         return leaf.code
     if isinstance(leaf, int | float):
@@ -242,7 +255,7 @@ def _input_kind(leaf: Any) -> Input:
 
 
 def _numbers(leaf: Any, dtype: Any) -> Any:
-    """Return the array behind some data; those of all ranks one behind the other."""
+    """Return a leaf's array; per-rank data is stacked along the first axis."""
     if isinstance(leaf, Value):
         return leaf.array
     return np.asarray(leaf.items if type(leaf) is PerRank else leaf, dtype)

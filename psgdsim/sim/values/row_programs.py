@@ -1,45 +1,47 @@
-"""What is compiled for ranks that run as one program: a function of a row, mapped over all of them, and sums of it."""
+"""Compile the calls of ranks that run as one program: a function of one row (one rank), mapped over all and summed."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
+from psgdsim.base.lazy import jax, jnp
+
 if TYPE_CHECKING:
     from psgdsim.sim.values.devices import Devices
     from psgdsim.sim.values.tracing import Traced
 
 CHUNK_NBYTES: Final = 8 << 20
-"""About so many bytes of results are computed at once, for they stay in the processor's cache."""
+"""The approximate size of the results that a CPU computes at once, chosen to fit in its cache [byte]."""
 
 WORK_NBYTES: Final = 32 << 20
-"""About so much is in memory while gradients are computed whose sum alone is wanted [byte]."""
+"""The approximate working memory on a CPU for gradients of which only the sum is needed [byte]."""
 
 SMALLEST_CHUNK: Final = 8
-"""Rows that are computed at once at least."""
+"""The minimum number of rows computed at once."""
 
 Input = Literal["row", "shared", "number"]
-"""What comes from outside: one tensor of each row, one for all of them, or a plain number."""
+"""The kind of an external input: one tensor per row, one tensor for all rows, or a plain number."""
 
 
 class Source(NamedTuple):
-    """A leaf of the result of a call, by the place of that; with -1, one of the inputs."""
+    """A leaf of a call's result, by the call's index; with `call` -1, an external input."""
 
     call: int
     leaf: int
 
 
 class Plan(NamedTuple):
-    """What is computed; two that are equal share what is compiled.
+    """The description of a computation; equal plans share one compiled function.
 
     Args:
-        calls: the kernels, in an order in which they can run.
-        sources: for each where its data comes from.
-        inputs: of what kind each is.
-        kept: results that are wanted of each row.
-        addends: results that are added up over the rows.
-        dtypes: of the sums.
-        chunk: how many rows are computed at once.
+        calls: the kernels, in topological order.
+        sources: the sources of each call's inputs.
+        inputs: the kind of each external input.
+        kept: the results that are returned for each row.
+        addends: the results that are summed over the rows.
+        dtypes: the dtypes of the sums.
+        chunk: the number of rows computed at once.
         is_one_gradient: whether the sums are computed as one gradient.
     """
 
@@ -52,28 +54,28 @@ class Plan(NamedTuple):
     chunk: int = 1
     is_one_gradient: bool = False
 
-    def for_rows(self, num: int) -> Plan:
-        """Return the plan with the way that suits so many rows on each device."""
+    def for_rows(self, num: int, chunk_nbytes: int | None = None) -> Plan:
+        """Return the plan with the method and chunk size for `num` rows per device; see `Devices.chunk_nbytes`."""
         objective = self.calls[0].objective
         if objective is not None and self._sums_gradients:
-            fits = WORK_NBYTES // max(1, objective.work_nbytes)
+            fits = (chunk_nbytes or WORK_NBYTES) // max(1, objective.work_nbytes)
             return self._replace(is_one_gradient=True, chunk=_chunk(num, max(1, fits)))
-        fits = CHUNK_NBYTES // max(1, sum(call.nbytes for call in self.calls))
+        fits = (chunk_nbytes or CHUNK_NBYTES) // max(1, sum(call.nbytes for call in self.calls))
         return self._replace(chunk=_chunk(num, max(SMALLEST_CHUNK, fits)))
 
     @property
     def consts(self) -> list[Sequence[Any]]:
-        """What each kernel closes over."""
+        """The constants that each kernel closes over."""
         return [call.consts for call in self._programs]
 
     @property
     def _programs(self) -> list[Any]:
-        """What is run of each kernel."""
+        """The traced function that runs for each kernel."""
         return [self.calls[0].objective, *self.calls[1:]] if self.is_one_gradient else list(self.calls)
 
     @property
     def _sums_gradients(self) -> bool:
-        """Whether the rows are gradients at the same parameters, and all that is wanted of them is linear sums."""
+        """Whether the rows are gradients at the same parameters, and only linear sums of them are needed."""
         if not self.addends:
             return False
         kinds = [self.inputs[source.leaf] for source in self.sources[0]]
@@ -87,7 +89,7 @@ class Plan(NamedTuple):
         )
 
     def is_gradient(self, source: Source) -> bool:
-        """Whether a result is a gradient, or linear in gradients where nothing else but plain numbers goes into it."""
+        """Whether a result is a gradient, or a linear function of only gradients and plain numbers."""
         if source.call < 0:
             return False
         call = self.calls[source.call]
@@ -99,7 +101,7 @@ class Plan(NamedTuple):
 
 
 def _chunk(num_rows: int, most: int) -> int:
-    """Return how many rows are computed at once: no more than fit, and if possible all chunks alike."""
+    """Return the number of rows per chunk: at most `most`, and preferably a divisor of `num_rows`."""
     if num_rows <= most:
         return num_rows
     even = next(each for each in range(most, 0, -1) if num_rows % each == 0)
@@ -108,7 +110,6 @@ def _chunk(num_rows: int, most: int) -> int:
 
 def compile_plan(plan: Plan, devices: Devices) -> Callable[..., Any]:
     """Return the jitted function of a plan, `(consts, inputs, weights of the rows) -> (kept results, sums)`."""
-    import jax
 
     def function(consts: Any, inputs: Any, weights: Any) -> tuple[list[Any], list[Any]]:
         return (_one_gradient if plan.is_one_gradient else _all_rows)(plan, consts, inputs, weights)
@@ -118,7 +119,6 @@ def compile_plan(plan: Plan, devices: Devices) -> Callable[..., Any]:
 
 def _all_rows(plan: Plan, consts: Any, inputs: Any, weights: Any) -> tuple[list[Any], list[Any]]:
     """Compute every row."""
-    import jax
 
     def one(*inputs: Any) -> tuple[list[Any], list[Any]]:
         results = _Results(plan, consts, inputs)
@@ -136,8 +136,6 @@ def _all_rows(plan: Plan, consts: Any, inputs: Any, weights: Any) -> tuple[list[
 
 def _one_gradient(plan: Plan, consts: Any, inputs: Any, weights: Any) -> tuple[list[Any], list[Any]]:
     """Compute a sum of gradients as the gradient of the sum: no row's gradient is ever in memory."""
-    import jax
-
     objective: Any = plan.calls[0].objective
     num_params = len(plan.calls[0].out_avals) - 1
     places = [source.leaf for source in plan.sources[0]]
@@ -163,7 +161,7 @@ def _one_gradient(plan: Plan, consts: Any, inputs: Any, weights: Any) -> tuple[l
 
 
 class _Results:
-    """What the calls of a plan compute, after the first ones, which have been computed otherwise."""
+    """The results of a plan's calls; `first` supplies those of the first calls, which were computed separately."""
 
     def __init__(self, plan: Plan, consts: Any, inputs: Any, first: Sequence[Any] = ()) -> None:
         self._inputs, self._results = inputs, list(first)
@@ -172,26 +170,23 @@ class _Results:
             self._results.append(call.program(closed_over, [self.find(source) for source in sources]))
 
     def find(self, source: Source) -> Any:
-        """Return what comes from somewhere."""
+        """Return the input or result that a source refers to."""
         return self._inputs[source.leaf] if source.call < 0 else self._results[source.call][source.leaf]
 
 
 def _moving(plan: Plan, inputs: Any) -> list[Any]:
-    """Return the inputs of which each row has its own."""
+    """Return the per-row inputs."""
     return [each for each, kind in zip(inputs, plan.inputs, strict=True) if kind == "row"]
 
 
 def _filled(plan: Plan, inputs: Any, moving: Any) -> list[Any]:
-    """Return all inputs, with others in place of those that `_moving` returns."""
+    """Return all inputs, with the per-row ones replaced by `moving`."""
     moves = iter(moving)
     return [next(moves) if kind == "row" else each for each, kind in zip(inputs, plan.inputs, strict=True)]
 
 
 def _in_chunks(part: Callable[..., Any], rows: Any, chunk: int) -> tuple[list[Any], list[Any]]:
-    """Call a function with some rows at a time; put its first results one behind the other, and add up the second."""
-    import jax
-    import jax.numpy as jnp
-
+    """Apply `part` to chunks of rows; concatenate its first results and sum its second results."""
     num = len(jax.tree.leaves(rows)[0])
     if num <= chunk:
         return part(*rows)  # type: ignore[no-any-return]
@@ -213,8 +208,6 @@ def _in_chunks(part: Callable[..., Any], rows: Any, chunk: int) -> tuple[list[An
 
 
 def _weigh(weights: Any, rows: Any) -> Any:
-    """Return the weighted sum over the first axis, in float32 at least; a product is quicker than a strided sum."""
-    import jax.numpy as jnp
-
+    """Return the weighted sum over the first axis, in at least float32; a matmul is faster than a strided sum."""
     exact = jnp.result_type(weights.dtype, rows.dtype)
     return (weights.astype(exact) @ rows.reshape(len(rows), -1).astype(exact)).reshape(rows.shape[1:])

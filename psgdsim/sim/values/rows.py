@@ -1,10 +1,11 @@
-"""Values that many ranks have one each of, as one handle."""
+"""Handles that represent one tensor per rank for many ranks."""
 
 from __future__ import annotations
 
 import weakref
 from typing import TYPE_CHECKING, Any
 
+from psgdsim.base.lazy import np
 from psgdsim.sim.values.devices import part
 from psgdsim.sim.values.handles import Value, code_of
 
@@ -14,9 +15,9 @@ if TYPE_CHECKING:
 
 
 class Rows(Value):
-    """A tensor of each of many ranks; `shape` is that of one of them.
+    """One tensor per rank for many ranks; `shape` is the shape of a single one.
 
-    They are a leaf of the result of `call`, which is None once they are there.
+    The tensors are a leaf of the result of `call`, which becomes None once they are computed.
     """
 
     __slots__ = ("__weakref__", "_numbers", "_stack", "_values", "call", "code", "dtype", "leaf", "shape")
@@ -30,33 +31,36 @@ class Rows(Value):
         self._numbers: Any = None
 
     def settle(self, array: Any) -> None:
-        """Take the tensors, one behind the other along the first axis."""
+        """Store the computed tensors, stacked along the first axis."""
         self._stack, self.call = array, None
 
     @property
+    def is_blank(self) -> bool:
+        """Whether it has no tensors, because a resumed run no longer needs them."""
+        return self.call is None and self._stack is None
+
+    @property
     def is_ready(self) -> bool:
-        """Whether the numbers are there, so that reading them does not wait."""
-        return self.call is None and bool(self._stack.is_ready())
+        """Whether the tensors have been computed, so that reading them does not block."""
+        return self._stack is not None and bool(self._stack.is_ready())
 
     @property
     def array(self) -> Any:
-        """The tensors of all ranks; what they depend on is computed if that has not been done."""
+        """The stacked tensors of all ranks, computed on demand."""
         if self.call is not None:
             self._values.run([self.call])
         return self._stack
 
     @property
     def numbers(self) -> Any:
-        """The numbers of all ranks, in numpy; kept, for they are read rank by rank."""
-        import numpy as np
-
+        """The tensors of all ranks as a numpy array; cached, because they are read rank by rank."""
         if self._numbers is None:
             self._numbers = np.asarray(self.array)
         return self._numbers
 
 
 class Row(Value):
-    """The tensor of one of many ranks."""
+    """One rank's tensor within a `Rows`."""
 
     __slots__ = ("__weakref__", "_place", "_rows", "code", "dtype", "shape")
 
@@ -66,7 +70,7 @@ class Row(Value):
 
     @property
     def is_ready(self) -> bool:
-        """Whether the numbers are there."""
+        """Whether the tensor has been computed."""
         return self._rows.is_ready
 
     @property
@@ -76,17 +80,15 @@ class Row(Value):
 
     @property
     def numbers(self) -> Any:
-        """The numbers, in numpy."""
-        import numpy as np
-
+        """The contents as a numpy array."""
         return self._rows.numbers[self._place] if self.shape == () else np.asarray(self.array)
 
 
 class Call:
-    """A kernel that all ranks have called, and that has not run yet.
+    """A deferred call of a kernel by all ranks.
 
-    Among its inputs are `Rows` and `PerRank` where each rank has its own. `results` has for each leaf of the result its
-    handle, as long as anybody holds that; None if it is an argument.
+    Per-rank inputs are `Rows` or `PerRank`. `results` holds a weak reference to the handle of each leaf of the result,
+    or None for a leaf that is a forwarded argument.
     """
 
     __slots__ = ("__weakref__", "inputs", "results", "traced")
@@ -96,12 +98,12 @@ class Call:
         self.results: list[weakref.ref[Rows] | None] = [None] * len(traced.out_avals)
 
     def wanted(self, leaf: int) -> Rows | None:
-        """Return the handle of a leaf of the result if anybody holds it and it has not been computed."""
+        """Return the handle of a result leaf if it is still referenced and not yet computed."""
         result = self.results[leaf]
         rows = None if result is None else result()
         return None if rows is None or rows.call is None else rows
 
 
 def row_of(leaf: Any, place: int) -> Any:
-    """Return what one rank has where a leaf is a handle of all, else the leaf."""
+    """Return one rank's `Row` if the leaf is a `Rows`, otherwise the leaf itself."""
     return Row(leaf, place) if type(leaf) is Rows else leaf

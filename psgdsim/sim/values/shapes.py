@@ -1,18 +1,19 @@
-"""Values of which only shapes are known: with them a simulation's clock runs without any arithmetic."""
+"""Values with only shapes, which let a simulation compute its timing without any arithmetic."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from psgdsim.errors import ProgramError
-from psgdsim.node import Kernel
+from psgdsim.base.errors import ProgramError
+from psgdsim.base.lazy import jax
+from psgdsim.core.node import Kernel
 from psgdsim.sim.values.handles import Value, code_of
 from psgdsim.sim.values.one_by_one import piecewise
 from psgdsim.sim.values.tracing import Traced, trace
 
 
 class Blank(Value):
-    """A tensor without numbers, until it is given some."""
+    """A tensor that has no contents until `give` supplies them."""
 
     __slots__ = ("__weakref__", "_array", "code", "dtype", "shape")
 
@@ -22,48 +23,44 @@ class Blank(Value):
 
     @property
     def is_ready(self) -> bool:
-        """Whether it has been given numbers."""
+        """Whether its contents have been supplied."""
         return self._array is not None
 
     @property
     def array(self) -> Any:
-        """The numbers that it was given."""
+        """The supplied contents."""
         if self._array is None:
             raise ProgramError(f"a tensor of {self.dtype}{list(self.shape)} has a shape, but no numbers")
         return self._array
 
     def give(self, array: Any) -> None:
-        """Take the numbers; None if there are none."""
+        """Supply the contents; None if there are none."""
         self._array = array
 
 
 class Shapes:
-    """Finds out what calls return, but for the numbers."""
+    """A backend that infers only the shapes and dtypes of results."""
 
     def __init__(self) -> None:
-        self._kernels: list[Kernel] = []  # their ids must stay theirs
+        self._kernels: list[Kernel] = []  # kept alive so that their ids are not reused
         self._traced: dict[Any, Traced | None] = {}
 
     def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         """Return the result of a kernel, a pytree of blank values; fail if its shapes depend on numbers."""
         return piecewise(self._call, kernel, arguments)
 
-    def read(self, value: Any) -> Any:  # noqa: ARG002 - whatever it is
-        """Refuse to return numbers."""
-        raise ProgramError(
-            "the strategy decides by numbers, which a model such as 'sized' has not: use one with values"
-        )
+    def read(self, value: Any) -> Any:  # noqa: ARG002 - no value can be read
+        """Raise, because there are no contents to read."""
+        raise ProgramError("the strategy reads values, but a model such as 'sized' has none: use one with values")
 
     def _call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         traced = self.of(kernel, arguments)
         if traced is None:
-            raise ProgramError(f"what {kernel.name!r} returns depends on numbers, which a run without values has not")
+            raise ProgramError(f"the result of {kernel.name!r} depends on numbers, but this is a run without values")
         return traced.out_tree.unflatten([Blank(tuple(aval.shape), aval.dtype) for aval in traced.out_avals])
 
     def of(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Traced | None:
-        """Return what is known of a call without its numbers; None if it needs them."""
-        import jax
-
+        """Return the cached trace of a call; None if the kernel needs concrete values."""
         leaves, tree = jax.tree.flatten(arguments)
         key = id(kernel), tree, *map(_kind, leaves)
         if key not in self._traced:
@@ -79,7 +76,7 @@ class Shapes:
 
 
 def _kind(leaf: Any) -> Any:
-    """Return what tells apart leaves for which the result may have another shape."""
+    """Return a leaf's key in the trace cache; different keys may give results of different shapes."""
     if isinstance(leaf, Value):
         return leaf.code
     return (leaf.shape, leaf.dtype) if hasattr(leaf, "dtype") else type(leaf) if isinstance(leaf, int | float) else leaf

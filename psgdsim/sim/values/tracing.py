@@ -1,4 +1,4 @@
-"""What a kernel does to arguments of certain shapes, found out by tracing it once with jax."""
+"""Trace a kernel once with jax to learn how it treats arguments of given shapes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from psgdsim.node import Kernel
+from psgdsim.base.lazy import jax
+from psgdsim.core.node import Kernel
 from psgdsim.sim.values.handles import Value
 
 Leaves = Sequence[Any]
@@ -19,18 +20,18 @@ class Traced:
     """A kernel with the structure, shapes and dtypes of its arguments.
 
     Args:
-        kernel: which one.
+        kernel: the traced kernel.
         out_tree: the structure of the result.
         out_avals: shape and dtype of each leaf of the result.
-        dynamic: which leaves of the arguments are data that the result depends on.
-        plain: which are plain numbers that the kernel must know when it is traced.
-        forwards: for each leaf of the result which of the data it is, or None if it is computed.
+        dynamic: the indices of the argument leaves that are data on which the result depends.
+        plain: the indices of the plain numbers that must be static during tracing.
+        forwards: for each leaf of the result, the index of the data that it forwards, or None if it is computed.
         program: `(consts, data) -> leaves of the result`, traceable.
         consts: arrays that the kernel closes over.
-        dtypes: of the data.
-        work_nbytes: about what is in memory while it is computed [byte].
-        objective: for a gradient, how the value is computed that it is a gradient of, from the same data; None if it is
-            none, or if not all that its results are gradients of comes first.
+        dtypes: the dtypes of the data.
+        work_nbytes: the approximate working memory of the computation [byte].
+        objective: for a gradient, the trace of the differentiated function on the same data. None for other kernels, or
+            if the differentiated arguments do not come first.
     """
 
     kernel: Kernel
@@ -52,9 +53,9 @@ class Traced:
 
 
 def trace(kernel: Kernel, tree: Any, leaves: Leaves) -> Traced | None:
-    """Trace a kernel, given its arguments' structure and leaves; of arrays and values only shape and dtype matter.
+    """Trace a kernel from its arguments' structure and leaves; only shapes and dtypes of arrays and values matter.
 
-    None is returned if the function does more than jax can trace, such as reading numbers.
+    Returns None if jax cannot trace the function, for example because it reads concrete values.
     """
     numbers = [i for i, leaf in enumerate(leaves) if _is_data(leaf) or isinstance(leaf, int | float)]
     objective = None if kernel.objective is None else trace(Kernel(kernel.name, kernel.objective), tree, leaves)
@@ -62,13 +63,13 @@ def trace(kernel: Kernel, tree: Any, leaves: Leaves) -> Traced | None:
         try:
             traced = _trace(kernel, tree, leaves, tuple(dynamic))
             return traced if objective is None else _with_objective(traced, objective)
-        except Exception:  # noqa: S112 - it needs its plain numbers, or more; a call of it will say what is wrong
+        except Exception:  # noqa: S112 - retry with static numbers; a real call reports any other error
             continue
     return None
 
 
 def _with_objective(traced: Traced, objective: Traced) -> Traced:
-    """Return a gradient that knows what it is a gradient of, if that is as simple as it should be."""
+    """Attach the objective to a gradient's trace, if the gradient has the expected simple form."""
     [*values, _] = traced.out_avals[: len(objective.out_avals) + 1]
     gradients = traced.out_avals[len(values) :]
     fits = (
@@ -81,12 +82,11 @@ def _with_objective(traced: Traced, objective: Traced) -> Traced:
     return dataclasses.replace(traced, objective=objective) if fits else traced
 
 
-class _MustKnow(Exception):
-    """A kernel computes with a plain number outside of what is jitted: in Python that is other arithmetic."""
+class _NeedsStaticNumber(Exception):
+    """A kernel computes with a plain number outside jitted code, where Python's arithmetic differs from jax's."""
 
 
 def _trace(kernel: Kernel, tree: Any, leaves: Leaves, dynamic: tuple[int, ...]) -> Traced:
-    import jax
     from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
     def function(*data: Any) -> Any:
@@ -126,17 +126,17 @@ def _trace(kernel: Kernel, tree: Any, leaves: Leaves, dynamic: tuple[int, ...]) 
 
 
 def _check_numbers(jaxpr: Any, places: Leaves) -> None:
-    """Raise unless plain numbers go straight into functions that are jitted inside."""
+    """Raise unless plain numbers are only passed directly to nested jitted functions."""
     numbers = {jaxpr.invars[place] for place in places}
     for equation in jaxpr.eqns:
         if equation.primitive.name not in ("jit", "pjit"):
             for var in equation.invars:
                 if not hasattr(var, "val") and var in numbers:
-                    raise _MustKnow
+                    raise _NeedsStaticNumber
 
 
 def _work_nbytes(jaxpr: Any) -> int:
-    """Return the size of all that is computed on the way, also by functions jitted inside [byte]."""
+    """Return the total size of all intermediate results, including those of nested jitted functions [byte]."""
     inner = [equation.params["jaxpr"].jaxpr for equation in jaxpr.eqns if equation.primitive.name in ("jit", "pjit")]
     outer = [equation for equation in jaxpr.eqns if equation.primitive.name not in ("jit", "pjit")]
     avals = [var.aval for equation in outer for var in equation.outvars if hasattr(var.aval, "dtype")]
@@ -144,7 +144,7 @@ def _work_nbytes(jaxpr: Any) -> int:
 
 
 def _used(jaxpr: Any) -> list[bool]:
-    """Return for each argument whether the result depends on it, also through functions jitted inside."""
+    """Return for each argument whether the result depends on it, following nested jitted functions."""
     from jax.extend.core import Literal
 
     live = {var for var in jaxpr.outvars if not isinstance(var, Literal)}
@@ -159,7 +159,7 @@ def _used(jaxpr: Any) -> list[bool]:
 
 
 def forwards(jaxpr: Any) -> list[int | None]:
-    """Return for each result the argument that it is, also through functions jitted inside; None if it is computed."""
+    """Return for each result the argument that it forwards, also through nested jits; None if it is computed."""
     from jax.extend.core import Literal
 
     known: dict[Any, int | None] = {var: i for i, var in enumerate(jaxpr.invars)}
@@ -181,6 +181,4 @@ def _is_data(leaf: Any) -> bool:
 
 
 def _example(leaf: Any) -> Any:
-    import jax
-
     return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype) if _is_data(leaf) else leaf  # type: ignore[no-untyped-call]

@@ -1,0 +1,296 @@
+"""The exceptions that psgdsim raises.
+
+A message states where the error happened, the value found, the value expected and how to fix it. The command line
+prints each error as one readable message and exits with the code of its class; a traceback is a bug.
+
+An error class takes only positional arguments and passes all of them to `Exception`, because SimPy rebuilds the
+exception of a failed process as `type(error)(*error.args)`.
+"""
+
+from __future__ import annotations
+
+import difflib
+import math
+import re
+import traceback
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+_MAX_ABBREVIATION: Final = 3
+"""The maximum length of a name that is treated as an abbreviation, such as `lr`."""
+
+MAX_NAME: Final = 200
+"""The longest name that is kept or shown in a list [character]."""
+
+_PACKAGE = str(Path(__file__).parents[1])
+
+_IN_CALLBACK: Final = re.compile(r"callback: Traceback.*\n(?:Psgdsim|Dataset)Error: ([^\n]+)", re.DOTALL)
+"""One of these errors at the end of the traceback that jax reports for a callback."""
+
+
+class PsgdsimError(Exception):
+    """The base class of all errors of this package."""
+
+    exit_code = 1
+
+
+class ScenarioError(PsgdsimError):
+    """A scenario is invalid; the message lists every problem found, each with its location."""
+
+    exit_code = 2
+
+
+class DatasetError(PsgdsimError):
+    """A data set is missing, damaged or different from the one requested."""
+
+    exit_code = 2
+
+
+class CheckpointError(PsgdsimError):
+    """A tree cannot be saved, or a checkpoint file is damaged or does not match what it is loaded into."""
+
+    exit_code = 2
+
+
+class CodecError(PsgdsimError):
+    """A codec cannot decode a payload or encode an update."""
+
+
+class ProtocolError(PsgdsimError):
+    """The received bytes are not a valid frame, or the frame was not expected at that point."""
+
+
+class StrategyError(PsgdsimError):
+    """A strategy found an error in the data that it exchanged."""
+
+
+class NodeError(PsgdsimError):
+    """The base class of the errors that a program may get when it communicates."""
+
+
+class PeerLost(NodeError):
+    """A peer died or was cut off.
+
+    Args:
+        rank: the rank that noticed.
+        peer: the rank that was lost.
+        cause: the reason, as far as it is known.
+    """
+
+    def __init__(self, rank: int, peer: int, cause: str) -> None:
+        super().__init__(rank, peer, cause)
+        self.rank, self.peer, self.cause = rank, peer, cause
+
+    def __str__(self) -> str:
+        return f"rank {self.rank}: lost rank {self.peer}: {self.cause}"
+
+
+class RecvTimeout(NodeError):
+    """No matching message arrived before the timeout.
+
+    Args:
+        rank: the rank that waited.
+        src: the rank it waited for, or "any rank".
+        tag: the tag it waited for.
+        timeout: how long it waited [s].
+    """
+
+    def __init__(self, rank: int, src: int | str, tag: str, timeout: float) -> None:
+        super().__init__(rank, src, tag, timeout)
+        self.rank, self.src, self.tag, self.timeout = rank, src, tag, timeout
+
+    def __str__(self) -> str:
+        peer = f"rank {self.src}" if isinstance(self.src, int) else self.src
+        return f"rank {self.rank}: nothing tagged {self.tag!r} came from {peer} within {self.timeout:g} s"
+
+
+class ProgramError(NodeError):
+    """A program did something that no driver supports, such as awaiting an object that is not a node's awaitable."""
+
+
+class RankFailed(NodeError):
+    """A process of a real run failed or died, which ended the run.
+
+    Args:
+        who: the process, such as `"rank 3"` or `"the relay"`.
+        where: its progress, such as `"step 12"`.
+        cause: the reason.
+    """
+
+    def __init__(self, who: str, where: str, cause: str) -> None:
+        super().__init__(who, where, cause)
+        self.who, self.where, self.cause = who, where, cause
+
+    def __str__(self) -> str:
+        return f"{self.who}: {self.where}: {self.cause}"
+
+
+class Interrupted(PsgdsimError):
+    """The user or the system asked the run to end.
+
+    Args:
+        signum: the signal's number; 2 for Ctrl-C.
+    """
+
+    def __init__(self, signum: int) -> None:
+        super().__init__(signum)
+        self.signum = signum
+        self.exit_code = 128 + signum
+
+    def __str__(self) -> str:
+        name = {2: "Ctrl-C", 15: "SIGTERM"}.get(self.signum, f"signal {self.signum}")
+        return f"interrupted by {name}"
+
+
+class SimulationError(PsgdsimError):
+    """The simulation cannot continue."""
+
+
+class Deadlock(SimulationError):
+    """All programs are blocked and no message is in flight; the message lists what each rank waits for."""
+
+
+class Standstill(SimulationError):
+    """A run keeps taking steps without advancing time, although only a time limit can end it."""
+
+
+def nearest(name: object, valid: Iterable[str]) -> str:
+    """Return a hint that names the closest valid name, or the valid names.
+
+    Args:
+        name: the name that the user wrote.
+        valid: the names that exist.
+
+    Returns:
+        Text such as `did you mean 'ring'? (valid: broadcast, ring)`.
+
+    Example:
+        >>> nearest("rng", ["ring", "broadcast"])
+        "did you mean 'ring'? (valid: broadcast, ring)"
+    """
+    names = sorted(valid)
+    listing = f"valid: {', '.join(names)}" if names else "none exist"
+    close = closest(name, names)
+    return listing if close is None else f"did you mean {close!r}? ({listing})"
+
+
+def closest(name: object, valid: Iterable[str]) -> str | None:
+    """Return the valid name that was probably meant, or None.
+
+    Letter case, dashes and underscores are ignored. An abbreviation matches a name if it is unambiguous.
+
+    Args:
+        name: the name that the user wrote.
+        valid: the names that exist.
+
+    Example:
+        >>> [closest(name, ["learning_rate", "top_k"]) for name in ("TopK", "lr", "lerning_rate", "momentum")]
+        ['top_k', 'learning_rate', 'learning_rate', None]
+    """
+    names = {_plain(each): each for each in sorted(valid, reverse=True)}
+    plain = _plain(str(name))
+    near = difflib.get_close_matches(plain, names, n=1)
+    if not near and 1 < len(plain) <= _MAX_ABBREVIATION:
+        long = [each for each in names if each[:1] == plain[0] and _is_abbreviation(plain, each)]
+        shortest = min(long, key=len, default="")
+        near = [shortest] if long and all(each.startswith(shortest) for each in long) else []
+    return names[near[0]] if near else None
+
+
+def _plain(name: str) -> str:
+    return re.sub(r"[-_ ]", "", name).lower()
+
+
+def _is_abbreviation(short: str, long: str) -> bool:
+    letters = iter(long)
+    return all(letter in letters for letter in short)
+
+
+def listed(names: Sequence[object], num: int = 10, separator: str = ", ") -> str:
+    """Return the first names of a list on one line, and how many more there are.
+
+    Example:
+        >>> listed(["a", "b", "c"], 2)
+        'a, b and 1 more'
+    """
+    texts = (str(name)[:MAX_NAME] for name in names[:num])
+    first = separator.join(text if text.isprintable() else repr(text) for text in texts)
+    return f"{first} and {len(names) - num:,} more" if len(names) > num else first
+
+
+def shown(value: object) -> str:
+    """Format a value for an error message: in YAML notation, shortened, without control characters.
+
+    Args:
+        value: the value that the user wrote.
+
+    Example:
+        >>> shown(None), shown("10 Gbps"), shown([1])
+        ('null', "'10 Gbps'", 'a list')
+    """
+    if value is None:
+        return "null"
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, Mapping):
+        return "a mapping" if value else "an empty mapping"
+    if isinstance(value, list | tuple):
+        return "a list" if value else "an empty list"
+    if isinstance(value, float) and not math.isfinite(value):
+        return ".nan" if math.isnan(value) else ".inf" if value > 0 else "-.inf"
+    text = repr(value)
+    return text if len(text) <= 60 else f"{text[:50]}... ({len(str(value))} characters)"
+
+
+def told(error: BaseException) -> str:
+    """Return the message of an error in a program, with the location in the user's code that raised it.
+
+    Args:
+        error: the exception, with its traceback.
+    """
+    if not isinstance(error, PsgdsimError):
+        in_callback = _IN_CALLBACK.search(str(error))
+        return in_callback[1] if in_callback else f"{type(error).__name__}: {error}{place(error)}"
+    is_mistake = isinstance(error, ProgramError | CodecError)
+    return f"{error}{_shown(_own_frames(error))}" if is_mistake else str(error)
+
+
+def of_program(error: BaseException, where: str) -> Exception:
+    """Return the exception to show the user when a program ends with an error.
+
+    Args:
+        error: the exception, with its traceback.
+        where: which program failed, and when.
+    """
+    if isinstance(error, ProgramError | CodecError):
+        return type(error)(told(error)).with_traceback(error.__traceback__)
+    if isinstance(error, PsgdsimError):
+        return error
+    wrapped = StrategyError(f"{where}: {told(error)}")
+    wrapped.__cause__ = error
+    return wrapped
+
+
+def place(error: BaseException) -> str:
+    """Return the location of an unexpected error as ` (file:line)`, preferring the user's code.
+
+    Args:
+        error: the exception, with its traceback.
+
+    Returns:
+        The innermost frame outside this package and its libraries, or else the innermost frame overall; empty if there
+        is no traceback.
+    """
+    return _shown(_own_frames(error) or traceback.extract_tb(error.__traceback__))
+
+
+def _own_frames(error: BaseException) -> list[traceback.FrameSummary]:
+    """Return the frames outside this package and the libraries it uses."""
+    libraries = (_PACKAGE, "<", str(Path(traceback.__file__).parent))
+    frames = traceback.extract_tb(error.__traceback__)
+    return [f for f in frames if not f.filename.startswith(libraries) and "site-packages" not in f.filename]
+
+
+def _shown(frames: Sequence[traceback.FrameSummary]) -> str:
+    return "".join(f" ({frame.filename}:{frame.lineno})" for frame in frames[-1:])

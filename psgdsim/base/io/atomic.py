@@ -1,0 +1,59 @@
+"""Atomic file writes that are safe against crashes."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import secrets
+from collections.abc import Callable
+from pathlib import Path
+
+
+def write_whole(path: Path, write: Callable[[io.BufferedIOBase], object], *, is_lasting: bool = True) -> None:
+    """Write a file atomically: it appears complete or not at all, even after a crash.
+
+    The content goes to a temporary file in the same folder, which is synced and then replaces the old file.
+
+    Args:
+        path: the file, replaced if it exists.
+        write: writes the content to a binary file.
+        is_lasting: whether to sync to disk; otherwise the file survives a crash of this process, but not a power loss.
+    """
+    name = path.with_name(f".{path.name}.{secrets.token_hex(6)}")  # the umask sets the permissions
+    try:
+        with name.open("xb") as file:
+            write(file)
+            file.flush()
+            if is_lasting:
+                os.fsync(file.fileno())
+        name.replace(path)
+    except BaseException:
+        name.unlink(missing_ok=True)
+        raise
+    if is_lasting:
+        _sync_folder(path.parent)
+
+
+def _sync_folder(folder: Path) -> None:
+    """Sync a folder's entries to disk, where the system supports it; the file already exists either way."""
+    if not hasattr(os, "O_DIRECTORY"):
+        return
+    with contextlib.suppress(OSError):
+        handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(handle)
+        finally:
+            os.close(handle)
+
+
+def occupy_standard_streams() -> None:
+    """Open the null device on any of standard input, output and error that is closed.
+
+    Otherwise the next opened file would get that descriptor, and receive whatever libraries print to it.
+    """
+    for number in range(3):
+        try:
+            os.fstat(number)
+        except OSError:
+            os.open(os.devnull, os.O_RDWR)  # gets the lowest number that is free

@@ -1,0 +1,110 @@
+"""Tables as CSV text, and back as columns."""
+
+from __future__ import annotations
+
+import csv
+import io
+import itertools
+import math
+import re
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.lazy import np
+
+CHUNK: Final = 256
+"""Rows that are read at once."""
+
+_NUMBER: Final = r"[+-](?:(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?|inf)"
+_FORMULA: Final = re.compile(rf"(?!{_NUMBER}\Z)'*[=+@\t\r-]")
+"""Texts that a spreadsheet would evaluate as formulas, and texts that already look escaped."""
+
+_SOME_FORMULA: Final = re.compile(rf"[,\n](?!{_NUMBER}[,\n])\"?'*[=+@\t\r-]")
+_QUOTED: Final = re.compile(r"'[^']*'")
+"""A text in the quotes of YAML, which files without guards hold, too; it is written and read as it is."""
+
+
+def read_table(path: Path, *, is_growing: bool = False) -> dict[str, np.ndarray]:
+    """Read a CSV file with a header to columns.
+
+    Args:
+        path: the file.
+        is_growing: whether the file may still be being written, so that an unterminated last line is ignored.
+
+    Returns:
+        name -> column: integers where all cells are, else floats with NaN for empty cells, else text.
+
+    Raises:
+        ValueError: the file is empty, or a row has more or fewer cells than the header.
+    """
+    with path.open(newline="", encoding="utf-8") as file:
+        table = read_lines(line for line in file if line.endswith("\n") or not is_growing)
+    if not table:
+        raise ValueError(f"{path}: expected a table with a header; the file is empty")
+    return table
+
+
+def read_lines(lines: Iterable[str]) -> dict[str, np.ndarray]:
+    """Return the columns of a table, as `read_table` does; none if there is not even a header."""
+    reader = csv.reader(lines)
+    header = next(reader, [])
+    columns: list[list[str]] = [[] for _ in header]
+    # Millions of live row lists would keep the garbage collector busy; it does not track the cells.
+    while rows := list(itertools.islice(reader, CHUNK)):
+        for column, cells in zip(columns, zip(*rows, strict=True), strict=True):
+            column.extend(cells)
+    return {unguarded(name): _column(column) for name, column in zip(header, columns, strict=True)}
+
+
+def _column(cells: Sequence[str]) -> np.ndarray:
+    try:
+        return np.asarray([int(cell) for cell in cells])
+    except ValueError:
+        pass
+    try:
+        return np.asarray([float(cell) if cell else math.nan for cell in cells])
+    except ValueError:
+        return np.asarray([unguarded(cell) for cell in cells])
+
+
+def table_text(columns: Sequence[str], rows: Sequence[dict[str, Any]]) -> str:
+    """Return rows as CSV: the given columns first, then any others; missing cells are empty."""
+    names = list(dict.fromkeys([*columns, *(name for row in rows for name in row)]))
+    return plain_text(names, ([row.get(name) for name in names] for row in rows))
+
+
+def plain_text(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> str:
+    """Return rows that have all columns, in their order, as CSV; empty where a cell is None.
+
+    A text that a spreadsheet would take for a formula gets an apostrophe in front, which `read_table` removes.
+    """
+    table = [columns, *rows]
+    text = _csv(table)
+    if _SOME_FORMULA.search(f"\n{text}"):  # one search is much faster than a look at each cell
+        return _csv([_guarded(cell) if isinstance(cell, str) else cell for cell in row] for row in table)
+    return text
+
+
+def _csv(rows: Iterable[Iterable[Any]]) -> str:
+    text = io.StringIO()
+    csv.writer(text, lineterminator="\n").writerows(rows)
+    return text.getvalue()
+
+
+def _guarded(text: str) -> str:
+    if not _FORMULA.match(text) or _QUOTED.fullmatch(text):
+        return text
+    return f"''{text}" if _QUOTED.fullmatch(f"'{text}") else f"'{text}"
+
+
+def unguarded(cell: str) -> str:
+    """Return the text that `plain_text` was given for a cell.
+
+    Example:
+        >>> unguarded("'=1+1"), unguarded("'tis")
+        ('=1+1', "'tis")
+    """
+    if not cell.startswith("'") or not _FORMULA.match(cell, 1) or _QUOTED.fullmatch(cell):
+        return cell
+    return cell[2:] if _QUOTED.fullmatch(cell, 1) else cell[1:]

@@ -1,0 +1,98 @@
+"""Read files that a user names: of bounded size, with one readable error."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+_MARKS: Final = (
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_PACKED: Final = re.compile(
+    rb"(?P<gzip>\x1f\x8b)|(?P<bz2>BZh[1-9]1AY)|(?P<lzma>\xfd7zXZ)|(?P<zip>PK\x03\x04)|(?P<zstd>\x28\xb5\x2f\xfd)"
+)
+"""The magic bytes of compressed files."""
+
+_BEGIN: Final = 64
+
+
+def read_bounded(path: str | os.PathLike[str], limit: int) -> bytes:
+    """Return what is in a file.
+
+    Args:
+        path: the file.
+        limit: how large it may be [byte].
+
+    Raises:
+        ValueError: it cannot be read, or is larger; the message begins with the path.
+    """
+    try:
+        with Path(path).open("rb") as file:
+            data = file.read(limit + 1)
+    except (OSError, ValueError) as error:
+        raise ValueError(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
+    if len(data) > limit:
+        raise ValueError(f"{path}: expected at most {limit} bytes; there are more")
+    return data
+
+
+def read_text(path: str | os.PathLike[str], limit: int) -> str:
+    """Return the text in a file (see `decode`).
+
+    Args:
+        path: the file.
+        limit: how large it may be [byte].
+
+    Raises:
+        ValueError: as in `read_bounded` and `decode`; the message begins with the path.
+    """
+    data = read_bounded(path, limit)
+    try:
+        return decode(data)
+    except ValueError as error:
+        raise ValueError(f"{path}:{error}") from None
+
+
+def decode(data: bytes) -> str:
+    """Return the text in bytes: UTF-8, or UTF-16 as Windows writes it, with or without a mark at the beginning.
+
+    Raises:
+        ValueError: it is neither; the message begins with line and column, `LINE:COLUMN: `.
+    """
+    encoding = encoding_of(data)
+    try:
+        return data.decode(encoding)
+    except UnicodeDecodeError as error:
+        before = data[: error.start].decode(encoding, errors="replace")
+        line, column = before.count("\n") + 1, len(before) - (before.rfind("\n") + 1) + 1
+        raise ValueError(f"{line}:{column}: {undecodable(data[error.start], data)}") from None
+
+
+def undecodable(byte: int, begin: bytes) -> str:
+    """Return the message for an undecodable byte, given the file's first bytes."""
+    advice = "it is compressed: unpack it, or save it as text" if compression_of(begin) else "save the file as UTF-8"
+    return f"expected text in UTF-8; got the byte 0x{byte:02x}: {advice}"
+
+
+def compression_of(begin: bytes) -> str | None:
+    """Return a file's compression, if any, given its first bytes."""
+    return found.lastgroup if (found := _PACKED.match(begin)) else None
+
+
+def encoding_of(begin: bytes) -> str:
+    """Return a text's encoding, given its first bytes; see `decode`."""
+    return next((name for mark, name in _MARKS if begin.startswith(mark)), None) or _unmarked(begin)
+
+
+def _unmarked(data: bytes) -> str:
+    """Return the encoding of a text without a mark: where every other byte is 0, it is UTF-16."""
+    begin = data[:_BEGIN]
+    for name, zeros, others in (("utf-16-le", begin[1::2], begin[::2]), ("utf-16-be", begin[::2], begin[1::2])):
+        if zeros and not any(zeros) and all(others):
+            return name
+    return "utf-8"

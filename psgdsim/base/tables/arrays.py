@@ -1,0 +1,76 @@
+"""Arrays that numpy has saved, mapped from their files."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shutil
+import tempfile
+import zipfile
+import zlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from psgdsim.base.lazy import np
+from psgdsim.base.tables import cells
+from psgdsim.base.tables.cells import Cells, Options, Piece, of_array
+from psgdsim.base.tables.lines import first_bytes
+
+_NPY: Final = b"\x93NUMPY"
+BEGINS: Final = (b"PK\x03\x04", _NPY)
+
+_LABELS: Final = re.compile(r"(train_?)?(y|labels?|targets?|class(es)?)(_?train)?", re.IGNORECASE)
+
+
+def pieces(path: Path, options: Options) -> Iterator[Piece]:
+    """Yield the rows of a `.npy` or `.npz` file; an array called `y`, `labels` or the like is the target."""
+    arrays = map_arrays(path)
+    arrays = {column: arrays[name] for name, column in options.parts.items()} or arrays
+    if {"indptr", "format"} <= arrays.keys() or {"row", "col", "format"} <= arrays.keys():
+        raise ValueError(f"{path}: expected dense arrays; got a sparse matrix of SciPy: save it in LIBSVM's format")
+    shapes = {name: array.shape for name, array in arrays.items() if options.is_wanted(name)}
+    target = next(filter(_LABELS.fullmatch, shapes), None)
+    if len({shape[:1] for shape in shapes.values()}) > 1 or not all(0 < len(shape) < 3 for shape in shapes.values()):
+        raise ValueError(f"{path}: expected vectors and matrices with the same number of rows; got {shapes}")
+    num = 1 + cells.PIECE_NBYTES // (1 + sum(arrays[name][:1].nbytes for name in shapes))
+    for first in range(0, max((shape[0] for shape in shapes.values()), default=1), num):
+        columns: dict[str, Cells] = {}
+        for name, array in arrays.items():
+            columns |= of_array(name, array[first : first + num]) if name in shapes else [(name, ())]
+        yield Piece(columns, target=target)
+
+
+def array_names(path: Path) -> list[str]:
+    """Return the names in a `.npz` file; none for any other file."""
+    with contextlib.suppress(zipfile.BadZipFile, OSError), zipfile.ZipFile(path) as archive:
+        return [name.removesuffix(".npy") for name in archive.namelist() if name.endswith(".npy")]
+    return []
+
+
+def map_arrays(path: Path) -> dict[str, np.ndarray]:
+    """Return the array of a `.npy` file by the name `""`, or those of a `.npz` file, unpacked to temporary files.
+
+    Raises:
+        ValueError: it cannot be read; the message begins with the path.
+    """
+    is_single = first_bytes(path).startswith(_NPY)
+    try:
+        if is_single:
+            return {"": _mapped(path)}
+        with zipfile.ZipFile(path) as archive:
+            names = [name for name in archive.namelist() if name.endswith(".npy")]
+            return {name.removesuffix(".npy"): _unpacked(archive, name) for name in names}
+    except (OSError, ValueError, EOFError, zipfile.BadZipFile, zlib.error) as error:
+        raise ValueError(f"{path}: cannot be read as a .npy or .npz file: {error}") from None
+
+
+def _unpacked(archive: zipfile.ZipFile, name: str) -> np.ndarray:
+    with archive.open(name) as member, tempfile.NamedTemporaryFile() as file:
+        shutil.copyfileobj(member, file)
+        file.flush()
+        return _mapped(Path(file.name))
+
+
+def _mapped(path: Path) -> np.ndarray:
+    return np.asarray(np.load(path, mmap_mode="r"))

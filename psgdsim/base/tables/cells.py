@@ -1,0 +1,194 @@
+"""The pieces that the readers of all formats yield, and the parsing of numbers in cells."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import re
+import unicodedata
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from psgdsim.base.errors import shown
+from psgdsim.base.lazy import np
+from psgdsim.base.tables.number_formats import plain_number
+
+PIECE_NBYTES: Final = 2**22
+"""The approximate amount of a file held in memory at once [byte]."""
+
+NO_TEXT: Final = frozenset({"", "?", "-", "na", "n/a", "nan", "null", "#n/a", "#div/0!", "#value!", "#num!"})
+"""The missing-value markers in text columns, in lower case; `none` is a value, as in none, mild, severe."""
+
+MISSING: Final = NO_TEXT | {
+    "none",
+    ".",
+    "..",
+    "--",
+    "\u2013",
+    "\u2014",
+    "<na>",
+    "nat",
+    "\\n",
+    "n.a.",
+    "#ref!",
+    "#null!",
+}
+"""The marks of a missing number or date, in lower case."""
+
+_MAX_NUMBER: Final = 400
+"""The maximum length of a numeric cell [character]."""
+
+_SYMBOLS: Final = str.maketrans("\u2212\u2019", "-'", "$€£¥%")
+_NEGATIVE: Final = re.compile(r"\((.+)\)|(.+)-")
+"""As accountants write it."""
+
+Cells: TypeAlias = "np.ndarray | Sequence[str]"
+"""The cells of one column: float64 with NaN for missing values, or texts."""
+
+Wanted = Callable[[str], bool]
+
+
+class Piece(NamedTuple):
+    """Some rows of a table.
+
+    Attributes:
+        columns: their cells by the column's name, in the order of the file.
+        mark: the decimal mark in its texts; empty if it is unknown.
+        no_text: the markers of a missing text, in lower case.
+        target: the column to predict, if the format names one.
+        group: the column with each row's group, if the format names one.
+    """
+
+    columns: dict[str, Cells]
+    mark: str = "."
+    no_text: frozenset[str] = frozenset({""})
+    target: str | None = None
+    group: str | None = None
+
+
+@dataclass(frozen=True)
+class Options:
+    """The caller's knowledge of a table, and where a reader records its decisions.
+
+    Args:
+        is_wanted: whether a column is needed; others may come without cells.
+        header: whether the first row is a header; None to guess.
+        parts: the arrays or sheets to read, each with the name of its column; empty for the default.
+        indices: the features of LIBSVM data; None for those of the one file.
+        guess: called with each guess, in words.
+        drop: called with the reason why rows were left out, and their number.
+        is_numeric: whether a column of numbers may come as floats instead of texts. If given, the caller handles
+            `bulk.Irregular` and pyarrow's errors, by reading again without it.
+    """
+
+    is_wanted: Wanted = bool
+    header: bool | None = None
+    parts: Mapping[str, str] = field(default_factory=dict)
+    indices: range | None = None
+    guess: Callable[[str], None] = lambda _guess: None
+    drop: Callable[[str, int], None] = lambda _reason, _num: None
+    is_numeric: Wanted | None = None
+
+
+def bare(text: str) -> str:
+    """Return a number without its currency or per cent, with plain digits and spaces, and its sign in front."""
+    text = unicodedata.normalize("NFKC", text).translate(_SYMBOLS).strip()
+    return f"-{found[1] or found[2]}" if (found := _NEGATIVE.fullmatch(text)) else text
+
+
+def is_number(text: str) -> bool:
+    """Whether a cell is a number with either decimal mark."""
+    if len(text) > _MAX_NUMBER:
+        return False
+    try:
+        _number(text, "," if text.rfind(",") > text.rfind(".") else ".")
+    except ValueError:
+        return False
+    return True
+
+
+def _number(text: str, mark: str) -> float:
+    try:
+        if mark == "." or "." not in text:
+            return float(text.replace(mark, ".") if mark else text)
+    except ValueError:
+        pass
+    return float(plain_number(bare(text), "", mark))
+
+
+def as_numbers(cells: Cells, mark: str) -> np.ndarray:
+    """Return cells as float64, NaN where one is missing; `ValueError` names one that is no number."""
+    if not isinstance(cells, Sequence):
+        return cells
+    if mark == ".":
+        with contextlib.suppress(ValueError):  # several times as fast where all are plain
+            return np.fromiter(map(float, cells), float, len(cells))
+    return np.array([np.nan if text.lower() in MISSING else _checked_number(text, mark) for text in cells])
+
+
+def _checked_number(text: str, mark: str) -> float:
+    try:
+        return _number(text, mark)
+    except ValueError:
+        expected = "numbers with one clear decimal mark" if is_number(text) else "numbers, as in other rows"
+        raise ValueError(f"expected {expected}; got {shown(text)}") from None
+
+
+def as_texts(cells: Cells) -> Sequence[str]:
+    """Return cells as texts, `""` for a missing number."""
+    if isinstance(cells, Sequence):
+        return cells
+    return ["" if math.isnan(number) else str(number).removesuffix(".0") for number in cells.tolist()]
+
+
+def of_array(name: str, array: np.ndarray) -> Iterator[tuple[str, Cells]]:
+    """Yield the columns in an array: a matrix `x` has `x.1`, `x.2` and so on."""
+    if array.dtype.names:
+        for each in array.dtype.names:
+            yield from of_array(each, array[each])
+    elif array.size != len(array):
+        for i, column in enumerate(array.reshape(len(array), -1).T, start=1):
+            yield from of_array(f"{name}.{i}".lstrip("."), column)
+    else:
+        is_exact = array.dtype.kind in "bf" or (array.dtype.kind in "iu" and not has_long_ids(array.astype(float)))
+        yield name, array.ravel().astype(float) if is_exact else array.ravel().astype(str).tolist()
+
+
+def has_long_ids(numbers: np.ndarray) -> bool:
+    """Whether distinct integers may have been rounded to the same float; readers then yield texts."""
+    return bool((abs(numbers) >= 2**53).any())
+
+
+def of_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[tuple[str, Cells]]:
+    """Yield the columns in Python's values: numbers, equally long lists of them such as embeddings, or else texts.
+
+    Args:
+        name: of their column.
+        values: None where one is missing.
+        first: the first value in the whole column that is not missing; it tells whether they are such lists.
+
+    Raises:
+        ValueError: the first is such a list, and another one is not.
+    """
+    if shape := _shape_of_numbers(first):
+        missing = np.full(shape, np.nan)
+        rows = [missing if each is None else each for each in values]
+        try:
+            return of_array(name, np.array(rows, float).reshape(len(rows), *shape))
+        except (TypeError, ValueError, OverflowError):
+            raise ValueError(
+                f" {name}: expected lists of {missing.size} numbers, as the first: mend it, or name it in leave_out"
+            ) from None
+    is_numeric = {*map(type, values)} <= {bool, int, float, type(None)}
+    with contextlib.suppress(OverflowError):
+        if is_numeric and not has_long_ids(numbers := np.array(values, float)):
+            return iter([(name, numbers)])
+    return iter([(name, ["" if each is None else str(int(each) if type(each) is bool else each) for each in values])])
+
+
+def _shape_of_numbers(value: Any) -> tuple[int, ...]:
+    with contextlib.suppress(TypeError, ValueError, OverflowError):
+        if isinstance(value, list) and (numbers := np.array(value, float)).size:
+            return numbers.shape
+    return ()

@@ -1,0 +1,173 @@
+"""The separator and the header of a delimited text, for every kind of table that psgdsim reads."""
+
+from __future__ import annotations
+
+import csv
+import itertools
+import re
+import unicodedata
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from psgdsim.base.errors import shown
+
+SEPARATORS: Final = (",", ";", "\t", "|", " ")
+
+HEAD: Final = 50
+"""The number of rows that decide the dialect; the header is among them."""
+
+MAX_COLUMNS: Final = 2**20
+
+_SEPARATOR_LINE: Final = re.compile(r"\s*\"?sep=(.)\"?\s*", re.IGNORECASE)
+"""Excel's own first line."""
+
+_SPREADSHEET_ERROR: Final = re.compile(r"#(DIV/0!|N/A|NAME\?|NULL!|NUM!|REF!|VALUE!|SPILL!|CALC!)")
+
+
+class Row(NamedTuple):
+    """One row of a table.
+
+    Args:
+        line: the line in which it ends.
+        cells: without the empty ones at its end.
+        width: the number of cells, with the empty ones at its end.
+        uncut: where a comment was cut off, the cells that the row has if its `#` is text.
+    """
+
+    line: int
+    cells: list[str]
+    width: int = 0
+    uncut: Sequence[str] = ()
+
+
+class Rules(NamedTuple):
+    """How to recognize one kind of table.
+
+    Args:
+        fit: `(first rows, whether a quote is broken after them)` -> a score; the separator with the highest wins.
+        top: `(first rows)` -> the index of the table's first row, below any title, and whether it is a header.
+        is_typed: whether people type such tables by hand, with comments after the cells.
+    """
+
+    fit: Callable[[list[Row], bool], tuple[float, ...]]
+    top: Callable[[list[Row]], tuple[int, bool]]
+    is_typed: bool
+
+
+class Dialect(NamedTuple):
+    """The form of one table.
+
+    Args:
+        separator: between the cells.
+        is_marked: whether the file names its separator.
+        head: the first rows.
+        header: the row of titles, if there is one.
+        start: the number of rows above the data.
+    """
+
+    separator: str
+    is_marked: bool
+    head: list[Row]
+    header: Row | None
+    start: int
+
+
+class _TooWide(ValueError):
+    """A line has more cells than a table may have."""
+
+
+def detect(lines: Iterable[str], rules: Rules) -> Dialect:
+    """Return the dialect of a text.
+
+    Args:
+        lines: with their ends; iterated several times.
+        rules: of this kind of table.
+
+    Raises:
+        ValueError: its first rows cannot be split; the message begins with `LINE: `.
+    """
+    marked = _SEPARATOR_LINE.fullmatch(next(iter(lines), "").removesuffix("\n"))
+    separator = marked[1] if marked else max(SEPARATORS, key=lambda each: _fit(lines, each, rules))
+    head = list(itertools.islice(split_rows(lines, separator, is_typed=rules.is_typed), HEAD))
+    index, is_header = rules.top(head)
+    header, below = head[index] if is_header else None, head[index + is_header :]
+    # R's write.table names the rows, and gives that column no title. By hand, an extra cell is a decimal comma.
+    may_have_names = bool(below) and (separator in " \t" or not rules.is_typed)
+    if header and may_have_names and all(len(row.cells) == len(header.cells) + 1 for row in below):
+        header = header._replace(cells=["", *header.cells])
+    return Dialect(separator, bool(marked), head, header, index + is_header)
+
+
+def _fit(lines: Iterable[str], separator: str, rules: Rules) -> tuple[float, ...]:
+    rows: list[Row] = []
+    try:
+        rows.extend(itertools.islice(split_rows(lines, separator, is_typed=rules.is_typed), HEAD))
+    except ValueError as error:
+        if isinstance(error, _TooWide) and separator != " ":  # a long text has many spaces
+            raise
+        return rules.fit(rows, True)
+    return rules.fit(rows, False)
+
+
+def split_rows(lines: Iterable[str], separator: str, *, is_typed: bool) -> Iterator[Row]:
+    """Yield the rows that are not empty; see `detect`.
+
+    Unless a table is typed by hand, only whole lines are comments, for data has cells such as `Flat #4`.
+    """
+    read: list[str] = []  # the lines of the current row
+
+    def without_comments() -> Iterator[str]:
+        is_top = True
+        for number, line in enumerate(lines, start=1):
+            is_top = is_top and ((line[0] == "#" and line[1:2] != separator) or bool(_SEPARATOR_LINE.fullmatch(line)))
+            is_comment = is_top or (not read and line.startswith(("# ", "```")))
+            if len(line) > MAX_COLUMNS and not read:
+                _check_width(number, line, separator)
+            read.append(line)
+            yield "\n" if is_comment else _without_comment(line) if is_typed else line
+
+    reader = csv.reader(_composed(without_comments()), delimiter=separator, skipinitialspace=True, strict=True)
+    try:
+        for raw in reader:
+            if cells := trimmed(raw):
+                uncut = _uncut(read, separator) if is_typed else ()
+                yield Row(reader.line_num, cells, len(cells if separator == " " else raw), uncut)
+            read.clear()
+    except csv.Error as error:
+        line = reader.line_num - len(read) + 1
+        raise ValueError(f"{line}: {error}, in the row that begins with {shown(read[0].strip())}") from None
+
+
+def trimmed(raw: Iterable[str]) -> list[str]:
+    """Return cells without the spaces around them, and without the empty ones at the end."""
+    cells = list(map(str.strip, raw))
+    while cells and not cells[-1]:
+        cells.pop()
+    return cells
+
+
+def _composed(lines: Iterable[str]) -> Iterator[str]:
+    return (unicodedata.normalize("NFC", line) for line in lines)
+
+
+def _check_width(number: int, line: str, separator: str) -> None:
+    """Raise `_TooWide` before millions of cells become strings of 50 bytes each."""
+    if line.count(separator) >= MAX_COLUMNS and re.sub(r'"[^"]*(?:"|$)', "", line).count(separator) >= MAX_COLUMNS:
+        raise _TooWide(f"{number}: expected at most {MAX_COLUMNS} cells in a line; there are more")
+
+
+def _without_comment(line: str) -> str:
+    """Cut off what follows a `#` that stands at the beginning or after a space, outside of quotes."""
+    place = line.find("#")
+    while place >= 0:
+        is_free = place == 0 or line[place - 1].isspace()
+        if is_free and line.count('"', 0, place) % 2 == 0 and not _SPREADSHEET_ERROR.match(line, place):
+            return f"{line[:place]}\n"
+        place = line.find("#", place + 1)
+    return line
+
+
+def _uncut(read: Sequence[str], separator: str) -> Sequence[str]:
+    if len(read) > 1 or separator == " " or _without_comment(read[0]) == read[0]:
+        return ()
+    return trimmed(next(csv.reader(_composed(read), delimiter=separator, skipinitialspace=True)))

@@ -1,0 +1,161 @@
+"""Tables in JSON: an object in each line, an array of rows, the layouts of pandas, or LEAF's clients."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.errors import shown
+from psgdsim.base.tables import bulk
+from psgdsim.base.tables.cells import Cells, Options, Piece, of_values
+from psgdsim.base.tables.lines import Lines, in_pieces
+
+LINE_SUFFIXES: Final = frozenset({".jsonl", ".ndjson"})
+SUFFIXES: Final = LINE_SUFFIXES | {".json"}
+
+MAX_DOCUMENT: Final = 2**30
+"""The longest file that is one JSON value, and so is read at once [character]."""
+
+_HEAD: Final = 200
+"""The rows that decide the keys and their types for pyarrow."""
+
+_Record = dict[str, Any]
+_Records = Callable[[], Iterable[tuple[_Record, int]]]
+"""Returns the rows anew in each call, each with about its size [byte]."""
+
+
+def pieces(path: Path, options: Options) -> Iterator[Piece]:
+    """Yield the rows of a file; each key that some row has is a column."""
+    try:
+        lines = Lines(path)
+        document = None if _has_lines(path, lines) else _document(lines)
+        if document is None and bulk.is_possible(lines, options):
+            yield from bulk.json_lines(lines, _firsts(itertools.islice(_in_lines(lines), _HEAD)), options)
+        elif document is None:
+            yield from _pieces(lambda: _in_lines(lines), options)
+        elif type(document) is dict and type(document.get("user_data")) is dict:
+            options.guess("the format is LEAF's, with its users as groups")
+            rows = _sized(list(_of_leaf(document["user_data"])))
+            yield from (piece._replace(target="y", group="user") for piece in _pieces(rows, options))
+        else:
+            yield from _pieces(_sized(_rows_of(document, options)), options)
+    except ValueError as error:
+        raise ValueError(f"{path}:{error}") from None
+
+
+def _firsts(records: Iterable[tuple[_Record, int]]) -> _Record:
+    """Return the first value of each key that is not null."""
+    firsts: _Record = {}
+    for record, _ in records:
+        firsts |= {name: value for name, value in record.items() if firsts.get(name) is None}
+    return firsts
+
+
+def _pieces(records: _Records, options: Options) -> Iterator[Piece]:
+    firsts = _firsts(records())
+    for some in in_pieces(records()):
+        columns: dict[str, Cells] = {}
+        for name, first in firsts.items():
+            values = [each.get(name) for each in some]
+            columns |= of_values(name, values, first) if options.is_wanted(name) else [(name, ())]
+        yield Piece(columns)
+
+
+def _has_lines(path: Path, lines: Lines) -> bool:
+    begin = lines.begin().lstrip()
+    first, _, rest = begin.partition("\n")
+    if LINE_SUFFIXES & {*map(str.lower, path.suffixes)}:
+        return not begin.startswith("[")
+    return bool(rest.strip()) and _object_in(first) is not None
+
+
+def _object_in(line: str) -> _Record | None:
+    try:
+        record = json.loads(line)
+    except (ValueError, RecursionError):
+        return None
+    return record if type(record) is dict else None
+
+
+def _in_lines(lines: Lines) -> Iterator[tuple[_Record, int]]:
+    for number, line in enumerate(lines, start=1):
+        if line.isspace():
+            continue
+        if (record := _object_in(line)) is None:
+            raise ValueError(f"{number}: expected an object of JSON in each line; got {shown(line.strip())}")
+        yield record, len(line)
+
+
+def _document(lines: Lines) -> Any:
+    """Return the one value in a file; None if there are several."""
+    text = lines.begin(MAX_DOCUMENT)
+    if len(text) == MAX_DOCUMENT:
+        raise ValueError(f" expected a JSON document of less than {MAX_DOCUMENT} characters: save it as JSON lines")
+    try:
+        return json.loads(text)
+    except json.JSONDecodeError as error:
+        if error.msg == "Extra data":
+            return None
+        raise ValueError(f"{error.lineno}:{error.colno}: expected JSON: {error.msg}") from None
+    except RecursionError:
+        raise ValueError(" expected a table; the JSON is nested too deeply") from None
+
+
+def _sized(rows: list[_Record]) -> _Records:
+    nbytes = len(str(rows[:1]))
+    return lambda: ((row, nbytes) for row in rows)
+
+
+def _of_leaf(users: _Record) -> Iterator[_Record]:
+    for user, data in users.items():
+        inputs, targets = (data.get(key) if type(data) is dict else None for key in "xy")
+        if type(inputs) is not list or type(targets) is not list or len(inputs) != len(targets):
+            raise ValueError(f" user {shown(user)}: expected the equally long lists x and y, as LEAF has them")
+        yield from ({"user": user, "x": x, "y": y} for x, y in zip(inputs, targets, strict=True))
+
+
+def _rows_of(document: Any, options: Options) -> list[_Record]:
+    if _is_list_of(document, dict):
+        return list(document)
+    if _is_list_of(document, list):
+        return _of_lists(document, options)
+    if type(document) is not dict:
+        raise ValueError(" expected a JSON array of objects or of arrays; it holds other values")
+    if type(document.get("columns")) is list and _is_list_of(document.get("data"), list):
+        return _named(document["columns"], document["data"])
+    tables = [key for key, value in document.items() if value and _is_list_of(value, dict)]
+    if len(tables) == 1:
+        options.guess(f"the rows are those under the key {shown(tables[0])}")
+        return list(document[tables[0]])
+    values = list(document.values())
+    if not tables and _is_list_of(values, list) and len({*map(len, values)}) == 1:
+        return _named(list(document), list(zip(*values, strict=True)))
+    if _is_list_of(values, dict) and len({frozenset(each) for each in values}) == 1:
+        is_by_row = all(map(str.isdigit, document)) and not all(map(str.isdigit, values[0]))
+        options.guess(f"each key of the JSON object is a {'row' if is_by_row else 'column'}")
+        return values if is_by_row else [{name: each[row] for name, each in document.items()} for row in values[0]]
+    keys = shown(", ".join(document))
+    raise ValueError(f" expected one table: a JSON array of rows, or an object of columns; got the keys {keys}")
+
+
+def _is_list_of(value: Any, kind: type) -> bool:
+    return type(value) is list and all(type(each) is kind for each in value)
+
+
+def _of_lists(rows: list[list[Any]], options: Options) -> list[_Record]:
+    has_header = options.header
+    if has_header is None:
+        has_header = _is_list_of(rows[0], str) and not all(_is_list_of(row, str) for row in rows[1:])
+        options.guess(
+            "the first row is a header (header: true)" if has_header else "there is no header (header: false)"
+        )
+    return _named(rows[0], rows[1:]) if has_header else _named(list(range(1, len(rows[0]) + 1)), rows)
+
+
+def _named(titles: list[Any], rows: list[Any]) -> list[_Record]:
+    if odd := next((i for i, row in enumerate(rows, start=1) if len(row) != len(titles)), None):
+        raise ValueError(f" row {odd}: expected {len(titles)} values, as other rows have; got {len(rows[odd - 1])}")
+    return [dict(zip(map(str, titles), row, strict=True)) for row in rows]

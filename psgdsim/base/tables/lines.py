@@ -1,0 +1,156 @@
+"""The lines of a text file of any size, which may be compressed."""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import importlib
+import io
+import itertools
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import IO, Final, TypeVar
+
+from psgdsim.base.io.files import compression_of, encoding_of, undecodable
+from psgdsim.base.tables import cells
+
+MAX_LINE: Final = 2**26
+"""The longest line [character]."""
+
+_UNPACKERS: Final = ("gzip", "bz2", "lzma")
+"""Imported when needed: a Python may be built without them."""
+
+_BLOCK_NBYTES: Final = 2**20
+_BEGIN_NBYTES: Final = 2**18
+
+_T = TypeVar("_T")
+
+
+def first_bytes(path: Path) -> bytes:
+    """Return how a file begins; a `ValueError` begins with the path."""
+    try:
+        if path.exists() and not path.is_file():
+            raise ValueError("it is no regular file")
+        with path.open("rb") as file:
+            return file.read(8)
+    except (OSError, ValueError) as error:
+        raise ValueError(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
+
+
+def unpacked_begin(path: Path) -> bytes:
+    """Return the first bytes of a file's content, uncompressed; a `ValueError` begins with the path."""
+    unpacker = _unpacker(path)
+    try:
+        with _opened(path, unpacker) as file:
+            return file.read(_BEGIN_NBYTES)
+    except ValueError as error:
+        raise ValueError(f"{path}:{error}") from None
+
+
+def _unpacker(path: Path) -> str:
+    compression = compression_of(first_bytes(path))
+    return compression if compression in _UNPACKERS else "io"
+
+
+@contextlib.contextmanager
+def _opened(path: Path, unpacker: str) -> Iterator[IO[bytes]]:
+    try:
+        with importlib.import_module(unpacker).open(path, "rb") as file:
+            yield file
+    except MemoryError:
+        raise
+    except Exception as error:  # each compression has errors of its own
+        raise ValueError(f" cannot be read: {error}") from None
+
+
+class Lines:
+    """The lines of a file in UTF-8, UTF-16, or else Windows-1252, in which Excel saves; read anew in each loop.
+
+    Args:
+        path: the file.
+        is_unicode: whether to refuse Windows-1252.
+
+    Raises:
+        ValueError: it is no such file; the message is what follows `PATH:`.
+    """
+
+    def __init__(self, path: Path, *, is_unicode: bool = False) -> None:
+        self._path, self._unpacker = path, _unpacker(path)
+        begin = next(self._blocks())
+        self.encoding = encoding_of(begin)
+        if (problem := self._problem(self.encoding, begin)) is not None:
+            is_other = is_unicode or self.encoding != "utf-8" or b"\0" in begin or compression_of(begin)
+            if is_other or self._problem("cp1252", begin):
+                raise ValueError(problem)
+            self.encoding = "cp1252"
+        if not is_unicode and "\0" in self.begin().partition("\n")[0]:
+            raise ValueError("1: expected text; got the byte 0x00: if it is an archive, such as .tar.gz, unpack it")
+
+    def __iter__(self) -> Iterator[str]:
+        with self.opened() as text:
+            while line := text.readline(MAX_LINE):
+                if len(line) == MAX_LINE:
+                    raise ValueError(f"it has a line of {MAX_LINE} characters or more")
+                yield line
+
+    def begin(self, length: int = _BEGIN_NBYTES) -> str:
+        """Return the first characters."""
+        with self.opened() as text:
+            # In blocks: a single call would allocate the full length, however short the file.
+            blocks = (text.read(min(_BLOCK_NBYTES, length - at)) for at in range(0, length, _BLOCK_NBYTES))
+            return "".join(itertools.takewhile(bool, blocks))
+
+    @contextlib.contextmanager
+    def opened(self, newline: str | None = None) -> Iterator[IO[str]]:
+        """Open the text; `newline` is that of `open`."""
+        with (
+            _opened(self._path, self._unpacker) as file,
+            io.TextIOWrapper(file, self.encoding, newline=newline) as text,
+        ):
+            yield text
+
+    @property
+    def nbytes(self) -> int:
+        """The size of the file."""
+        return self._path.stat().st_size
+
+    def binary(self) -> contextlib.AbstractContextManager[IO[bytes]]:
+        """Open the content, uncompressed; any error in the block becomes a `ValueError`."""
+        return _opened(self._path, self._unpacker)
+
+    def _blocks(self) -> Iterator[bytes]:
+        """Yield the content; the last block is empty."""
+        with _opened(self._path, self._unpacker) as file:
+            while block := file.read(_BLOCK_NBYTES):
+                yield block
+        yield b""
+
+    def _problem(self, encoding: str, begin: bytes) -> str | None:
+        """Return the first place that is not in an encoding: one letter in the last line may tell which it is."""
+        if encoding.startswith("utf-8") and all(block.isascii() for block in self._blocks()):
+            return None
+        decoder, line, column = codecs.getincrementaldecoder(encoding)(), 1, 1
+        for block in self._blocks():
+            odd = None
+            try:
+                text = decoder.decode(block, final=not block)
+            except UnicodeDecodeError as error:
+                text, odd = error.object[: error.start].decode(encoding, errors="replace"), error.object[error.start]
+            line += text.count("\n")
+            column = len(text) - text.rfind("\n") if "\n" in text else column + len(text)
+            if odd is not None:
+                return f"{line}:{column}: {undecodable(odd, begin)}"
+        return None
+
+
+def in_pieces(rows: Iterable[tuple[_T, int]]) -> Iterator[list[_T]]:
+    """Yield rows, which come with their size in the file [byte], some at a time."""
+    piece, total = [], 0
+    for row, nbytes in rows:
+        piece.append(row)
+        total += nbytes
+        if total >= cells.PIECE_NBYTES:
+            yield piece
+            piece, total = [], 0
+    if piece:
+        yield piece

@@ -1,0 +1,66 @@
+"""Sheets of Excel workbooks (`.xlsx`), read with openpyxl."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import warnings
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from psgdsim.base.tables.cells import Options, Piece
+from psgdsim.base.tables.delimited import pieces_of, titles_of
+from psgdsim.base.tables.dialect import HEAD, Row, trimmed
+from psgdsim.base.tables.header import top_of
+
+
+def pieces(path: Path, options: Options) -> Iterator[Piece]:
+    """Yield the rows of the sheet in `options.parts`, or of the first; formulas have their saved values."""
+    names = list(options.parts) or sheet_names(path)[:1]
+    for name in names:
+        with _opened(path) as book:
+            try:
+                rows = _rows(book[name])
+                head = list(itertools.islice(rows, HEAD))
+                index, is_header = top_of(head, options.header)
+                titles = titles_of(head, head[index] if is_header else None, index + is_header, options)
+                yield from pieces_of(itertools.chain(head[index + is_header :], rows), titles, ".", options)
+            except ValueError as error:
+                raise ValueError(f"{path}: sheet {name}: row {error}") from None
+
+
+def sheet_names(path: Path) -> list[str]:
+    """Return the visible sheets that hold more than a note."""
+    with _opened(path) as book:
+        sheets = [sheet for sheet in book.worksheets if sheet.sheet_state == "visible"]
+        heads = {sheet.title: list(itertools.islice(_rows(sheet), HEAD)) for sheet in sheets}
+    filled = [name for name, head in heads.items() if len(head) > 1]
+    return [name for name in filled if any(len(row.cells) > 1 for row in heads[name])] or filled
+
+
+@contextlib.contextmanager
+def _opened(path: Path) -> Iterator[Any]:
+    try:
+        import openpyxl
+    except ImportError:
+        raise ValueError(f'{path}: an Excel workbook needs openpyxl: pip install -e ".[xlsx]"') from None
+    with path.open("rb") as file:  # given a name, the library goes by its suffix
+        try:
+            with warnings.catch_warnings(action="ignore"):  # about styles, which do not matter here
+                book = openpyxl.load_workbook(file, read_only=True, data_only=True)
+        except Exception as error:  # the library passes on whatever its parsers raise
+            raise ValueError(f"{path}: cannot be read as an Excel workbook: {error}") from None
+        with contextlib.closing(book):
+            yield book
+
+
+def _rows(sheet: Any) -> Iterator[Row]:
+    sheet.reset_dimensions()  # some programs declare too few rows
+    line = 0
+    try:
+        for line, values in enumerate(sheet.iter_rows(values_only=True), start=1):
+            if cells := trimmed("" if value is None else str(value) for value in values):
+                yield Row(line, cells)
+    except Exception as error:  # as above
+        raise ValueError(f"{line + 1}: cannot be read: {error}") from None

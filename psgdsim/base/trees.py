@@ -1,0 +1,158 @@
+"""Small helpers for pytrees: leaf names, flattening, weighted sums, conversion to numpy, and digests.
+
+They take numpy or jax arrays alike and import jax only when called.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import operator
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.xla.jit import lazy_jit
+
+MAX_ADDENDS: Final = 16
+"""The maximum number of trees that one compiled program sums."""
+
+
+def named_leaves(tree: Any) -> list[tuple[str, Any]]:
+    """Return `(name, leaf)` of every leaf in jax's order; a name looks like `layers/0/weight`.
+
+    Args:
+        tree: any pytree.
+
+    Returns:
+        One pair per leaf; the name of a bare leaf is `value`.
+    """
+    pairs, _ = jax.tree_util.tree_flatten_with_path(tree)
+    return [("/".join(_part(entry) for entry in path) or "value", leaf) for path, leaf in pairs]
+
+
+def _part(entry: Any) -> str:
+    for attribute in ("key", "name", "idx"):
+        if hasattr(entry, attribute):
+            return str(getattr(entry, attribute))
+    return str(entry)
+
+
+def shapes(tree: Any) -> dict[str, str]:
+    """Return the dtype and shape of every leaf by name, such as `{"bias": "float32[10]"}`."""
+    return {name: f"{leaf.dtype}{list(leaf.shape)}" for name, leaf in named_leaves(tree)}
+
+
+def types(tree: Any) -> tuple[Any, tuple[tuple[tuple[int, ...], Any], ...]]:
+    """Return the structure of a pytree, and the shape and dtype of each leaf; a plain number counts as jax's."""
+    leaves, structure = jax.tree.flatten(tree)
+    avals = [leaf if hasattr(leaf, "dtype") else jax.typeof(leaf) for leaf in leaves]
+    return structure, tuple((aval.shape, aval.dtype) for aval in avals)
+
+
+def vectors(tree: Any, join: Callable[[list[Any]], Any] | None = None) -> list[Any]:
+    """Flatten a pytree into vectors `(d,)`, one per dtype.
+
+    Args:
+        tree: any pytree of arrays.
+        join: the function that concatenates vectors; jax's if None.
+    """
+    join = join or jax.numpy.concatenate
+    leaves = jax.tree.leaves(tree)
+    kinds = dict.fromkeys(leaf.dtype for leaf in leaves)
+    return [join([leaf.reshape(-1) for leaf in leaves if leaf.dtype == kind]) for kind in kinds]
+
+
+def from_vectors(vectors: Sequence[Any], like: Any) -> Any:
+    """Rebuild a pytree from vectors; the inverse of `vectors`.
+
+    Args:
+        vectors: the output of `vectors`, or a sum or mean of such outputs.
+        like: a pytree of the same structure, shapes and dtypes.
+    """
+    leaves, structure = jax.tree.flatten(like)
+    places = dict.fromkeys((leaf.dtype for leaf in leaves), 0)
+    by_kind = dict(zip(places, vectors, strict=True))
+    arrays = []
+    for leaf in leaves:
+        start = places[leaf.dtype]
+        places[leaf.dtype] = stop = start + leaf.size
+        arrays.append(by_kind[leaf.dtype][start:stop].reshape(leaf.shape))
+    return jax.tree.unflatten(structure, arrays)
+
+
+def sum_dtype(dtype: Any) -> Any:
+    """Return the dtype of a weighted sum of arrays: their own, or float32 for integers and booleans."""
+    return dtype if jnp.issubdtype(dtype, jnp.inexact) else jnp.result_type(jnp.float32, dtype)
+
+
+def weighted_sum(weights: Any, addends: Sequence[Any]) -> Any:
+    """Return the weighted sum of trees, added in the given order and in their own dtypes (see `sum_dtype`).
+
+    The trees are added a few at a time, because a program that sums hundreds takes seconds to compile.
+    """
+    total = None
+    for start in range(0, len(addends), MAX_ADDENDS):
+        end = start + MAX_ADDENDS
+        total = _add(total, weights[start:end], addends[start:end], is_last=end >= len(addends))
+    return total
+
+
+@functools.partial(lazy_jit, static=("is_last",))
+def _add(total: Any, weights: Any, addends: Sequence[Any], *, is_last: bool) -> Any:
+    """Add weighted trees to a running total (initially None); the last call casts it to `sum_dtype`."""
+    for i, addend in enumerate(addends):
+        weighted = jax.tree.map(lambda leaf, i=i: weights[i] * leaf, addend)
+        total = weighted if total is None else jax.tree.map(operator.add, total, weighted)
+    if not is_last:
+        return total
+    return jax.tree.map(lambda t, leaf: t.astype(sum_dtype(leaf.dtype)), total, addends[0])
+
+
+def numbers(value: Any) -> Any:
+    """Return a pytree with its arrays as numpy arrays."""
+    if value is None or isinstance(value, bool | int | float | str):
+        return value
+
+    return jax.tree.map(lambda leaf: np.asarray(leaf) if hasattr(leaf, "dtype") else leaf, value)
+
+
+def for_numpy(array: Any) -> Any:
+    """Return an array that numpy files can store; a dtype that numpy lacks becomes raw bits in a field of its name.
+
+    Example:
+        >>> import jax.numpy as jnp
+        >>> for_numpy(jnp.ones(1, "bfloat16")), from_numpy(for_numpy(jnp.ones(1, "bfloat16"))).dtype
+        (array([(16256,)], dtype=[('bfloat16', '<u2')]), dtype(bfloat16))
+    """
+    array = np.asarray(array)
+    if array.dtype.kind != "V" or array.dtype.names is not None:
+        return array
+    bits = np.dtype(f"<u{array.dtype.itemsize}")
+    return np.ascontiguousarray(array).view(np.dtype([(array.dtype.name, bits)]))
+
+
+def from_numpy(array: Any) -> Any:
+    """Restore the original array; the inverse of `for_numpy`."""
+    import ml_dtypes
+
+    [name] = array.dtype.names or [None]
+    return array if name is None else array[name].view(getattr(ml_dtypes, name))
+
+
+def digest(tree: Any) -> str:
+    """Return the sha256 over names, shapes, dtypes and raw bits of all leaves.
+
+    Args:
+        tree: a pytree of arrays.
+
+    Returns:
+        64 hexadecimal digits; equal for two trees only if they are equal bit for bit.
+    """
+    sha = hashlib.sha256()
+    for name, leaf in named_leaves(tree):
+        array = np.asarray(leaf)
+        little = np.ascontiguousarray(array.astype(array.dtype.newbyteorder("<"), copy=False))
+        sha.update(f"{name} {array.dtype} {array.shape}\n".encode())
+        sha.update(little.tobytes())
+    return sha.hexdigest()

@@ -1,0 +1,27 @@
+"""Settings of glibc's malloc for a process that allocates and frees the same large arrays in every step."""
+
+from __future__ import annotations
+
+import ctypes
+import platform
+from typing import Final
+
+_TRIM_THRESHOLD, _TOP_PAD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -2, -3, -8  # of malloc.h
+
+_SETTINGS: Final = (
+    (_TRIM_THRESHOLD, 2**30),
+    (_TOP_PAD, 2**26),
+    (_MMAP_THRESHOLD, 2**25),
+    (_MMAP_THRESHOLD, 2**29),  # glibc before 2.35 refuses more than the value above
+    (_ARENA_MAX, 1),  # other arenas than the first hold no block above 64 MiB
+)
+
+
+def keep_freed_memory() -> None:
+    """Make malloc retain the memory that jax frees; otherwise every step page-faults it in again.
+
+    Call it before jax starts its threads, or a gradient's working memory is retained only up to 64 MiB.
+    """
+    if platform.libc_ver()[0] == "glibc":
+        for option, value in _SETTINGS:
+            ctypes.CDLL(None).mallopt(option, value)

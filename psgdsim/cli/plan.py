@@ -1,0 +1,64 @@
+"""`psgdsim plan`: which method reaches a target first."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Literal
+
+import typer
+
+from psgdsim.cli import output
+from psgdsim.cli.scenarios import File, Overrides
+from psgdsim.cli.sweep import Executor, Jobs
+
+
+def plan(
+    file: File,
+    *,
+    target_loss: Annotated[float | None, typer.Option(help="The test loss to reach.")] = None,
+    target: Annotated[float | None, typer.Option(help="The test accuracy, or value of --metric, to reach.")] = None,
+    metric: Annotated[str | None, typer.Option(metavar="NAME", help="The target's metric, such as f1.")] = None,
+    over: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="KEY=VALUES", help='A list or a range, such as topology.bandwidth="10 Mbit/s..10 Gbit/s".'
+        ),
+    ] = None,
+    minimise: Annotated[
+        Literal["time", "bytes"], typer.Option("--minimise", "--minimize", help="What to spend least of.")
+    ] = "time",
+    budget: Annotated[str | None, typer.Option(metavar="TIME", help="About how long to search, such as 10min.")] = None,
+    seeds: Annotated[int, typer.Option(min=1, help="Number of seeds that confirm the leaders.")] = 3,
+    overrides: Overrides = None,
+    out: Annotated[
+        Path | None, typer.Option(metavar="DIR", help="The plan's folder; finished runs in it are reused.")
+    ] = None,
+    jobs: Jobs = None,
+    executor: Executor = "local",
+) -> None:
+    """Find the method that reaches a target first.
+
+    Tunes a shortlist of methods, or the scenario's own sweep. Without a target, it is what all-reduce reaches.
+    """
+    from psgdsim.base.errors import PsgdsimError
+    from psgdsim.report.plan import plan as make_plan
+    from psgdsim.scenario.sweep import read_assignments
+
+    found = make_plan(
+        file,
+        read_assignments(over or [], "--over"),
+        target_loss=target_loss,
+        target=target,
+        metric=metric,
+        minimise=minimise,
+        budget=budget,
+        seeds=seeds,
+        overrides=overrides or (),
+        out=out,
+        jobs=jobs,
+        executor=executor,
+        announce=output.print_message,
+    )
+    typer.echo(found)
+    if not any(found.points):
+        raise PsgdsimError("no method reaches the target: choose an easier one, or allow more steps")

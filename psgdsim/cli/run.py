@@ -1,0 +1,131 @@
+"""`psgdsim run`: one scenario, in either mode."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import typer
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.cli import distributed, export, output, resume
+from psgdsim.cli.launched import hosts_of_job, is_to_resume, join_group
+from psgdsim.cli.scenarios import AsJson, File, Mode, Overrides
+
+Emulate = Annotated[
+    Literal["user", "kernel"] | None,
+    typer.Option(help="Run in real mode, with the scenario's links, compute times and faults; kernel needs root."),
+]
+Out = Annotated[Path | None, typer.Option(metavar="DIR", help="The run folder (default: runs/NAME-MODE-TIME).")]
+Seed = Annotated[int | None, typer.Option(min=0, help="Override the scenario's seed.")]
+Track = Annotated[
+    list[str] | None, typer.Option(metavar=export.TRACKERS, help="Log the run to an experiment tracker; repeatable.")
+]
+Distributed = Annotated[
+    bool, typer.Option("--distributed", help="Spread a simulation over the processes of srun, mpirun or torchrun.")
+]
+Hosts = Annotated[
+    Path | None,
+    typer.Option(metavar="FILE", help="Start the ranks of real mode by ssh on the machines in this file, or on `ray`."),
+]
+Restarts = Annotated[
+    int,
+    typer.Option(
+        min=0, help="Real mode: start lost workers again, and continue from the last checkpoint, this many times each."
+    ),
+]
+Record = Annotated[bool, typer.Option("--record", help="Real mode: keep the order of events, for `psgdsim replay`.")]
+
+
+def run(
+    file: File,
+    *,
+    mode: Mode = "sim",
+    emulate: Emulate = None,
+    out: Out = None,
+    overrides: Overrides = None,
+    seed: Seed = None,
+    track: Track = None,
+    is_distributed: Distributed = False,
+    hosts: Hosts = None,
+    restarts: Restarts = 0,
+    record: Record = False,
+    as_json: AsJson = False,
+) -> None:
+    """Run a scenario and write its run folder.
+
+    In real mode, started by mpirun, srun or torchrun, each process is a rank.
+    """
+    changes = ["real.record=order"] * record + (overrides or [])
+    if emulate is not None:
+        mode, changes = "real", [*changes, f"real.emulate={emulate}"]
+    if record and mode != "real":
+        raise ScenarioError("--record: a simulation is the same each time, and needs no record: add --mode real")
+    if mode == "real":
+        from psgdsim.real.launchers.launch import check_system
+
+        check_system()
+        hosts = hosts or (hosts_of_job() if emulate is None else None)
+    if not is_distributed and is_to_resume(out):
+        assert out is not None
+        resume.resume(out, hosts=hosts, as_json=as_json)
+        return
+    with contextlib.ExitStack() as stack:
+        if is_distributed:
+            distributed.join(file, mode, changes + [f"seed={seed}"] * (seed is not None), out, stack)
+        if mode == "real" and hosts is None:
+            changes += _prepare_ranks(file, changes, restarts, stack)
+        run_and_print(
+            file, mode, out=out, overrides=changes, seed=seed, track=track or [], hosts=hosts, restarts=restarts,
+            is_json=as_json,
+        )  # fmt: skip
+
+
+def _prepare_ranks(file: Path, changes: list[str], restarts: int, stack: contextlib.ExitStack) -> list[str]:
+    """Join a launcher's ranks and return the overrides for them; without one, get ready to start the ranks."""
+    from psgdsim.real.launchers.launch import some_template
+
+    settings = join_group(file, changes, restarts, stack)
+    if not settings:  # preload the ranks' modules while this process reads the data
+        stack.enter_context(some_template())
+    return settings
+
+
+def run_and_print(
+    scenario: Path | dict[str, Any],
+    mode: Literal["sim", "real"],
+    *,
+    out: Path | None,
+    overrides: list[str],
+    seed: int | None,
+    track: Sequence[str] = (),
+    hosts: Path | None = None,
+    restarts: int = 0,
+    is_json: bool,
+) -> None:
+    """Run a scenario, show its progress and print its summary; a failed run raises its error after the summary."""
+    from psgdsim.cli.progress import TerminalProgress
+
+    with TerminalProgress() as progress:
+        from psgdsim.runs.resume import restart
+        from psgdsim.runs.run import run as run_scenario
+
+        result = run_scenario(
+            scenario,
+            mode=mode,
+            out=out,
+            overrides=[f"real.restarts={restarts}"] * bool(restarts) + overrides,
+            seed=seed,
+            progress=progress,
+            announce=output.print_message,
+            stage=progress.enter,
+            track=track,
+            hosts=hosts,
+            check=False,
+        )
+        result = restart(
+            result, restarts, hosts=hosts, progress=progress, announce=output.print_message, stage=progress.enter
+        )
+    output.finish(result, is_json=is_json, is_named=out is not None)

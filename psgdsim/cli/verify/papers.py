@@ -1,0 +1,143 @@
+"""Checks of the scenarios in `scenarios/papers/` against published results; docs/reproductions.md explains each."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from statistics import fmean
+from tempfile import TemporaryDirectory
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
+from psgdsim.cli.verify.checks import Check, at_most, compare
+from psgdsim.runs.run import run
+from psgdsim.scenario import load
+from psgdsim.scenario.examples import papers
+from psgdsim.scenario.sweep import as_overrides, combinations, is_label
+from psgdsim.scenario.sweep_section import Sweep
+
+Evals = Mapping[str, Any]
+"""The columns of `evals.csv`."""
+
+
+class Paper(NamedTuple):
+    """The published results of one scenario.
+
+    Attributes:
+        quantity: the name of the measured value.
+        measure: returns that value for one run.
+        judge: `(name, published, mean over seeds, source) -> check`.
+        source: where the values were published.
+        published: the value of each setting of the scenario's sweep, by its names.
+    """
+
+    quantity: str
+    measure: Callable[[Evals], float]
+    judge: Callable[[str, float, float, str], Check]
+    source: str
+    published: Mapping[str, float]
+
+
+def _rounds(evals: Evals) -> float:
+    return float(min(evals["step"][evals["test_accuracy"] >= 0.97], default=math.inf))
+
+
+def _accuracy(num: int) -> Callable[[Evals], float]:
+    """Return the measure of the mean test accuracy in the last `num` evaluations."""
+    return lambda evals: fmean(evals["test_accuracy"][-num:])
+
+
+def _table(columns: Sequence[str], rows: Mapping[str, Sequence[float]]) -> dict[str, float]:
+    return {f"{row}/{column}": value for row in rows for column, value in zip(columns, rows[row], strict=True)}
+
+
+PAPERS: Final[dict[str, Paper]] = {
+    "distilgpt2": Paper(
+        "loss",
+        lambda evals: float(evals["test_loss"][-1]),
+        partial(compare, tolerance=4e-4),
+        "transformers",
+        {"": 2.45753},
+    ),
+    # An upper bound, because the learning rate and the initial weights of the paper are not known.
+    "fedavg_mnist": Paper("rounds", _rounds, at_most, "arXiv 1602.05629", {"iid": 87, "non-iid": 664}),
+    "fedprox_mnist": Paper(
+        "accuracy",
+        _accuracy(50),
+        partial(compare, tolerance=0.05),
+        "Flower's baseline fedprox",
+        _table(
+            ("none", "half", "most"),
+            {"fedavg": (0.775, 0.741, 0.633), "mu-0": (0.755, 0.756, 0.757), "mu-2": (0.824, 0.824, 0.828)},
+        ),
+    ),
+    "ipm_mnist": Paper("accuracy", _accuracy(6), partial(compare, tolerance=0.03), "ByzFL's example", {"": 0.952}),
+    "marina_mushrooms": Paper(
+        "squared norm",
+        lambda evals: float(evals["gradient_norm"][-1]) ** 2,
+        partial(compare, tolerance=0.2),
+        "a quarter of Flower's baseline dasha",
+        {"step-0.25": 2.18e-5, "step-0.5": 5.3e-6, "step-1": 1.73e-6},
+    ),
+    "robust_mnist": Paper(
+        "accuracy",
+        _accuracy(5),
+        partial(compare, tolerance=0.1),
+        "arXiv 2006.09365",
+        _table(
+            ("mean", "krum", "median", "geometric-median", "centered-clipping"),
+            {"iid": (0.9320, 0.9036, 0.9080, 0.9292, 0.9316), "non-iid": (0.9273, 0.3733, 0.6427, 0.7893, 0.9153)},
+        ),
+    ),
+}
+
+
+def reproductions(only: Sequence[str], num_seeds: int | None, overrides: Sequence[str]) -> Iterator[Check]:
+    """Run the scenarios with each of their settings. One that cannot run, for lack of its data say, is a failed check.
+
+    Args:
+        only: names of scenarios or of their settings, such as `fedavg_mnist/iid`; empty for all.
+        num_seeds: the number of seeds; None for that of each scenario's sweep.
+        overrides: changes of every scenario, after those of the setting.
+
+    Raises:
+        ScenarioError: nothing has one of the names.
+    """
+    names = [f"{stem}/{setting}".rstrip("/") for stem, paper in PAPERS.items() for setting in paper.published]
+    for wanted in only:
+        if not any(_is_under(name, wanted) for name in names):
+            raise ScenarioError(f"--only: no experiment is called {wanted!r}; {nearest(wanted, {*PAPERS, *names})}")
+    chosen = [name for name in names if not only or any(_is_under(name, wanted) for wanted in only)]
+    for stem, paper in PAPERS.items():
+        try:
+            for name in filter(partial(_is_under, prefix=stem), chosen):
+                setting = name.partition("/")[2]
+                got = fmean(map(paper.measure, _runs(papers() / f"{stem}.yaml", setting, num_seeds, overrides)))
+                check = paper.judge(f"{name}: {paper.quantity}", paper.published[setting], got, paper.source)
+                yield check if math.isfinite(got) else check._replace(error=None)  # JSON has no infinity
+        except PsgdsimError as error:
+            yield Check(stem, "a run", "an error", str(error))
+
+
+def _is_under(name: str, prefix: str) -> bool:
+    return f"{name}/".startswith(f"{prefix}/")
+
+
+def settings_of(sweep: Sweep) -> dict[str, list[str]]:
+    """Return the overrides of each setting of a sweep, by its names joined with slashes."""
+    return {
+        "/".join(value for key, value in setting.items() if is_label(key)): as_overrides(sweep, setting)
+        for setting in combinations(sweep, {})
+    }
+
+
+def _runs(file: Path, setting: str, num_seeds: int | None, overrides: Sequence[str]) -> Iterator[Evals]:
+    """Yield the evaluations of one setting for each seed."""
+    scenario = load(file, overrides)
+    sweep = scenario.sweep or Sweep()
+    changes = [*settings_of(sweep)[setting], *overrides]
+    for seed in range(scenario.seed, scenario.seed + (num_seeds or sweep.seeds)):
+        with TemporaryDirectory() as folder:
+            yield run(file, out=Path(folder) / "run", overrides=changes, seed=seed).evals

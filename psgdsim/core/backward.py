@@ -1,0 +1,216 @@
+"""Split the gradient of one block into several kernels, by groups of samples or by stages of the model.
+
+However many kernels a gradient is split into, a simulation charges the time that `Task.gradients` takes on the same
+samples: the time is drawn once, and each kernel takes its share.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final
+
+from psgdsim.base import trees
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.base.xla.jit import jit_of
+from psgdsim.core.node import Kernel
+from psgdsim.data.base import Dataset
+from psgdsim.models.base import Model, Stage
+
+FORWARD_SHARE: Final = 1 / 3
+"""The forward pass's share of a gradient's time: per layer, one matrix product forward and two backward."""
+
+
+@dataclass(frozen=True)
+class Backward:
+    """The kernels that compute a gradient in parts.
+
+    Args:
+        model: the model to train.
+        dataset: the data set to train on.
+        train_rows: returns the training inputs and targets in the form that the kernels use.
+    """
+
+    model: Model
+    dataset: Dataset
+    train_rows: Callable[[], tuple[Any, Any]]
+
+    @cached_property
+    def stages(self) -> tuple[Stage, ...]:
+        """The parts of the model, from inputs to outputs; at least one.
+
+        Raises:
+            ScenarioError: the model uses random numbers, which each part would draw again.
+        """
+        if self.model.noisy_apply is not None:
+            raise ScenarioError(
+                "gradients of a library's module, or of a model with state or dropout cannot be sent in parts: "
+                "leave out bucket_size"
+            )
+        if self.model.augment is not None:
+            raise ScenarioError(
+                "gradients of data with random augmentation cannot be sent in parts: leave out bucket_size"
+            )
+        return self.model.stages or (Stage((), self.model.apply),)
+
+    # --- by samples -----------------------------------------------------------------------------------------------
+
+    @cached_property
+    def first_rows(self) -> Kernel:
+        """`(params, ids, num_rows, *draws) -> (loss, gradient)`: the first samples' contribution to the means."""
+        model = self.model
+
+        def first(
+            params: Params, inputs: Array, targets: Array, ids: Array, num_rows: int, *draws: Any
+        ) -> tuple[Any, Any]:
+            return _contribution(model, params, inputs, targets, ids, num_rows, *draws)
+
+        jitted = jit_of(model, first)
+
+        def call(params: Params, ids: np.ndarray, num_rows: int, *draws: Any) -> tuple[Any, Any]:
+            return jitted(params, *self.train_rows(), ids, num_rows, *draws)  # type: ignore[no-any-return]
+
+        return Kernel("first_rows", call, "gradient", _num_rows, share=_share_of_rows)
+
+    @cached_property
+    def more_rows(self) -> Kernel:
+        """`(params, ids, num_rows, loss, gradient, *draws) -> (loss, gradient)`: the same, added to a partial sum."""
+        model = self.model
+
+        def more(
+            params: Params,
+            inputs: Array,
+            targets: Array,
+            ids: Array,
+            num_rows: int,
+            loss: Any,
+            gradient: Params,
+            *draws: Any,
+        ) -> tuple[Any, Any]:
+            added = _contribution(model, params, inputs, targets, ids, num_rows, *draws)
+            return jax.tree.map(lambda total, part: total + part, (loss, gradient), added)  # type: ignore[no-any-return]
+
+        jitted = jit_of(model, more)
+
+        def call(
+            params: Params, ids: np.ndarray, num_rows: int, loss: Any, gradient: Params, *draws: Any
+        ) -> tuple[Any, Any]:
+            return jitted(params, *self.train_rows(), ids, num_rows, loss, gradient, *draws)  # type: ignore[no-any-return]
+
+        return Kernel("more_rows", call, "gradient", _num_rows, share=_share_of_rows, continues=True)
+
+    # --- by stages ------------------------------------------------------------------------------------------------
+
+    @cached_property
+    def forward(self) -> Kernel:
+        """`(params, ids) -> (loss, inputs of each stage, slope)`; `slope` is the loss's gradient in the outputs."""
+        model, stages = self.model, self.stages
+
+        def forward(params: Params, inputs: Array, targets: Array, ids: Array) -> tuple[Any, list[Any], Any]:
+            between = [inputs[ids]]
+            for stage in stages:
+                between.append(stage.apply(stage.own(params), between[-1]))
+            loss, slope = jax.value_and_grad(lambda outputs: model.loss(outputs, targets[ids]).mean())(between[-1])
+            return loss, between[:-1], slope
+
+        jitted = jit_of(model, forward)
+
+        def call(params: Params, ids: np.ndarray) -> tuple[Any, list[Any], Any]:
+            return jitted(params, *self.train_rows(), ids)  # type: ignore[no-any-return]
+
+        def rows(_params: Params, ids: np.ndarray) -> int:
+            return len(ids)
+
+        return Kernel("forward", call, "gradient", rows, share=lambda *_: FORWARD_SHARE)
+
+    @cached_property
+    def back(self) -> tuple[Kernel, ...]:
+        """One backward kernel per stage: `(stage parameters, inputs, slope) -> (gradient, slope)`.
+
+        A slope is a gradient of the mean loss: the argument is taken with respect to the stage's outputs, the result
+        with respect to its inputs. The first stage returns None as its slope.
+        """
+        return tuple(self._back(i) for i in range(len(self.stages)))
+
+    def _back(self, place: int) -> Kernel:
+        stage = self.stages[place]
+
+        def back(own: PyTree, inputs: Array, slope: Any) -> tuple[Any, Any]:
+            if place:
+                return jax.vjp(stage.apply, own, inputs)[1](slope)  # type: ignore[no-any-return]
+            [gradient] = jax.vjp(lambda own: stage.apply(own, inputs), own)[1](slope)
+            return gradient, None
+
+        def rows(_own: PyTree, _inputs: Array, slope: Any) -> int:
+            return int(jax.tree.leaves(slope)[0].shape[0])
+
+        def share(*_: Any) -> float:
+            return (1 - FORWARD_SHARE) * self.work[place] / sum(self.work)
+
+        return Kernel(f"back {place}", jit_of(self.model, back, place), "gradient", rows, share=share, continues=True)
+
+    @cached_property
+    def work(self) -> tuple[int, ...]:
+        """The multiplications per sample in each stage, counting each parameter once per output position.
+
+        The positions of an image are its pixels; a dense layer's output has one position.
+        """
+        make: Any = jax.ShapeDtypeStruct
+        inputs = make((1, *self.dataset.input_shape), self.dataset.train_inputs.dtype)
+        params, work = self.shapes, []
+        for stage in self.stages:
+            inputs = jax.eval_shape(stage.apply, stage.own(params), inputs)
+            places = math.prod(jax.tree.leaves(inputs)[0].shape[1:-1])
+            work.append(places * sum(leaf.size for leaf in jax.tree.leaves(stage.own(params))))
+        return tuple(work)
+
+    @cached_property
+    def leaves(self) -> tuple[tuple[int, ...], ...]:
+        """For each stage, the indices of its leaves among the model's parameters."""
+        numbers = self.whole(range(len(self.leaf_nbytes)))
+        return tuple(tuple(jax.tree.leaves(stage.own(numbers))) for stage in self.stages)
+
+    @cached_property
+    def leaf_names(self) -> tuple[str, ...]:
+        """The name of each leaf of the model's parameters, as in `trees.named_leaves`."""
+        return tuple(name for name, _ in trees.named_leaves(self.shapes))
+
+    @cached_property
+    def leaf_nbytes(self) -> tuple[int, ...]:
+        """The size of each leaf of the model's parameters [byte]."""
+        return tuple(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(self.shapes))
+
+    def whole(self, leaves: Sequence[Any]) -> Any:
+        """Unflatten leaves into a pytree with the structure of the model's parameters."""
+        return jax.tree.unflatten(jax.tree.structure(self.shapes), leaves)
+
+    # --------------------------------------------------------------------------------------------------------------
+
+    @cached_property
+    def shapes(self) -> Any:
+        """The shapes and dtypes of the model's parameters."""
+        data = self.dataset
+        return jax.eval_shape(lambda: self.model.init(jax.random.key(0), data.input_shape, data.num_outputs))
+
+
+def _num_rows(_params: Params, _ids: np.ndarray, num_rows: int, *_: Any) -> int:
+    return num_rows
+
+
+def _share_of_rows(_params: Params, ids: np.ndarray, num_rows: int, *_: Any) -> float:
+    return len(ids) / num_rows
+
+
+def _contribution(
+    model: Model, params: Params, inputs: Array, targets: Array, ids: Array, num_rows: int, draws: Sequence[Any] = ()
+) -> tuple[Any, Any]:
+    """Return the loss and the gradient of some samples, weighted by their fraction of all `num_rows` samples."""
+
+    def loss(params: Params) -> Any:
+        return (ids.shape[0] / num_rows) * model.train_loss(params, inputs[ids], targets[ids], ids, *draws)
+
+    return jax.value_and_grad(loss)(params)

@@ -1,0 +1,218 @@
+"""The kernels with which a program applies a codec at both ends of one direction, uplink or downlink."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Any, Final, Literal
+
+from psgdsim.base import rng, trees
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Key, Payload, PyTree
+from psgdsim.base.xla.jit import jit_of
+from psgdsim.codecs.base import Codec
+from psgdsim.codecs.shapes import payload_shapes
+from psgdsim.core.node import Kernel
+
+TOO_LARGE: Final = -1
+"""The mark of a finite update whose encoded payload is not finite."""
+
+OnNonfinite = Literal["fail", "skip"] | None
+
+SKIPPING: Final = ", or leave out such updates with on_nonfinite: skip"
+"""The end of an error message that suggests `on_nonfinite: skip`."""
+
+DECODED: Final = (0, 2)
+"""The `decode` arguments whose bytes take time: the payload and the update. The state is mostly the sender's."""
+
+UPLINK: Final = "codec"
+"""The name of the random stream for encoding gradients."""
+
+DOWNLINK: Final = "downlink codec"
+"""The name of the random stream for encoding a server's replies."""
+
+
+@dataclass(frozen=True)
+class Coding:
+    """The kernels of one direction.
+
+    Args:
+        codec: the codec.
+        seed: the scenario's seed.
+        purpose: the name of the random stream that supplies the codec's keys.
+        on_nonfinite: how to handle an update that contains NaN or infinity, or that overflows the codec. `fail` ends
+            the run; `skip` encodes zeros instead; None ends the run unless the codec is the identity.
+        is_whole: whether whole models are encoded. These cannot be skipped, because zeros would be a different model.
+    """
+
+    codec: Codec
+    seed: int
+    purpose: str
+    on_nonfinite: OnNonfinite = None
+    is_whole: bool = False
+
+    @cached_property
+    def whole(self) -> Coding:
+        """The same kernels for encoding whole models."""
+        return replace(self, is_whole=True)
+
+    @property
+    def has_guard(self) -> bool:
+        """Whether updates are checked for non-finite values."""
+        return not self.codec.is_identity or self.on_nonfinite == "fail" or self._skips
+
+    @property
+    def _skips(self) -> bool:
+        return self.on_nonfinite == "skip" and not self.is_whole
+
+    def _timed(self) -> tuple[int, ...] | None:
+        return () if self.codec.is_identity else None
+
+    @cached_property
+    def init(self) -> Kernel:
+        """`(like) -> state`: the initial state of an encoder or decoder."""
+        return Kernel("init_codec", jit_of(self.codec, self.codec.init), "codec", timed=self._timed())
+
+    @cached_property
+    def encode(self) -> Kernel:
+        """`(update, state, rank, step) -> (payload, state)`; the random key is derived from rank and step."""
+
+        @functools.cache
+        def base() -> Any:
+            with jax.ensure_compile_time_eval():
+                return rng.key(self.seed, self.purpose)
+
+        def encode(update: PyTree, state: Any, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
+            key = jax.random.fold_in(jax.random.fold_in(key, rank), step)
+            update, mark = self._marked(update)
+            payload, after = self.codec.encode(update, state, key)
+            too_large = _has_nonfinite(payload) & (mark == 0)
+            if self._skips:
+                blank = self.codec.encode(jax.tree.map(lambda leaf: 0 * leaf, update), state, key)
+                payload, after = _choose(too_large, blank, (payload, after))
+            return payload, after, jax.numpy.where(too_large, TOO_LARGE, mark)
+
+        encode = jit_of(self.codec, encode, self._skips)
+        pack = self.codec.pack
+
+        def encode_at(update: PyTree, state: Any, rank: int, step: int) -> Any:
+            payload, after, mark = encode(update, state, base(), rank, step)
+            if pack is not None:  # needs concrete values, so a simulation calls this without tracing it
+                payload = pack(trees.numbers(payload), update)
+            return (payload, after), mark
+
+        def forward(update: PyTree, state: Any, _rank: int, _step: int) -> Any:
+            return update, state
+
+        if not self.has_guard:
+            return Kernel("encode", forward, "codec", forwards=(0, 1), on_host=forward, timed=())
+        return Kernel("encode", encode_at, "codec", judge=self._judge, timed=self._timed())
+
+    @cached_property
+    def guard(self) -> Kernel:
+        """`(update, rank, step) -> update`: check an update as `encode` does, for updates encoded another way."""
+        marked = jit_of(self.codec, self._marked, self._skips)
+
+        def judge(update: PyTree, rank: int, step: int) -> Callable[[Any], bool]:
+            return self._judge(update, None, rank, step)
+
+        return Kernel("guard", lambda update, _rank, _step: marked(update), judge=judge)
+
+    def _marked(self, update: PyTree) -> tuple[Any, Any]:
+        """Return the update to encode, and the 1-based index of its first non-finite leaf (0: none)."""
+        is_nonfinite = jnp.stack([~jnp.isfinite(leaf).all() for leaf in jax.tree.leaves(update)])
+        mark = jnp.where(is_nonfinite.any(), 1 + jnp.argmax(is_nonfinite), 0)
+        if self._skips:
+            update = jax.tree.map(lambda leaf: jnp.where(mark == 0, leaf, 0), update)
+        return update, mark
+
+    def _judge(self, update: PyTree, _state: Any, rank: int, step: int) -> Callable[[Any], bool]:
+        """Return the deferred check of an update's mark; it raises if the update must not be used."""
+        structure: Any = jax.tree.structure(update)
+
+        def check(mark: Any) -> bool:
+            place = int(mark)
+            if place and not self._skips:
+                names = [name for name, _ in trees.named_leaves(structure.unflatten(range(structure.num_leaves)))]
+                fault = self._too_large() if place == TOO_LARGE else self._nonfinite_message(names[place - 1])
+                raise CodecError(f"rank {rank}, step {step}: {fault}")
+            return place != 0
+
+        return check
+
+    def _too_large(self) -> str:
+        return (
+            f"the {'model' if self.is_whole else 'update'} has values that are too large for the codec, which makes "
+            f"NaN or infinity of them; choose another codec{'' if self.is_whole else SKIPPING}"
+        )
+
+    def _nonfinite_message(self, leaf: str) -> str:
+        return (
+            f"the {'model' if self.is_whole else 'update'} of {leaf} has NaN or infinity in it; lower "
+            f"optimizer.learning_rate{'' if self.on_nonfinite == 'skip' else SKIPPING}"
+        )
+
+    @cached_property
+    def decode(self) -> Kernel:
+        """`(payload, state, like) -> (update, state)`.
+
+        Raises `CodecError` if the payload's shapes differ from those that the codec produces.
+        """
+
+        def decode(payload: Payload, state: Any, like: PyTree) -> tuple[Any, Any]:
+            self._check_payload(payload, like)
+            update, after = self.codec.decode(payload, state, like)
+            got, expected = trees.shapes(update), trees.shapes(like)
+            if got != expected:
+                raise CodecError(
+                    f"the codec decodes to {got}; expected the shapes and dtypes of the update, {expected}"
+                )
+            return update, after
+
+        decode = jit_of(self.codec, decode)
+        unpack = self.codec.unpack
+        if unpack is None:
+            if not self.codec.is_identity:
+                return Kernel("decode", decode, "codec", timed=DECODED, has_template=True)
+
+            def forward(payload: Payload, state: Any, like: PyTree) -> Any:
+                return (payload, state) if _look_alike(payload, like) else NotImplemented
+
+            return Kernel("decode", decode, "codec", forwards=(0, 1), on_host=forward, timed=())
+
+        def decode_packed(payload: Payload, state: Any, like: PyTree) -> tuple[Any, Any]:
+            return decode(unpack(trees.numbers(payload), like), state, like)
+
+        return Kernel("decode", decode_packed, "codec", timed=DECODED)
+
+    def _check_payload(self, payload: Payload, like: PyTree) -> None:
+        """Raise unless a payload has this codec's structure and shapes; free after compilation."""
+        expected = payload_shapes(self.codec, like)
+        structures = [str(jax.tree.structure(tree)) for tree in (payload, expected)]
+        if structures[0] != structures[1]:
+            raise CodecError(f"a payload has the structure {structures[0]}; expected {structures[1]}")
+        if trees.shapes(payload) != trees.shapes(expected):
+            raise CodecError(f"a payload has {trees.shapes(payload)}; expected {trees.shapes(expected)}")
+
+
+def _look_alike(one: Any, other: Any) -> bool:
+    """Return whether two pytrees have the same structure, shapes and dtypes."""
+    leaves, others = jax.tree.leaves(one), jax.tree.leaves(other)
+    structure: Any = jax.tree.structure(one)
+    return bool(structure == jax.tree.structure(other)) and all(
+        (leaf.shape, leaf.dtype) == (like.shape, like.dtype) for leaf, like in zip(leaves, others, strict=True)
+    )
+
+
+def _has_nonfinite(payload: Payload) -> Any:
+    """Return whether a payload contains a non-finite float."""
+    floats = [leaf for leaf in jax.tree.leaves(payload) if jnp.issubdtype(leaf.dtype, jnp.floating)]
+    return jnp.any(jnp.stack([~jnp.isfinite(leaf).all() for leaf in floats])) if floats else jnp.bool_(False)
+
+
+def _choose(is_first: Any, first: Any, second: Any) -> Any:
+    """Select one of two pytrees with the same shapes."""
+    return jax.tree.map(lambda a, b: jax.numpy.where(is_first, a, b), first, second)

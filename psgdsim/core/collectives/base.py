@@ -1,0 +1,141 @@
+"""Building blocks of collectives: kernels that split, concatenate and add vectors, and groups of ranks."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from psgdsim.base import trees
+from psgdsim.base.errors import CodecError, ProgramError
+from psgdsim.base.lazy import flatten_util, jax, jnp, np
+from psgdsim.base.types import Array, Payload, PyTree
+from psgdsim.base.xla import host_arrays, rounding
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.node import Kernel, Node
+
+Ranks = Sequence[int]
+"""The distinct ranks that participate in a collective; each of them passes the same list."""
+
+
+def offsets(length: int, parts: int) -> list[int]:
+    """Return the offsets that split a vector into nearly equal parts: part j is `[offsets[j]:offsets[j + 1]]`.
+
+    Args:
+        length: the length of the vector; if it is less than `parts`, some parts are empty.
+        parts: the number of parts.
+
+    Example:
+        >>> offsets(7, 3), offsets(1, 2)
+        ([0, 2, 4, 7], [0, 0, 1])
+    """
+    return [j * length // parts for j in range(parts + 1)]
+
+
+def _cut(vector: Array, parts: int) -> list[Any]:
+    return [vector[start:stop] for start, stop in itertools.pairwise(offsets(vector.shape[0], parts))]
+
+
+def _split(vector: Array, place: int) -> tuple[Any, Any]:
+    return vector[:place], vector[place:]
+
+
+def _join(parts: list[Any]) -> Any:
+    return jnp.concatenate(parts)
+
+
+def _ravel(tree: PyTree) -> Any:
+    dtypes = sorted({str(leaf.dtype) for leaf in jax.tree.leaves(tree)})
+    if len(dtypes) > 1:
+        raise CodecError(
+            f"values of {' and '.join(dtypes)} cannot form one vector: expected one type of values; VECTORS makes a "
+            "vector of each"
+        )
+    return flatten_util.ravel_pytree(tree)[0]
+
+
+def _unravel(vector: Array, like: PyTree) -> Any:
+    return flatten_util.ravel_pytree(like)[1](vector)
+
+
+def _add_on_host(a: Any, b: Any) -> Any:
+    a, b = np.asarray(a), np.asarray(b)
+    is_plain = a.dtype == b.dtype == np.float32 and a.shape == b.shape and rounding.is_like_jax()
+    return host_arrays.computed(np.add, a, b) if is_plain else NotImplemented
+
+
+def _views(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a function of a vector and a number to run on a numpy array, whose slices are views."""
+    return lambda vector, number: function(np.asarray(vector), number)
+
+
+def _from_vectors(vectors: Sequence[Array], like: PyTree) -> Any:
+    return jax.tree.map(host_arrays.aligned, trees.from_vectors(trees.numbers(vectors), like))
+
+
+ADD = Kernel("add", lazy_jit(lambda a, b: a + b), is_concurrent=True, on_host=_add_on_host)
+CUT = Kernel("cut", lazy_jit(_cut, static=("parts",)), is_concurrent=True, on_host=_views(_cut))
+SPLIT = Kernel("split", lazy_jit(_split, static=("place",)), is_concurrent=True, on_host=_views(_split))
+JOIN = Kernel("join", lazy_jit(_join), is_concurrent=True, on_host=host_arrays.join)
+RAVEL = Kernel("ravel", lazy_jit(_ravel), is_linear=True)
+UNRAVEL = Kernel("unravel", lazy_jit(_unravel), has_template=True)
+VECTORS = Kernel(
+    "ravel",
+    lazy_jit(trees.vectors),
+    is_linear=True,
+    on_host=lambda tree: trees.vectors(trees.numbers(tree), host_arrays.join),
+)
+"""`(tree) -> [vector, ...]`: one vector per dtype in the tree."""
+FROM_VECTORS = Kernel("unravel", lazy_jit(trees.from_vectors), on_host=_from_vectors, has_template=True)
+"""`(vectors, like) -> tree`."""
+
+
+class Group:
+    """The ranks of a collective. A rank's place is its index in the list, from 0 to `size - 1`.
+
+    Args:
+        node: this rank.
+        ranks: the participating ranks; None for all workers in ascending order.
+
+    Attributes:
+        node: as given.
+        ranks: the ranks in order.
+        size: the number of ranks.
+        place: this rank's index in `ranks`.
+
+    Raises:
+        ProgramError: a rank is listed twice, or this one is not listed.
+    """
+
+    def __init__(self, node: Node, ranks: Ranks | None = None) -> None:
+        self.node = node
+        self.ranks = list(range(node.world_size)) if ranks is None else list(ranks)
+        self.size = len(self.ranks)
+        if node.rank not in self.ranks or len(set(self.ranks)) < self.size:
+            raise ProgramError(
+                f"rank {node.rank}: expected a collective of different ranks, this one among them; got {self.ranks}"
+            )
+        self.place = self.ranks.index(node.rank)
+
+    def place_of(self, rank: int | None) -> int:
+        """Return the place of a rank, 0 for None.
+
+        Raises:
+            ProgramError: the rank is not in the group.
+        """
+        if rank is not None and rank not in self.ranks:
+            raise ProgramError(f"rank {self.node.rank}: root: expected one of the ranks {self.ranks}; got {rank}")
+        return 0 if rank is None else self.ranks.index(rank)
+
+    async def send(self, place: int, payload: Payload, tag: str) -> None:
+        """Send to the rank at index `place`."""
+        await self.node.send(self.ranks[place], payload, tag=tag)
+
+    async def recv(self, place: int, tag: str) -> Any:
+        """Receive from the rank at index `place` and return the payload."""
+        return (await self.node.recv(self.ranks[place], tag=tag)).payload
+
+    async def exchange(self, dst: int, payload: Payload, src: int, tag: str) -> Any:
+        """Send to place `dst` while receiving from place `src`, which may be the same; return the received payload."""
+        _, received = await self.node.gather(self.send(dst, payload, tag), self.recv(src, tag))
+        return received

@@ -1,0 +1,25 @@
+"""Compute-time and straggler models, in virtual seconds.
+
+A model gives the time that one rank needs for a batch of `rows` samples (default: its batch in one step). Unless a
+model says otherwise, the time is proportional to the number of samples. The tests in `tests/oracle` check the mean and
+order statistics of each model.
+"""
+
+from psgdsim.core.compute_times.base import ComputeTime as ComputeTime
+from psgdsim.core.compute_times.base import Draw as Draw
+from psgdsim.core.compute_times.base import Machine as Machine
+from psgdsim.core.compute_times.base import compute_times as compute_times
+from psgdsim.core.compute_times.base import proportional as proportional
+from psgdsim.core.compute_times.base import register_compute_time as register_compute_time
+from psgdsim.core.compute_times.distributions import constant as constant
+from psgdsim.core.compute_times.distributions import exponential as exponential
+from psgdsim.core.compute_times.distributions import load_scaled_shifted_exponential as load_scaled_shifted_exponential
+from psgdsim.core.compute_times.distributions import lognormal as lognormal
+from psgdsim.core.compute_times.distributions import pareto as pareto
+from psgdsim.core.compute_times.distributions import shifted_exponential as shifted_exponential
+from psgdsim.core.compute_times.machine import flops as flops
+from psgdsim.core.compute_times.machine import measured as measured
+from psgdsim.core.compute_times.replay import trace_file as trace_file
+from psgdsim.core.compute_times.stragglers import bernoulli_slowdown as bernoulli_slowdown
+from psgdsim.core.compute_times.stragglers import fixed_slow_set as fixed_slow_set
+from psgdsim.core.compute_times.stragglers import markov as markov

@@ -1,0 +1,100 @@
+"""The interface of compute-time models: each rank gets a function that returns the duration of a computation."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Annotated, Final, Protocol
+
+from pydantic import Field
+
+from psgdsim.base.lazy import np
+from psgdsim.base.registry import Family
+
+Positive = Annotated[float, Field(gt=0)]
+Probability = Annotated[float, Field(ge=0, le=1)]
+
+Draw = Callable[[float, float], float]
+"""`(now, load)` -> the duration [s] of a computation that starts at `now` [s] and covers `load` batches."""
+
+MAX_ROWS: Final = 10**12
+
+
+class Machine(Protocol):
+    """The measurements of the task and of the local machine that a compute-time model may request."""
+
+    def flops(self) -> float:
+        """Return the floating-point operations of the gradient of one batch."""
+
+    def seconds(self, repeats: int) -> float:
+        """Return the median time of the gradient of one batch on this machine [s]."""
+
+
+@dataclass(frozen=True)
+class ComputeTime:
+    """A model of compute times.
+
+    Args:
+        start: `(rank, generator)` -> the function that draws that rank's times in sequence and holds any state between
+            draws.
+        mean: the expected time of one batch [s]; infinite if the mean does not exist, NaN if it is not known in
+            advance.
+        resolve: for a model that depends on the task or the machine: returns the constant time of one batch [s], which
+            replaces the model before the run.
+        ranks: the ranks that the model names.
+        load: reads the model's input file; raises `ScenarioError` if the file is invalid.
+        rows: the number of samples in that batch; None for a rank's batch in one step.
+        begin: for a model that changes at some point in time: maps the number of ranks to the time at which the first
+            rank is affected [s], infinite if none ever is.
+        flop_rate: for a model that divides the gradient's operations by a speed: that speed [FLOP/s].
+        tokens: the tokens in that batch, from which its operations follow; None to count them.
+    """
+
+    start: Callable[[int, np.random.Generator], Draw]
+    mean: float
+    resolve: Callable[[Machine], float] | None = None
+    ranks: tuple[int, ...] = ()
+    load: Callable[[], object] = lambda: None
+    rows: int | None = None
+    begin: Callable[[int], float] = lambda _num_ranks: 0.0
+    flop_rate: float | None = None
+    tokens: int | None = None
+
+
+def proportional(sample: Callable[[np.random.Generator], float], mean: float) -> ComputeTime:
+    """Return a model with independent times per batch, scaled in proportion to the load.
+
+    Args:
+        sample: draws the time of one batch [s].
+        mean: the mean of that time [s].
+    """
+
+    def start(_rank: int, rng: np.random.Generator) -> Draw:
+        return lambda _now, load: sample(rng) * load
+
+    return ComputeTime(start, mean)
+
+
+def unknown(resolve: Callable[[Machine], float]) -> ComputeTime:
+    """Return a model that is resolved to a constant before the run."""
+
+    def start(rank: int, _rng: np.random.Generator) -> Draw:
+        raise AssertionError(f"rank {rank}: the compute time was not resolved before the run")
+
+    return ComputeTime(start, math.nan, resolve)
+
+
+def for_rows(model: ComputeTime, rows: Annotated[int, Field(ge=1, le=MAX_ROWS)] | None = None) -> ComputeTime:
+    """Set the batch size that a model's times refer to.
+
+    Args:
+        model: any compute-time model.
+        rows: number of samples that the time refers to; other batches take proportionally longer or shorter. Null: any
+            batch takes this time.
+    """
+    return model if rows is None else replace(model, rows=rows)
+
+
+compute_times = Family("compute model", product=ComputeTime, finish=for_rows)
+register_compute_time = compute_times.register

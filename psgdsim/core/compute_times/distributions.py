@@ -1,0 +1,84 @@
+"""Independent compute times: each computation draws a new time, proportional to the number of samples."""
+
+from __future__ import annotations
+
+import math
+
+from psgdsim.base.lazy import np
+from psgdsim.base.units import Duration
+from psgdsim.core.compute_times.base import ComputeTime, Positive, proportional, register_compute_time
+
+
+@register_compute_time("constant")
+def constant(time: Duration) -> ComputeTime:
+    """Take the same time in every step.
+
+    Args:
+        time: the time.
+    """
+    return proportional(lambda _rng: time, time)
+
+
+@register_compute_time("exponential")
+def exponential(mean: Duration) -> ComputeTime:
+    """Draw from an exponential distribution (Dutta et al., AISTATS 2018, arXiv 1803.01113).
+
+    Args:
+        mean: mean time.
+    """
+    return proportional(lambda rng: float(rng.exponential(mean)), mean)
+
+
+@register_compute_time("shifted_exponential")
+def shifted_exponential(shift: Duration, mean: Duration) -> ComputeTime:
+    """Draw a minimum time plus an exponential tail (Lee et al., IEEE T-IT 2018, arXiv 1512.02673).
+
+    Args:
+        shift: minimum time.
+        mean: mean of the tail.
+    """
+    return proportional(lambda rng: shift + float(rng.exponential(mean)), shift + mean)
+
+
+@register_compute_time("load_scaled_shifted_exponential")
+def load_scaled_shifted_exponential(time: Duration, straggling: Positive) -> ComputeTime:
+    """Draw a minimum time plus an exponential tail, both proportional to the load.
+
+    At load l, in batches, P(T <= t) = 1 - exp(-(mu / l) (t - a l)) for t >= a l, where a is `time` and mu is
+    `straggling / time`. This is `shifted_exponential` with the mean of the tail relative to the minimum time.
+
+    Source: Reisizadeh et al., ISIT 2017, arXiv 1701.05973.
+
+    Args:
+        time: minimum time of one batch.
+        straggling: minimum time divided by the mean of the tail; usually 0.5 to 2, smaller for a heavier tail.
+    """
+    tail = time / straggling
+    return proportional(lambda rng: time + float(rng.exponential(tail)), time + tail)
+
+
+@register_compute_time("pareto")
+def pareto(scale: Duration, shape: Positive) -> ComputeTime:
+    """Draw from a Pareto distribution, a heavy tail as in shared clusters: scale * U^(-1/shape) with U uniform.
+
+    Args:
+        scale: minimum time.
+        shape: exponent of the tail; up to 1 the mean is infinite, up to 2 the variance is.
+    """
+    mean = shape * scale / (shape - 1) if shape > 1 else math.inf
+    return proportional(lambda rng: scale * (1.0 + float(rng.pareto(shape))), mean)
+
+
+@register_compute_time("lognormal")
+def lognormal(median: Duration, sigma: Positive) -> ComputeTime:
+    """Draw from a log-normal distribution, median * exp(sigma * Z) with Z standard normal.
+
+    Args:
+        median: median time.
+        sigma: standard deviation of the logarithm.
+    """
+
+    def sample(rng: np.random.Generator) -> float:
+        return float(median) * math.exp(sigma * float(rng.standard_normal()))
+
+    return proportional(sample, median * math.exp(sigma**2 / 2))

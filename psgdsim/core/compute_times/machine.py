@@ -1,0 +1,75 @@
+"""Compute times derived from the trained model or measured on the local machine."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Annotated, Final, Literal
+
+from pydantic import Field
+
+from psgdsim.base.units import FlopRate
+from psgdsim.core.compute_times.base import MAX_ROWS, ComputeTime, register_compute_time, unknown
+
+Device = Literal["t4", "v100", "l4", "rtx4090", "a100", "l40s", "h100", "h200", "b200", "mi300x", "tpu_v4", "tpu_v5e"]
+
+PEAKS: Final[dict[Device, float]] = {
+    "t4": 65e12,
+    "v100": 125e12,
+    "l4": 121e12,
+    "rtx4090": 165e12,
+    "a100": 312e12,
+    "l40s": 362e12,
+    "h100": 989e12,
+    "h200": 989e12,
+    "b200": 2250e12,
+    "mi300x": 1307e12,
+    "tpu_v4": 275e12,
+    "tpu_v5e": 197e12,
+}
+"""The makers' peak speeds for dense products of 16-bit matrices [FLOP/s]; docs/large_models.md has the sources."""
+
+UTILISATION: Final = 0.4
+
+
+@register_compute_time("flops")
+def flops(
+    rate: Annotated[FlopRate, Field(gt=0)] | None = None,
+    device: Device | None = None,
+    utilisation: Annotated[float, Field(gt=0, le=1)] | None = None,
+    tokens: Annotated[int, Field(ge=1, le=MAX_ROWS)] | None = None,
+) -> ComputeTime:
+    """Divide the floating-point operations of the gradient by the speed of the machine.
+
+    XLA counts the operations before its optimisations, so they do not depend on the machine that counts. With `tokens`,
+    the model `sized` or `timed_as`, they are 6 per parameter and token, which leaves out attention. The run folder's
+    scenario contains the resulting time as `constant`.
+
+    Source: Kaplan et al., "Scaling Laws for Neural Language Models", arXiv 2001.08361, section 2.1.
+
+    Args:
+        rate: speed that the machine reaches for this kind of work, not its peak; instead of `device`.
+        device: an accelerator, with its peak speed for 16-bit arithmetic; instead of `rate`.
+        utilisation: the fraction of the device's peak speed that training reaches; 0.4 if null.
+        tokens: tokens in one worker's batch. If null, a large model has those of the scenario's own batch: one per
+            sample, unless the samples are text.
+    """
+    if device is not None and rate is not None:
+        raise ValueError("rate: expected either rate or device; got both")
+    if device is None and rate is not None and utilisation is not None:
+        raise ValueError("utilisation: expected it with device; rate is the speed that the machine reaches")
+    speed = rate if device is None else PEAKS[device] * (utilisation or UTILISATION)
+    if speed is None:
+        raise ValueError("expected a rate, such as 50 TFLOP/s, or a device, such as h100")
+    return replace(unknown(lambda machine: machine.flops() / speed), flop_rate=speed, tokens=tokens)
+
+
+@register_compute_time("measured")
+def measured(repeats: Annotated[int, Field(ge=1, le=10_000)] = 10) -> ComputeTime:
+    """Measure the gradient's time on this machine when the run starts, and use the median.
+
+    The run folder's scenario contains the measured time as `constant`, so the run can be repeated.
+
+    Args:
+        repeats: number of measurements, after one that compiles and does not count.
+    """
+    return unknown(lambda machine: machine.seconds(repeats))

@@ -1,0 +1,294 @@
+"""Evaluate a model's loss, accuracy and other metrics over a data set."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from operator import itemgetter
+from typing import Any
+
+from psgdsim.base import rng
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.log import logger
+from psgdsim.base.types import Array, Params
+from psgdsim.base.xla.jit import jit_of
+from psgdsim.core.metrics.base import PROBLEM, WORKERS, ModelView, Row
+from psgdsim.core.metrics.measures import Measures, MetricFailed, Predictions, blamed
+from psgdsim.data.base import Dataset
+from psgdsim.data.streams import Streamed
+from psgdsim.models.base import Model, key_of, split_state
+
+__all__ = ["Evaluator", "Measures"]
+
+EVALUATION_ROWS = 8192
+"""Samples per call during evaluation; bounds the memory for activations."""
+
+MAX_OUTPUTS = 2**23
+"""The maximum number of outputs per call; for language models, this bounds the samples per call."""
+
+MAX_PIXELS = 2**17
+"""The pixels per call of a convolutional network; with more, its activations take gigabytes, and twice the time."""
+
+MAX_STREAMED = 16384
+"""The maximum number of streamed samples to evaluate, unless the scenario sets a limit."""
+
+STATE_ROWS = 32
+"""The size of the batches from which a model's state is recomputed."""
+
+MAX_VALUES = 2**28
+"""If samples times parameters exceeds this, an evaluation uses the model's `expected_loss`, if it has one."""
+
+BACKWARD_FACTOR = 8
+"""A call that computes a gradient gets fewer samples by this factor, because it keeps the activations of all layers."""
+
+MAX_KEPT_OUTPUTS = 2**28
+"""The maximum number of outputs that are kept for a metric without `per_sample`."""
+
+
+@dataclass(frozen=True)
+class Evaluator:
+    """Evaluates models.
+
+    Args:
+        model: the model to evaluate.
+        dataset: the data set to evaluate on.
+        max_rows: the maximum number of samples; a larger set is subsampled at random, the same way every time.
+        measures: further values to report.
+    """
+
+    model: Model
+    dataset: Dataset
+    max_rows: int | None = None
+    measures: Measures = field(default_factory=Measures)
+
+    def evaluate(self, params: Params, replicas: Mapping[int, Params] | None = None) -> Row:
+        """Return `train_loss`, `test_loss`, `test_accuracy` and the measures; None where they do not apply.
+
+        A metric that fails does not raise, so that the training is not lost; its error is in the row.
+
+        Args:
+            params: the parameters.
+            replicas: those of each worker, by rank, if the measures need them; empty if all workers have `params`, and
+                None if they are not known.
+        """
+        whole = self.with_state(params)
+        train_loss, _ = self._mean_metrics(whole, self.dataset.train_inputs, self.dataset.train_targets)
+        test_loss, accuracy = self._mean_metrics(whole, self.dataset.test_inputs, self.dataset.test_targets)
+        row: Row = {"train_loss": train_loss, "test_loss": test_loss, "test_accuracy": accuracy}
+        row |= dict.fromkeys(self.measures.goals)
+        try:
+            with np.errstate(all="ignore"):  # a model that has diverged
+                row |= self._measure_model(params, train_loss, replicas if self.measures.needs_replicas else {})
+                row |= self._measure_predictions(whole, replicas or {})
+        except MetricFailed as error:
+            row[PROBLEM] = str(error)
+            if not self._problems:
+                logger.info(f"{error}; the training continues")
+            self._problems.add(str(error))
+        return row
+
+    def evaluate_all(self, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]] | None) -> list[Row]:
+        """Return a row for each model; `replicas` has all models of each worker, and is otherwise as in `evaluate`."""
+        return [
+            self.evaluate(model, None if replicas is None else {rank: each[i] for rank, each in replicas.items()})
+            for i, model in enumerate(models)
+        ]
+
+    def evaluate_worker(self, params: Params, worker: int) -> dict[str, float]:
+        """Return the columns of `Measures.of_workers` for a model on one worker's test samples, where defined."""
+        own = self._evaluated_shards[worker]
+        with np.errstate(all="ignore"):
+            row = self.measures.score_workers([self._predict(self.with_state(params), own) if len(own) else None])
+        return {name: value for name in self.measures.of_workers if (value := row[WORKERS][name][0]) is not None}
+
+    @cached_property
+    def _problems(self) -> set[str]:
+        return set()
+
+    def with_state(self, params: Params) -> Any:
+        """Return the parameters with their state; unless it is shared, it is recomputed from fixed training batches."""
+        if self.model.stateful_apply is None or self.model.has_shared_state:
+            return params
+        inputs, params = self.dataset.train_inputs, jax.device_put(params)
+        for ids in rng.stream(0, "model state").integers(len(inputs), size=(self.model.state_batches, STATE_ROWS)):
+            params |= self._next_state(params, inputs[ids], ids)
+        return params
+
+    @cached_property
+    def _next_state(self) -> Any:
+        train: Any = self.model.stateful_apply
+
+        def next_state(params: Params, inputs: Array, ids: Array) -> Any:
+            return train(params, inputs, key_of(ids))[1]
+
+        return jit_of(self.model, next_state)
+
+    def _mean_metrics(self, params: Params, inputs: Array, targets: np.ndarray) -> tuple[float | None, float | None]:
+        if len(inputs) == 0:
+            return None, None
+        if self.model.expected_loss is not None and len(inputs) * _num_values(params) > MAX_VALUES:
+            return float(self.model.expected_loss(params)), None
+        num, sample = self._rows_per_call(params, inputs, targets), self._sample(inputs)
+        rows = len(inputs if sample is None else sample)
+        parts = [slice(at, at + num) if sample is None else sample[at : at + num] for at in range(0, rows, num)]
+        # Read each result before the next call starts, because queued calls already hold their memory.
+        sums = [[*map(float, self._sum_metrics(params, inputs[part], targets[part]))] for part in parts]
+        loss = math.fsum(loss for loss, _ in sums) / rows
+        if self.model.is_correct is None:
+            return loss, None
+        return loss, math.fsum(correct for _, correct in sums) / rows
+
+    def _rows_per_call(self, params: Params, inputs: Array, targets: np.ndarray) -> int:
+        num = EVALUATION_ROWS
+        if self.model.is_language:
+            width = max(self.dataset.num_outputs, math.isqrt(_num_values(params)))  # roughly the widest layer
+            num = min(num, MAX_OUTPUTS // (width * targets.shape[1]))
+        if self.dataset.has_images and any(leaf.ndim == 4 for leaf in jax.tree.leaves(params)):
+            num = min(num, MAX_PIXELS // math.prod(inputs.shape[1:3]))
+        if isinstance(inputs, Streamed):
+            num = min(num, MAX_OUTPUTS // math.prod(inputs.shape[1:]))
+        return max(1, num)
+
+    def _sample(self, inputs: Array) -> np.ndarray | None:
+        """Return the ids of the samples that are evaluated; None for all."""
+        most = self.max_rows or (MAX_STREAMED if isinstance(inputs, Streamed) else len(inputs))
+        return rng.stream(0, "evaluation").choice(len(inputs), most, replace=False) if len(inputs) > most else None
+
+    def _ids(self, inputs: Array) -> np.ndarray:
+        """Return the ids of the samples that are evaluated, ascending."""
+        sample = self._sample(inputs)
+        return np.arange(len(inputs)) if sample is None else np.sort(sample)
+
+    @cached_property
+    def _sum_metrics(self) -> Any:
+        model = self.model
+
+        def sum_metrics(params: Params, inputs: Array, targets: Array) -> tuple[Any, Any]:
+            outputs = model.apply(params, inputs)
+            correct = 0 if model.is_correct is None else jnp.sum(model.is_correct(outputs, targets))
+            return jnp.sum(model.loss(outputs, targets)), correct
+
+        return jit_of(model, sum_metrics)
+
+    # --- metrics of the model ---------------------------------------------------------------------------------
+
+    def _measure_model(self, params: Params, loss: Any, replicas: Mapping[int, Params] | None) -> Row:
+        others = [] if replicas is None else [replicas[rank] for rank in sorted(replicas)] or [params]
+        view = ModelView(self.model, params, loss, others, partial(self._gradient, params), lambda: self._min_loss)
+        row = {}
+        for name, metric in self.measures.metrics.items():
+            if metric.of_model is not None:
+                with blamed(name):
+                    row[name] = float(metric.of_model(view))
+        return row
+
+    def _gradient(self, params: Params) -> list[np.ndarray]:
+        """Return the arrays of the gradient of the mean training loss, in float64."""
+        inputs, targets, expected = self.dataset.train_inputs, self.dataset.train_targets, self.model.expected_loss
+        if expected is not None and len(inputs) * _num_values(params) > MAX_VALUES:
+            return [np.asarray(leaf, float) for leaf in jax.tree.leaves(jax.grad(expected)(params))]
+        ids, num = self._ids(inputs), max(1, self._rows_per_call(params, inputs, targets) // BACKWARD_FACTOR)
+        total: list[np.ndarray] = []
+        for part in np.array_split(ids.astype(np.int32), math.ceil(len(ids) / num)):
+            leaves = self._batch_gradient(params, inputs[part], targets[part], part)
+            shares = [np.asarray(leaf, float) * (len(part) / len(ids)) for leaf in leaves]
+            total = [np.add(*pair) for pair in zip(total, shares, strict=True)] if total else shares
+        return total
+
+    @cached_property
+    def _batch_gradient(self) -> Any:
+        model = self.model
+
+        def batch_gradient(params: Params, inputs: Array, targets: Array, ids: Array) -> Any:
+            gradient = jax.grad(model.train_loss)(params, inputs, targets, ids)
+            return jax.tree.leaves(split_state(gradient)[0] if model.has_shared_state else gradient)
+
+        return jit_of(model, batch_gradient)
+
+    @cached_property
+    def _min_loss(self) -> float:
+        if self.model.min_loss is None:
+            raise ValueError("the model has no min_loss")
+        ids = self._ids(self.dataset.train_inputs)
+        return float(self.model.min_loss(self.dataset.train_inputs[ids], self.dataset.train_targets[ids]))
+
+    # --- metrics of the predictions ---------------------------------------------------------------------------
+
+    def check(self, params: Params) -> None:
+        """Raise `ValueError` if the model's outputs do not fit a metric; `params` need only have shapes."""
+        scored = {name: metric for name, metric in self.measures.metrics.items() if metric.score is not None}
+        if not scored:
+            return
+        inputs, targets = self.dataset.test_inputs[:2], self.dataset.test_targets[:2]
+        outputs = jax.eval_shape(self._predict_batch, params, inputs, targets)[0]
+        are_logits = outputs.shape[:-1] == targets.shape or outputs.shape == targets.shape
+        num_outputs = outputs.size // len(targets) * len(self._ids(self.dataset.test_inputs))
+        for name, metric in scored.items():
+            if metric.needs_classes and not (are_logits and targets.dtype.kind in "iu"):
+                got = f"outputs of shape {outputs.shape} for targets {targets.dtype}{list(targets.shape)}"
+                raise ValueError(f"{name} needs classes, and a logit for each; got {got}")
+            if metric.per_sample is None and num_outputs > MAX_KEPT_OUTPUTS:
+                raise ValueError(
+                    f"{name} would keep {num_outputs:,} outputs; expected at most {MAX_KEPT_OUTPUTS:,}: set "
+                    "evaluate.max_rows, or give the metric a per_sample"
+                )
+
+    def _measure_predictions(self, params: Params, replicas: Mapping[int, Params]) -> Row:
+        measures = self.measures
+        scored = [name for name, metric in measures.metrics.items() if metric.score is not None]
+        if not (scored or measures.of_workers):
+            return {}
+        ids = self._ids(self.dataset.test_inputs)
+        found = self._predict(params, ids)
+        row = {name: measures.score(name, found) for name in scored}
+        if not measures.of_workers:
+            return row
+
+        def share(worker: int, own: np.ndarray) -> Predictions | None:
+            if not len(own) or (replicas and worker not in replicas):
+                return None
+            if replicas:
+                return self._predict(self.with_state(replicas[worker]), own)
+            return found.of(np.searchsorted(ids, own))
+
+        return row | measures.score_workers([share(*each) for each in enumerate(self._evaluated_shards)])
+
+    @cached_property
+    def _evaluated_shards(self) -> list[np.ndarray]:
+        is_evaluated = np.zeros(len(self.dataset.test_inputs), bool)
+        is_evaluated[self._ids(self.dataset.test_inputs)] = True
+        return [shard[is_evaluated[shard]] for shard in self.measures.test_shards]
+
+    def _predict(self, params: Params, ids: np.ndarray) -> Predictions:
+        """Return the predictions for some test samples, at least one."""
+        inputs, targets = self.dataset.test_inputs, self.dataset.test_targets
+        num, batches = self._rows_per_call(params, inputs, targets), []
+        for at in range(0, len(ids), num):
+            part = ids[at : at + num]
+            padded = np.resize(part, min(num, 1 << (len(part) - 1).bit_length()))  # so that few sizes are compiled
+            found = self._predict_batch(params, inputs[padded], targets[padded])
+            outputs, columns = jax.tree.map(itemgetter(slice(len(part))), jax.device_get(found))
+            batches.append(columns | self.measures.reduce(outputs, targets[part]))
+        return Predictions(
+            targets[ids], {name: np.concatenate([each[name] for each in batches]) for name in batches[0]}
+        )
+
+    @cached_property
+    def _predict_batch(self) -> Any:
+        model = self.model
+
+        def predict(params: Params, inputs: Array, targets: Array) -> tuple[Any, dict[str, Any]]:
+            outputs = model.apply(params, inputs)
+            columns = {"test_loss": model.loss(outputs, targets)}
+            if model.is_correct is not None:
+                columns["test_accuracy"] = model.is_correct(outputs, targets)
+            first = outputs[0] if isinstance(outputs, tuple) else outputs
+            return first.astype(jnp.promote_types(first.dtype, jnp.float32)), columns
+
+        return jit_of(model, predict)
+
+
+def _num_values(params: Params) -> int:
+    return sum(leaf.size for leaf in jax.tree.leaves(params))

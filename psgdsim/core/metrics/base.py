@@ -1,0 +1,157 @@
+"""The metric interface, and the rows of an evaluation."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final, Literal, NamedTuple
+
+from psgdsim.base.lazy import np
+from psgdsim.base.registry import Family
+from psgdsim.base.types import Params
+from psgdsim.models.base import Model
+
+Goal = Literal["max", "min"]
+
+Row = dict[str, Any]
+"""The result of evaluating one model: a number or None for each metric, and possibly `WORKERS` and `PROBLEM`."""
+
+WORKERS: Final = "workers"
+"""The key of a row's values per worker: for `samples` and each metric, a list with one entry per worker."""
+
+PROBLEM: Final = "problem"
+"""The key of a row's error message, if a metric has failed."""
+
+GOALS: Final[Mapping[str, Goal]] = {"train_loss": "min", "test_loss": "min", "test_accuracy": "max"}
+"""The metrics that every evaluation reports."""
+
+_NO_METRICS: Final = frozenset({"time", "step", "model", WORKERS, PROBLEM})
+
+RESERVED: Final = frozenset(
+    {*GOALS, *_NO_METRICS, "worker", "samples", "loss", "bytes", "staleness", "time_s", "wall_s", "steps", "nbytes"}
+    | {"status", "error", "folder", "ended_by", "seed", "name", "test_perplexity"}
+)
+"""Names that tables and trackers use for other columns."""
+
+
+@dataclass(frozen=True)
+class ModelView:
+    """The argument of `Metric.of_model`.
+
+    Attributes:
+        model: the model's functions.
+        params: its parameters.
+        train_loss: its mean loss on the evaluated training samples.
+        replicas: the parameters of each worker, for a metric with `needs_replicas`; only one entry if all workers have
+            the same, and none if they are not known.
+        gradient: `() -> gradient` of the mean training loss over the evaluated samples, as a list of arrays.
+        min_loss: `() -> loss`, the result of `Model.min_loss` for these samples.
+    """
+
+    model: Model
+    params: Params
+    train_loss: float
+    replicas: Sequence[Params]
+    gradient: Callable[[], list[np.ndarray]]
+    min_loss: Callable[[], float]
+
+
+@dataclass(frozen=True)
+class Metric:
+    """A number that each evaluation reports; NaN means that it is undefined. Give either `score` or `of_model`.
+
+    Args:
+        score: `(outputs, targets) -> number`, of numpy arrays with one row per test sample. The outputs of a classifier
+            are its logits. With `evaluate.per_worker`, it is also called with the samples of each worker, where a
+            `ValueError` counts as undefined.
+        goal: `max` if larger values are better, `min` if smaller ones are.
+        per_sample: `(outputs, targets) -> array` with one row per sample. It is applied to each batch, and `score` gets
+            its results instead of the outputs, which for a language model may not fit into memory.
+        of_model: `(ModelView) -> number`, for a metric that does not use the test samples.
+        name: its column; by default the name under which it is registered.
+        needs_classes: whether the outputs must be logits, `(*targets.shape, classes)`, or one score per sample.
+        needs_replicas: whether `of_model` reads `ModelView.replicas`, which must be collected from the workers.
+        check: `(model)`; raises a `ValueError` if the metric does not apply to it.
+
+    Example:
+        >>> import numpy as np
+        >>> error = Metric(lambda outputs, targets: np.abs(outputs - targets).mean(), goal="min")
+        >>> float(error.score(np.array([1.0, 2.0]), np.array([1.0, 3.0])))
+        0.5
+    """
+
+    score: Callable[[np.ndarray, np.ndarray], Any] | None = None
+    goal: Goal = "max"
+    per_sample: Callable[[np.ndarray, np.ndarray], np.ndarray] | None = None
+    of_model: Callable[[ModelView], Any] | None = None
+    name: str | None = None
+    needs_classes: bool = False
+    needs_replicas: bool = False
+    check: Callable[[Model], None] | None = None
+
+    def __post_init__(self) -> None:
+        if (self.score is None) == (self.of_model is None):
+            raise ValueError(f"expected a Metric with either score or of_model; got {'both' if self.score else 'none'}")
+        if self.goal not in ("max", "min"):
+            raise ValueError(f"goal: expected 'max' or 'min'; got {self.goal!r}")
+        if self.name is not None and not re.fullmatch(r"[a-z][a-z0-9_]*", self.name):
+            raise ValueError(f"name: expected snake_case, such as 'weighted_f1'; got {self.name!r}")
+
+
+def _named(metric: Metric, name: str | None = None) -> Metric:
+    """Rename a metric.
+
+    Args:
+        metric: the result of a factory.
+        name: the metric's column, if not its usual name.
+    """
+    return metric if name is None else replace(metric, name=name)
+
+
+metrics = Family("metric", product=Metric, finish=_named)
+register_metric = metrics.register
+
+
+def values_of(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the metrics of an evaluation's row."""
+    return {name: value for name, value in row.items() if name not in _NO_METRICS}
+
+
+class Criterion(NamedTuple):
+    """A column of evaluations by which models are judged."""
+
+    metric: str
+    goal: Goal
+
+    def merit(self, value: float | None) -> float:
+        """Return a number that is larger for better values; minus infinity for None and NaN."""
+        if value is None or math.isnan(value):
+            return -math.inf
+        return value if self.goal == "max" else -value
+
+    def best(self, rows: Iterable[Mapping[str, Any]]) -> float | None:
+        """Return the best value in some rows, or None if they have none."""
+        return max((row.get(self.metric) for row in rows), key=self.merit, default=None)
+
+
+class Best(NamedTuple):
+    """The best model of one evaluation, by a metric."""
+
+    metric: str
+    goal: Goal
+    value: float
+    step: int
+    model: int
+
+    @classmethod
+    def of(cls, criterion: Criterion, step: int, rows: Sequence[Row]) -> Best | None:
+        """Return the best of the models in an evaluation's rows; None if none has a finite value."""
+        values, value = [row.get(criterion.metric) for row in rows], criterion.best(rows)
+        return cls(*criterion, value, step, values.index(value)) if value is not None and math.isfinite(value) else None
+
+    def beats(self, other: Best | None) -> bool:
+        """Whether this model is better than another one; of two equally good ones, the earlier is better."""
+        merit = Criterion(self.metric, self.goal).merit
+        return other is None or (merit(self.value), -self.step) > (merit(other.value), -other.step)

@@ -1,0 +1,95 @@
+"""The metrics that a scenario asks for, and their scores on a model's predictions."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError, told
+from psgdsim.base.lazy import np
+from psgdsim.core.metrics.base import GOALS, WORKERS, Goal, Metric, Row
+from psgdsim.core.metrics.workers import SUFFIXES, statistics
+
+
+class MetricFailed(PsgdsimError):
+    """A metric has raised an error, or returned something else than a number."""
+
+
+@contextmanager
+def blamed(name: str) -> Iterator[None]:
+    """Report any error in a block as a failure of a metric."""
+    try:
+        yield
+    except Exception as error:  # user code can raise anything
+        raise MetricFailed(f"metric {name!r} failed: {told(error)}") from error
+
+
+class Predictions(NamedTuple):
+    """The targets of some test samples, and for each metric what it needs of the outputs, one row per sample."""
+
+    targets: np.ndarray
+    columns: Mapping[str, np.ndarray]
+
+    def of(self, places: np.ndarray) -> Predictions:
+        """Return those of some of the samples."""
+        return Predictions(self.targets[places], {name: column[places] for name, column in self.columns.items()})
+
+
+@dataclass(frozen=True)
+class Measures:
+    """The values that an evaluation reports besides loss and accuracy.
+
+    Args:
+        metrics: the metrics by their columns.
+        of_workers: the columns that are also computed for each worker; empty without `evaluate.per_worker`.
+        test_shards: the ids of each worker's test samples, for these columns.
+        needs_replicas: whether workers have different models, and an evaluation needs all of them.
+    """
+
+    metrics: Mapping[str, Metric] = field(default_factory=dict)
+    of_workers: Sequence[str] = ()
+    test_shards: Sequence[np.ndarray] = ()
+    needs_replicas: bool = False
+
+    @property
+    def goals(self) -> dict[str, Goal]:
+        """The additional columns of an evaluation, each with its goal."""
+        own = {name: metric.goal for name, metric in self.metrics.items()}
+        return own | {name + suffix: {**GOALS, **own}[name] for name in self.of_workers for suffix in SUFFIXES}
+
+    def reduce(self, outputs: np.ndarray, targets: np.ndarray) -> dict[str, np.ndarray]:
+        """Return what each metric keeps of a batch."""
+        kept = {}
+        for name, metric in self.metrics.items():
+            if metric.score is not None:
+                with blamed(name):
+                    kept[name] = np.asarray(metric.per_sample(outputs, targets)) if metric.per_sample else outputs
+                    if kept[name].shape[:1] != targets.shape[:1]:
+                        raise ValueError(f"expected {len(targets)} rows from per_sample; got shape {kept[name].shape}")
+        return kept
+
+    def score(self, name: str, found: Predictions) -> float:
+        """Return the value of a metric, or of `test_loss` or `test_accuracy`."""
+        score: Any = self.metrics[name].score if name in self.metrics else lambda values, _: values.mean(dtype=float)
+        with blamed(name):
+            return float(score(found.columns[name], found.targets))
+
+    def score_workers(self, shares: Sequence[Predictions | None]) -> Row:
+        """Return the statistics over the workers, and their values; a worker without predictions has none."""
+        table = {name: [self._score_worker(name, share) for share in shares] for name in self.of_workers}
+        row: Row = {}
+        for name, values in table.items():
+            row |= statistics(name, self.goals[name + SUFFIXES[0]], values)
+        return row | {WORKERS: {"samples": [0 if share is None else len(share.targets) for share in shares], **table}}
+
+    def _score_worker(self, name: str, share: Predictions | None) -> float | None:
+        try:
+            value = math.nan if share is None else self.score(name, share)
+        except MetricFailed as error:
+            if not isinstance(error.__cause__, ValueError):  # how libraries refuse samples that lack a class
+                raise
+            return None
+        return None if math.isnan(value) else value

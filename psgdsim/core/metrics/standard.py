@@ -1,0 +1,166 @@
+"""The built-in metrics."""
+
+from __future__ import annotations
+
+import math
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from psgdsim.base.lazy import jax, np
+from psgdsim.core.metrics.base import Metric, ModelView, register_metric
+from psgdsim.models.base import Model, split_state
+
+
+def _logits(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
+    """Return one logit per class; a single score per sample is that of class 1 against class 0."""
+    if outputs.size > targets.size:
+        return outputs
+    scores = outputs.reshape(targets.shape)
+    return np.stack([np.zeros_like(scores), scores], axis=-1)
+
+
+@register_metric("f1")
+def f1(average: Literal["auto", "macro", "weighted"] = "auto") -> Metric:
+    """Report the F1 score on the test samples: the harmonic mean of precision and recall.
+
+    It equals scikit-learn's `f1_score`, but is undefined instead of 0 if the positive class neither occurs nor is
+    predicted.
+
+    Source: van Rijsbergen, "Information Retrieval", 1979, chapter 7.
+
+    Args:
+        average: `macro`, the mean over the classes that occur or are predicted; `weighted`, by the number of samples
+            of each class; `auto`, the score of class 1 if there are two classes, and otherwise `macro`.
+    """
+
+    def predict(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
+        logits = _logits(outputs, targets)
+        predicted: np.ndarray = logits.argmax(axis=-1)
+        return predicted == 1 if average == "auto" and logits.shape[-1] == 2 else predicted
+
+    def score(predicted: np.ndarray, targets: np.ndarray) -> float:
+        guesses, truths = predicted.ravel().astype(int), targets.ravel()
+        num = 1 + max(1, guesses.max(), truths.max())
+        hits, guessed, true = (
+            np.bincount(each, minlength=num) for each in (truths[guesses == truths], guesses, truths)
+        )
+        counted = guessed + true > 0
+        if predicted.dtype == bool:
+            counted[0] = False
+        scores = 2 * hits[counted] / (guessed + true)[counted]
+        weights = true[counted] if average == "weighted" else None
+        return float(np.average(scores, weights=weights)) if len(scores) else math.nan
+
+    return Metric(score, per_sample=predict, needs_classes=True)
+
+
+@register_metric("auc")
+def auc() -> Metric:
+    """Report the area under the ROC curve on the test samples.
+
+    With more than two classes, it is the mean over the classes that occur, each against the rest by its softmax
+    probability, as scikit-learn's `roc_auc_score(multi_class="ovr")`. It is undefined for samples of a single class.
+
+    Source: Hanley and McNeil, "The Meaning and Use of the Area under a Receiver Operating Characteristic (ROC) Curve",
+    Radiology 143, 1982.
+    """
+
+    def score(outputs: np.ndarray, targets: np.ndarray) -> float:
+        logits, truths = _logits(outputs, targets).reshape(targets.size, -1).astype(float), targets.ravel()
+        classes = np.unique(truths)
+        if len(classes) < 2 or not np.isfinite(logits).all():
+            return math.nan
+        if logits.shape[1] == 2:
+            return _area(logits[:, 1] - logits[:, 0], truths == 1)
+        scores = logits - np.logaddexp.reduce(logits, axis=1, keepdims=True)
+        return math.fsum(_area(scores[:, each], truths == each) for each in classes) / len(classes)
+
+    return Metric(score, needs_classes=True)
+
+
+def _area(scores: np.ndarray, is_positive: np.ndarray) -> float:
+    """Return the probability that a positive sample scores higher than a negative one; ties count half."""
+    negatives, positives = np.sort(scores[~is_positive]), scores[is_positive]
+    twice = sum(int(np.searchsorted(negatives, positives, side).sum()) for side in ("left", "right"))
+    return twice / (2 * len(negatives) * len(positives))
+
+
+@register_metric("top_k_accuracy")
+def top_k_accuracy(k: Annotated[int, Field(ge=1)] = 5) -> Metric:
+    """Report the fraction of test samples, or tokens, whose class is among the k with the largest logits.
+
+    Its column is `top_5_accuracy` for k = 5. Ties go to the lowest class, so that k = 1 gives the test accuracy.
+
+    Source: Russakovsky et al., "ImageNet Large Scale Visual Recognition Challenge", IJCV 2015, arXiv 1409.0575.
+
+    Args:
+        k: the number of guesses.
+    """
+
+    def is_among(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
+        logits, classes = _logits(outputs, targets), targets[..., None]
+        own = np.take_along_axis(logits, classes, axis=-1)
+        is_ahead = np.where(np.arange(logits.shape[-1]) < classes, ~(logits < own), ~(logits <= own))  # also if NaN
+        return np.asarray(is_ahead.sum(axis=-1) < k)
+
+    return Metric(lambda hits, _: hits.mean(), per_sample=is_among, name=f"top_{k}_accuracy", needs_classes=True)
+
+
+@register_metric("gradient_norm")
+def gradient_norm() -> Metric:
+    """Report the Euclidean norm of the gradient of the training loss over all evaluated training samples.
+
+    It costs a backward pass over these samples. Dropout, batch normalisation and augmentation act as in training.
+    """
+
+    def norm(view: ModelView) -> float:
+        return math.sqrt(sum(float(np.vdot(leaf, leaf)) for leaf in view.gradient()))
+
+    return Metric(of_model=norm, goal="min")
+
+
+@register_metric("replica_distance")
+def replica_distance() -> Metric:
+    """Report the consensus distance: the root mean square of the distances of the workers' models from their mean.
+
+    It is 0 for strategies that report one shared model, such as `all_reduce`, `local_sgd` and those with a server.
+
+    Source: Kong et al., "Consensus Control for Decentralized Deep Learning", ICML 2021, arXiv 2102.04828, section 3.
+    """
+
+    def distance(view: ModelView) -> float:
+        trained = [split_state(each)[0] if view.model.has_shared_state else each for each in view.replicas]
+        total = 0.0
+        for leaves in zip(*map(jax.tree.leaves, trained), strict=True):
+            mean = sum(np.asarray(leaf, float) for leaf in leaves) / len(leaves)
+            total += sum(float(np.square(np.asarray(leaf, float) - mean).sum()) for leaf in leaves)
+        return math.sqrt(total / len(trained)) if trained else math.nan
+
+    return Metric(of_model=distance, goal="min", needs_replicas=True)
+
+
+@register_metric("suboptimality")
+def suboptimality(optimum: float | None = None) -> Metric:
+    """Report f - f*: the training loss minus its minimum.
+
+    The minimum is known for `linear_regression`, and for `quadratic`, whose f is then the loss without noise. Losses
+    are computed in float32, so differences below about 1e-7 f* are rounding.
+
+    Args:
+        optimum: f*, the lowest training loss; null if the model knows it.
+    """
+
+    def check(model: Model) -> None:
+        if optimum is None and model.min_loss is None:
+            raise ValueError(
+                "the lowest loss of this model is not known; give it as {kind: suboptimality, optimum: 0.1}"
+            )
+
+    def gap(view: ModelView) -> float:
+        if optimum is not None:
+            return view.train_loss - optimum
+        expected = view.model.expected_loss
+        return (view.train_loss if expected is None else float(expected(view.params))) - view.min_loss()
+
+    return Metric(of_model=gap, goal="min", check=check)

@@ -1,0 +1,245 @@
+"""Settings for how messages share a network: the timing model, TCP corrections and per-message overhead.
+
+This module does not depend on the simulator. The settings form the `network` section of a scenario.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any, ClassVar, Final, Literal
+
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
+
+from psgdsim.base.errors import nearest, shown
+from psgdsim.base.units import SIZE, Duration, Size
+
+
+class _Settings(BaseModel):
+    """The base class of strict, frozen settings: no implicit conversions and no unknown keys."""
+
+    model_config: ClassVar[ConfigDict] = ConfigDict(
+        strict=True,
+        frozen=True,
+        extra="forbid",
+        allow_inf_nan=False,
+        validate_default=True,
+        protected_namespaces=(),
+    )
+
+
+def _read_bytes(value: object) -> object:
+    """Parse a size string into bytes; a plain number is already in bytes, as in SimGrid."""
+    return SIZE.parse(value) if isinstance(value, str) else value
+
+
+def _read_share(value: object) -> object:
+    """Convert an on/off value to a coefficient; true and 1 mean SimGrid's 5 %."""
+    if isinstance(value, bool) or value in (0, 1):
+        return ACKNOWLEDGEMENTS if value else 0.0
+    return value
+
+
+ACKNOWLEDGEMENTS: Final = 0.05
+"""The fraction of a flow's rate that its acknowledgements use on the reverse route, as in SimGrid."""
+
+FIRST_SEGMENTS: Final = 10
+"""The initial congestion window in segments (RFC 6928)."""
+
+ETHERNET: Final = 1500.0
+"""The default packet size [byte]."""
+
+HEADERS: Final = 52
+"""The headers of a packet: IP, TCP and TCP timestamps [byte]."""
+
+FRAME: Final = 14
+"""The Ethernet overhead per packet [byte]."""
+
+_Bytes = Annotated[float, BeforeValidator(_read_bytes)]
+
+
+class TcpModel(_Settings):
+    """TCP's corrections to max-min fair sharing.
+
+    The first five settings have the same meaning as in SimGrid. `window`, `streams`, `slow_start` and `mtu` describe
+    real connections and replace some of the others.
+
+    With a TCP model, flows share a link in inverse proportion to a penalty that represents their round-trip time: the
+    sum of the physical latencies of the route plus `weight_s / bandwidth` of each of its links. (A route without any
+    latency has the penalty 1, as in SimGrid.)
+
+    Sources: Velho, Legrand, "Accuracy study and improvement of network simulation in the SimGrid framework",
+    SIMUTools 2009; Velho et al., "On the validity of flow-level TCP network models", ACM TOMACS 23(4), 2013.
+
+    Attributes:
+        bandwidth_factor: payload per byte on the wire; scales the rate that sharing grants, even if the window limits
+            it.
+        latency_factor: scales the latency of a route, to approximate TCP's slow start.
+        weight_s: unfairness between short and long routes [byte].
+        gamma: the largest window [byte]: a rate is at most `gamma / (2 * physical latency)`; null for no limit.
+        cross_traffic: the fraction of the rate that acknowledgements use on the reverse route; true for 0.05.
+        window: the maximum data in flight per stream, and thus per round trip [byte]; replaces `gamma`. It is 3 MiB
+            with the Linux defaults: half of the 6 MiB in `tcp_rmem`.
+        streams: the number of parallel connections that carry each message.
+        slow_start: whether an idle connection restarts with a window of 10 segments that doubles every round trip;
+            replaces `latency_factor`.
+        mtu: the packet size [byte], including 52 bytes of headers; Ethernet adds 14 more. Replaces `bandwidth_factor`.
+        pause_every: the amount of data after which the sender waits one round trip for the receiver, as in Gloo's
+            collectives [byte].
+    """
+
+    bandwidth_factor: Annotated[float, Field(gt=0, le=1)] = Field(
+        default=1.0, description="payload per byte on the wire"
+    )
+    latency_factor: Annotated[float, Field(ge=0)] = Field(default=1.0, description="scales latency, for slow start")
+    weight_s: Annotated[_Bytes, Field(ge=0)] = Field(
+        default=0.0, description="unfairness between short and long routes [byte]"
+    )
+    gamma: Annotated[_Bytes, Field(gt=0)] | None = Field(
+        default=None, description="the largest window [byte]; null for none"
+    )
+    cross_traffic: Annotated[float, BeforeValidator(_read_share), Field(ge=0, lt=1)] = Field(
+        default=0.0,
+        description="fraction of the rate that acknowledgements use on the reverse route; true for 0.05",
+    )
+    window: Annotated[_Bytes, Field(gt=0)] | None = Field(
+        default=None, description="maximum data in flight per stream, and thus per round trip [byte]"
+    )
+    streams: Annotated[int, Field(ge=1, le=1024)] = Field(
+        default=1, description="parallel connections that carry each message"
+    )
+    slow_start: bool = Field(default=False, description="whether idle connections begin with a small window")
+    mtu: Annotated[_Bytes, Field(ge=576, le=65535)] | None = Field(
+        default=None, description="the size of packets, headers included [byte]"
+    )
+    pause_every: Annotated[_Bytes, Field(gt=0)] | None = Field(
+        default=None, description="data after which the sender waits one round trip for the receiver [byte]"
+    )
+
+    @property
+    def largest_window(self) -> float | None:
+        """The maximum data in flight between two hosts [byte]; None if there is no limit."""
+        return self.gamma if self.window is None else self.window * self.streams
+
+    @property
+    def first_window(self) -> float:
+        """The initial window of an idle connection, summed over all streams [byte]."""
+        return FIRST_SEGMENTS * ((self.mtu or ETHERNET) - HEADERS) * self.streams
+
+    @property
+    def goodput(self) -> float:
+        """Payload per byte on the wire."""
+        return self.bandwidth_factor if self.mtu is None else (self.mtu - HEADERS) / (self.mtu + FRAME)
+
+    @model_validator(mode="after")
+    def _says_it_once(self) -> TcpModel:
+        for new, old in (("window", "gamma"), ("slow_start", "latency_factor"), ("mtu", "bandwidth_factor")):
+            value = getattr(self, old)
+            if getattr(self, new) and value != type(self).model_fields[old].default:
+                raise ValueError(
+                    f"{new}: expected no {old} beside it, as both set the same thing; got {old}: {value:g}"
+                )
+        if self.streams > 1 and self.window is None and not self.slow_start:
+            raise ValueError(f"streams: expected window or slow_start beside it; got {self.streams} alone")
+        return self
+
+
+TCP_PRESETS: Final[Mapping[str, TcpModel | None]] = {
+    "none": None,
+    "cm02": TcpModel(gamma=4194304, cross_traffic=ACKNOWLEDGEMENTS),
+    "lv08": TcpModel(
+        bandwidth_factor=0.97,
+        latency_factor=13.01,
+        weight_s=20537,
+        gamma=4194304,
+        cross_traffic=ACKNOWLEDGEMENTS,
+    ),
+    "linux": TcpModel(window=3 * 2**20, slow_start=True, mtu=ETHERNET),
+    "nccl": TcpModel(window=3 * 2**20, slow_start=True, mtu=ETHERNET, streams=16),
+    "gloo": TcpModel(window=3 * 2**20, slow_start=True, mtu=ETHERNET, pause_every=2.7 * 2**20),
+}
+"""The TCP presets by name.
+
+`cm02` (Casanova, Marchal, RR-LIP 2002-40) and `lv08` are SimGrid's models; LV08 is its default. `linux` has the Linux
+defaults, and `nccl` and `gloo` add the behaviour of those libraries' collectives.
+"""
+
+
+def _read_tcp(value: object) -> object:
+    """Validate a mapping as settings and anything else as a preset name, so that errors mention only that form."""
+    if isinstance(value, Mapping):
+        return TcpModel.model_validate(value)
+    if isinstance(value, TcpModel) or (isinstance(value, str) and value in TCP_PRESETS):
+        return value
+    raise ValueError(
+        f"expected none, linux, nccl, gloo, cm02, lv08 or a mapping such as {{gamma: 4194304}}; got {shown(value)}; "
+        f"{nearest(value, TCP_PRESETS)}"
+    )
+
+
+class MessageOverhead(_Settings):
+    """The fixed overhead of each message.
+
+    Attributes:
+        nbytes: headers that the network adds to each message; links carry them, but they do not count as sent by a
+            rank.
+        cpu: the CPU time that a message costs the sender before it leaves, and the receiver after it arrives: `o` of
+            LogGP (Alexandrov et al., SPAA 1995).
+    """
+
+    nbytes: Size = Field(default="0 B", description="headers added to each message")
+    cpu: Duration = Field(default="0 s", description="CPU time per message, at both the sender and the receiver")
+
+
+class NetworkModel(_Settings):
+    """How messages share the network.
+
+    - `fluid`: messages are flows that share every link max-min fairly.
+    - `fifo`: a link carries one whole message at a time (store and forward).
+    - `ideal`: a message takes latency + size / bandwidth, regardless of other traffic.
+
+    Attributes:
+        model: one of the models above.
+        tcp: corrections for TCP: a name in `TCP_PRESETS`, or the settings of a `TcpModel`; needs `fluid`.
+        message_overhead: the fixed overhead of each message.
+    """
+
+    model: Literal["fluid", "fifo", "ideal"] = Field(
+        default="fluid",
+        description="fluid: max-min fair flows; fifo: whole messages, one after the other; ideal: no contention",
+    )
+    tcp: Annotated[Literal["none", "linux", "nccl", "gloo", "cm02", "lv08"] | TcpModel, BeforeValidator(_read_tcp)] = (
+        Field(
+            default="none",
+            description="TCP's corrections to fair sharing: a preset (linux, nccl, gloo, cm02, lv08) or settings",
+        )
+    )
+    message_overhead: MessageOverhead = Field(
+        default=MessageOverhead(), description="the fixed overhead of each message"
+    )
+
+    @property
+    def tcp_model(self) -> TcpModel | None:
+        """The TCP corrections, with a preset name resolved; None for plain max-min fairness."""
+        return self.tcp if isinstance(self.tcp, TcpModel) else TCP_PRESETS[self.tcp]
+
+    @model_validator(mode="after")
+    def _fits_together(self) -> NetworkModel:
+        if self.model != "fluid" and self.tcp != "none":
+            raise ValueError(f"tcp: expected none with model {self.model}, because it only applies to the fluid model")
+        return self
+
+
+def tcp_model(tcp: str | Mapping[str, Any] | TcpModel | None) -> TcpModel | None:
+    """Return the TCP corrections for a `tcp` value as written in a scenario.
+
+    Args:
+        tcp: a preset's name, settings of a `TcpModel`, or None for plain fairness.
+
+    Raises:
+        ValidationError: the value is none of these (pydantic's error, a `ValueError`).
+
+    Example:
+        >>> tcp_model("lv08").bandwidth_factor, tcp_model("none")
+        (0.97, None)
+    """
+    return NetworkModel(tcp="none" if tcp is None else tcp).tcp_model  # type: ignore[arg-type]

@@ -1,0 +1,385 @@
+"""The `Node` interface that a strategy's program uses, and the rules that both drivers share.
+
+A program is an `async def` that takes `(node, task)`. It has no access to a clock, a socket or the simulator: this
+module defines everything it may await. `sim.driver` runs it in virtual time, `real.driver` over TCP.
+
+Values are opaque to programs: a tensor may be a handle to a result that has not been computed yet. All arithmetic uses
+`Node.compute` with a `Kernel`; a program that must branch on a number fetches it with `Node.read`. Containers (tuples,
+lists, dicts, `TrainState`) are transparent; only their leaves are opaque.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final, Literal, Protocol
+
+from psgdsim.base.errors import StrategyError
+from psgdsim.base.types import Array, Params, Payload
+from psgdsim.core.views.protocol import Request, View
+
+ANY: Final = None
+"""Receive from whichever rank comes first."""
+
+MAX_CHAINED: Final = 64
+"""The most calls that `Kernel.chained` is given at once."""
+
+
+@dataclass(frozen=True)
+class Kernel:
+    """A pure, deterministic function of values and plain numbers that a program passes to `Node.compute`.
+
+    Args:
+        name: its name in traces and errors.
+        function: the function itself; wrap it in `jax.jit` to compile it.
+        kind: selects its simulated duration. A `gradient` takes the time given by the scenario's `compute`, and a
+            `codec` the time given by `codec_rate`. An `update` takes no time, except on a server, where `server_rate`
+            applies.
+        rows: `(*arguments) -> int`, the number of samples that it processes; the compute time is proportional to it.
+        share: `(*arguments) -> float`, for one of several kernels that form one computation: its share of the time,
+            which is drawn once for all of them.
+        continues: whether it continues the previous kernel's computation; a rank has at most one such computation at a
+            time.
+        is_concurrent: whether it runs beside other kernels, such as the additions of a collective in their own thread;
+            only for kernels that take no time.
+        is_mapped: whether it maps lists to lists of the same length, element by element.
+        is_weighted_sum: whether it is `(weights, trees) -> tree`, the sum of weight times tree; `execution: batched`
+            may then add in another order.
+        is_linear: whether its result is linear in the trees among its arguments; a weighted sum is.
+        objective: for a kernel that returns `(values, gradients)`, `(*arguments) -> values`; the gradients are those of
+            the values with respect to the first argument.
+        judge: a deferred check, for a function that returns `(result, mark)`, of which programs get only the result:
+            `(*arguments) -> check`. `check(mark)` is called once the number is known. It raises an error if the
+            result must not be used, and returns whether the input was replaced.
+        forwards: for a kernel that only returns a tuple of some of its arguments: their indices.
+        on_host: a quicker way to the same bits where values are in this machine's memory, or `NotImplemented` for some
+            arguments; need not be traceable.
+        timed: for a codec: the indices of the arguments whose bytes take time, none for a kernel that codes nothing;
+            None for the larger of all arguments and the result.
+        has_template: whether its last argument is meant to give only shapes and dtypes, so that a simulation may share
+            one result among ranks that differ only in that argument.
+        chained: for a `gradient` kernel `(state, *inputs) -> (number, state)`: `(state, [inputs, ...]) -> (numbers,
+            state)`, several consecutive calls with the same bits. A simulation then defers calls to compute them at
+            once.
+    """
+
+    name: str
+    function: Callable[..., Any]
+    kind: Literal["gradient", "update", "codec"] = "update"
+    rows: Callable[..., int] | None = None
+    share: Callable[..., float] | None = None
+    continues: bool = False
+    is_concurrent: bool = False
+    is_mapped: bool = False
+    is_weighted_sum: bool = False
+    is_linear: bool = False
+    objective: Callable[..., Any] | None = None
+    judge: Callable[..., Callable[[Any], bool]] | None = None
+    forwards: tuple[int, ...] | None = None
+    on_host: Callable[..., Any] | None = None
+    timed: tuple[int, ...] | None = None
+    has_template: bool = False
+    chained: Callable[..., Any] | None = None
+
+
+@dataclass(frozen=True)
+class Message:
+    """The result of `Node.recv`: the sender's rank, the tag, and the payload (a pytree of values)."""
+
+    src: int
+    tag: str
+    payload: Payload
+
+
+Take = Callable[[Message], Coroutine[Any, Any, Any]]
+"""A coroutine function that handles one received message."""
+
+
+class Collective(Protocol):
+    """An operation in which all workers participate, such as an all-reduce of a vector."""
+
+    def __call__(self, node: Node, vector: Array, *, tag: str) -> Coroutine[Any, Any, Any]:
+        """Contribute a value of shape `(d,)`; the tag identifies the operation and the step."""
+
+
+class Job(Protocol):
+    """A background coroutine started with `Node.spawn`; it never outlives its program.
+
+    If a job fails while no coroutine is waiting for it, the error ends the run.
+    """
+
+    def cancel(self) -> None:
+        """Cancel the job at its current `await`; do nothing if it has already ended.
+
+        Its `finally` blocks run, but a driver may also cancel anything that they await.
+        """
+
+    async def wait(self) -> Any:
+        """Return the job's result or raise its error; return `None` if it was cancelled."""
+
+
+class Node(ABC):
+    """The interface between a strategy's program and its rank, the same in both modes.
+
+    Attributes:
+        rank: this node's rank, 0-based.
+        world_size: the number of workers; they are ranks 0 .. world_size - 1.
+        num_servers: the number of servers, whose ranks come after those of the workers.
+        fuses_steps: whether a local step may be one kernel. It is false in a resumed or replayed run of a version
+            without that, because checkpoints and records identify calls by their number.
+    """
+
+    rank: int
+    world_size: int
+    num_servers: int
+    fuses_steps: bool = True
+
+    @cached_property
+    def servers(self) -> range:
+        """The ranks of the servers."""
+        return range(self.world_size, self.world_size + self.num_servers)
+
+    @property
+    def role(self) -> Literal["worker", "server"]:
+        """The role of this node."""
+        return "worker" if self.rank < self.world_size else "server"
+
+    @property
+    def view(self) -> View:
+        """The workers that train together, with a number that all of them agree on.
+
+        It changes only in a strategy made by `psgdsim.strategies.elastic`. There `rank` and `world_size` refer to the
+        current members, and `view.members[rank]` is the rank in the whole run.
+        """
+        return View(0, tuple(range(self.world_size)))
+
+    async def consult(self, request: Request) -> Any:
+        """Return the coordinator's answer to a request; `psgdsim.strategies.elastic` does this for a program."""
+        raise StrategyError(f"{request.kind}: expected a strategy with `elasticity`; this one has no coordinator")
+
+    @property
+    @abstractmethod
+    def now(self) -> float:
+        """The time since the start of training [s]; pauses for evaluation do not count."""
+
+    @abstractmethod
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        """Run a kernel on values (or pytrees of them) and return its result, a pytree of values.
+
+        Kernels run one at a time, in the order of the calls, except concurrent ones.
+        """
+
+    async def iterate(self, kernel: Kernel, num: int, carry: Any, *arguments: Any) -> Any:
+        """Run `num` iterations of a kernel, each timed like one `compute`, and return the last carry.
+
+        A simulation computes them all in one call. A kernel that loops from `first` to `stop` with `jax.lax.fori_loop`
+        gives the same bits either way, because both run the same compiled program.
+
+        Args:
+            kernel: `(carry, first, stop, *arguments) -> carry`, the iterations from `first` to before `stop`. Its
+                `rows` are those of one iteration; it is no codec and has no `judge`.
+            num: the number of iterations, at least 1.
+            carry: the values that each iteration updates.
+            arguments: the values that all iterations share.
+        """
+        for i in range(num):
+            carry = await self.compute(kernel, carry, i, i + 1, *arguments)
+        return carry
+
+    @abstractmethod
+    async def read(self, value: Any) -> Any:
+        """Return the contents of a value as numpy arrays, in the same pytree structure."""
+
+    @abstractmethod
+    async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
+        """Send a payload to one rank; return once the network has accepted all of it.
+
+        Messages to one rank arrive in the order of the calls, even of simultaneous ones. The same holds for multicasts,
+        but a multicast and a `send` may overtake each other. Containers in the payload may be changed once the call
+        waits.
+
+        Args:
+            dst: the receiver's rank, not this one.
+            payload: a pytree (dicts, lists, tuples, None) of values, ints, floats, bools and short strings.
+            tag: identifies the message and its step, in at most 32 bytes.
+
+        Raises:
+            PeerLost: the receiver is lost.
+        """
+
+    @abstractmethod
+    async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
+        """Send one payload to several ranks; the topology determines the cost (`native`, `relay` or `unicast`).
+
+        With no receivers, nothing is sent.
+        """
+
+    @abstractmethod
+    async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
+        """Wait for a message with this tag, from `src` or from any rank; first come, first served.
+
+        When receiving from any rank, each loss of a peer raises `PeerLost` once, after the messages that arrived before
+        it; further calls continue with the remaining ranks.
+
+        Raises:
+            PeerLost: `src` is lost and all its messages have been received; or, when receiving from any rank, a peer
+                was lost, or all other ranks are lost and all their messages have been received.
+            RecvTimeout: no message arrived within `timeout` seconds.
+        """
+
+    async def recv_each(self, srcs: Sequence[int], take: Take, *, tag: str) -> Sequence[Any]:
+        """Receive one message from each of several ranks, and handle each as it arrives.
+
+        As an optimization, a driver may call `take` once for all messages.
+
+        Args:
+            srcs: the senders; no other rank may send with this tag in the meantime.
+            take: called with each message. The message's `src` may only be used to index per-rank state in a `ByRank`,
+                and `take` should await only computations.
+            tag: the tag of the messages.
+
+        Returns:
+            The results of `take`, in the order of `srcs`; they may only be passed to a weighted sum.
+        """
+        results: dict[int, Any] = {}
+        while len(results) < len(srcs):
+            message = await self.recv(tag=tag)
+            results[message.src] = await take(message)
+        return [results[src] for src in srcs]
+
+    async def send_each(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
+        """Send a payload to several ranks, one message each; return once the network has accepted them all."""
+        await self.gather(*(self.send(dst, payload, tag=tag) for dst in dsts))
+
+    async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
+        """Run a collective operation with all workers and return its result; a driver may use a fast path.
+
+        All workers call it with the same operation, the same tag and vectors of one shape and type, and send, receive
+        and compute nothing else until it has returned.
+
+        Args:
+            operation: such as `collectives.ring_all_reduce`.
+            vector: a value of shape `(d,)`.
+            tag: names the operation and the step.
+        """
+        return await operation(self, vector, tag=tag)
+
+    @abstractmethod
+    async def sleep(self, seconds: float) -> None:
+        """Wait for the given number of seconds."""
+
+    @abstractmethod
+    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
+        """Run coroutines at the same time and return their results in order.
+
+        The first error cancels the others and is raised.
+        """
+
+    @abstractmethod
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
+        """Run a coroutine in the background."""
+
+    @abstractmethod
+    def record(self, **values: Any) -> None:
+        """Add named numbers to this rank's row of the current step in `steps.csv`."""
+
+    async def restore(self, state: Any) -> Any:
+        """Return the initial state: `state` in a new run, or the state passed to `checkpoint` in a resumed run.
+
+        Args:
+            state: the initial state of a new run.
+        """
+        return state
+
+    @abstractmethod
+    async def checkpoint(self, step: int, models: Sequence[Params], state: Any = None) -> bool:
+        """End a step: submit the models for evaluation, and return whether to continue.
+
+        In lock step, all ranks call it after every step. It is a barrier after the last step, and after a step whose
+        evaluation may end the run (`target_accuracy`); in real mode also after every evaluated step, and after
+        each step if there is a `max_time`. Evaluations take no time of the run.
+
+        If ranks run freely (`is_lock_step=False`), only the leading ranks call it, and each continues by its own step
+        and time. It is a barrier only at the end of a run with several leading ranks. In real mode, models are
+        evaluated after the run, unless the evaluation may end it.
+
+        Args:
+            step: the step that ended; the first is 1.
+            models: the parameters of each model that is trained, usually one.
+            state: everything else that the next step depends on, so that the run can be saved and resumed: a pytree
+                like a payload, which may also contain named tuples. A program retrieves it with `restore` before its
+                first step.
+
+        Returns:
+            True to continue, False to end; in lock step, all ranks get the same answer.
+
+        Raises:
+            StrategyError: the ranks are at different steps, or the program of one has already ended.
+        """
+
+    async def is_last(self, step: int) -> bool:  # noqa: ARG002 - unused if the driver ends no run by time
+        """Return whether the run ends with the current step, so that a program can finish its round.
+
+        In lock step, all ranks call it before `checkpoint` and get the same answer. If ranks run freely, the answer is
+        for this rank only. It covers `max_steps`, `epochs` and `max_time`; a `target_accuracy` is judged only after
+        the step.
+
+        Args:
+            step: the current step.
+        """
+        return False
+
+    def moment(self) -> Any:
+        """Return the current moment, to pass to an `end_step` that is deferred until more is known about the step."""
+        return None
+
+    @abstractmethod
+    def end_step(self, step: int, moment: Any = None) -> None:
+        """End a step on a non-leading rank; this only closes its row in `steps.csv`.
+
+        Args:
+            step: the step that ended, by this rank's own count; the first is 1.
+            moment: when it ended, if not now.
+        """
+
+
+_CONTAINERS: Final = frozenset({dict, list, tuple})
+
+
+def snapshot(payload: Payload) -> Any:
+    """Return a copy of a payload with new containers and the same leaves.
+
+    Args:
+        payload: a tree of dicts, lists and tuples.
+
+    Example:
+        >>> tree = {"a": [1]}
+        >>> copy = snapshot(tree)
+        >>> tree["a"].append(2)
+        >>> copy
+        {'a': [1]}
+    """
+    kind = type(payload)
+    if kind is dict:
+        return {key: snapshot(child) if type(child) in _CONTAINERS else child for key, child in payload.items()}
+    if kind in _CONTAINERS:
+        return kind([snapshot(child) if type(child) in _CONTAINERS else child for child in payload])
+    return payload
+
+
+def check_together(arrived: Mapping[int, int], ended: Collection[int] = ()) -> None:
+    """Raise unless all ranks have reached the barrier at the end of the same step.
+
+    Args:
+        arrived: the step that each rank at the barrier has ended.
+        ended: the ranks whose programs have ended.
+
+    Raises:
+        StrategyError: the steps differ, or a rank has ended and will never arrive.
+    """
+    if ended or len(set(arrived.values())) > 1:
+        places = [f"rank {rank} at the end of step {step}" for rank, step in sorted(arrived.items())]
+        places += [f"rank {rank} has ended" for rank in sorted(ended)]
+        raise StrategyError(f"the ranks do not end the same steps: {', '.join(places)}")

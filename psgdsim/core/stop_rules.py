@@ -1,0 +1,106 @@
+"""The evaluation schedule and the stopping rule of a run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from psgdsim.base.units import horizon
+from psgdsim.core.metrics.base import Criterion
+
+
+class Target(NamedTuple):
+    """The value of a metric that ends a run."""
+
+    criterion: Criterion
+    value: float
+
+
+@dataclass(frozen=True)
+class Schedule:
+    """The schedule on which a run is evaluated, saved and stopped.
+
+    Args:
+        steps_per_epoch: the number of steps that consume as many samples as the training set has.
+        last_step: the step after which a run ends; infinite if only `max_time` ends it.
+        evaluate_every: steps between evaluations, or None to evaluate only at the end.
+        target_accuracy: test accuracy that ends the run, or None.
+        max_time: time [s] at which the run ends, or None.
+        checkpoint_every: steps between checkpoints, or None.
+        checkpoint_seconds: wall-clock seconds between checkpoints, or None.
+        target: another metric's value that ends the run, instead of `target_accuracy`, or None.
+        evaluates_start: whether the initial models are evaluated, as step 0.
+        keep_best: the metric by which the best evaluated model is saved, or None.
+    """
+
+    steps_per_epoch: int
+    last_step: float
+    evaluate_every: int | None = None
+    target_accuracy: float | None = None
+    max_time: float | None = None
+    checkpoint_every: int | None = None
+    checkpoint_seconds: float | None = None
+    target: Target | None = None
+    evaluates_start: bool = False
+    keep_best: Criterion | None = None
+
+    @property
+    def _target(self) -> Target | None:
+        accuracy = self.target_accuracy
+        return self.target if accuracy is None else Target(Criterion("test_accuracy", "max"), accuracy)
+
+    @property
+    def has_target(self) -> bool:
+        """Whether an evaluation may end the run."""
+        return self.target_accuracy is not None or self.target is not None
+
+    @property
+    def is_saved(self) -> bool:
+        """Whether the run writes checkpoints."""
+        return self.checkpoint_every is not None or self.checkpoint_seconds is not None
+
+    def is_checkpoint(self, step: int) -> bool:
+        """Whether `checkpoint_every` saves after this step; the last step and timed checkpoints are separate."""
+        return self.checkpoint_every is not None and step % self.checkpoint_every == 0
+
+    def is_evaluation(self, step: int) -> bool:
+        """Whether the models are evaluated after this step."""
+        return step >= self.last_step or (self.evaluate_every is not None and step % self.evaluate_every == 0)
+
+    def awaits_verdict(self, step: int) -> bool:
+        """Whether all ranks must wait for the evaluation result after this step."""
+        return step >= self.last_step or (self.has_target and self.is_evaluation(step))
+
+    def is_meeting(self, step: int) -> bool:
+        """Whether processes must synchronize after this step, to evaluate or to agree on whether to continue."""
+        return self.max_time is not None or self.is_evaluation(step)
+
+    def is_end(self, step: int, time: float, score: float | None) -> bool:
+        """Whether the run ends after this step.
+
+        Args:
+            step: the step that ended.
+            time: the time at which the last rank finished the step [s].
+            score: the result of `score`, or None if they were not evaluated.
+        """
+        is_late = self.max_time is not None and horizon(time) >= self.max_time
+        return step >= self.last_step or self.is_reached(score) or is_late
+
+    def score(self, rows: Iterable[Mapping[str, Any]]) -> float | None:
+        """Return the best value of the target's metric in an evaluation's rows; None without a target or a value."""
+        return None if self._target is None else self._target.criterion.best(rows)
+
+    def is_reached(self, score: float | None) -> bool:
+        """Whether a result of `score` reaches the target."""
+        target = self._target
+        return target is not None and target.criterion.merit(score) >= target.criterion.merit(target.value)
+
+    def is_target_met(self, evaluations: Iterable[Mapping[str, Any]]) -> bool:
+        """Whether an evaluation ended the run by reaching the target; those at the start or after the end do not count.
+
+        Args:
+            evaluations: the `step` and the metrics of each evaluation.
+        """
+        judged = (row for row in evaluations if row["step"] and self.is_evaluation(row["step"]))
+        return self.is_reached(self.score(judged))

@@ -1,0 +1,401 @@
+"""The training task: model, data, optimizer and codec, bound into the kernels that a program runs.
+
+A block's gradient is the mean over its samples, and blocks are combined weighted by their sample counts. The learning
+rate is applied in one place, `Task.apply`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from psgdsim.base import rng, trees
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Array, Key, Params, PyTree
+from psgdsim.base.xla import host_arrays, rounding
+from psgdsim.base.xla.jit import Held, jit_of
+from psgdsim.codecs.base import Codec
+from psgdsim.core.backward import Backward
+from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
+from psgdsim.core.evaluation import Evaluator, Measures
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.data.base import Dataset, Partition
+from psgdsim.data.order import SampleOrder, share_rows, split_rows
+from psgdsim.data.streams import for_kernels
+from psgdsim.models.base import Model, split_state
+
+
+class TrainState(NamedTuple):
+    """One model in training, a pytree of values.
+
+    Attributes:
+        params: the model's parameters.
+        opt_state: the optimizer's state.
+        step: updates applied so far.
+        learning_rate: the base learning rate, before any schedule.
+    """
+
+    params: Params
+    opt_state: Any
+    step: Any
+    learning_rate: Any
+
+
+@dataclass(frozen=True)
+class Task:
+    """The model, data, optimizer and codec of a run, as functions that a strategy's program calls.
+
+    Args:
+        model: the model.
+        dataset: the data set.
+        partition: divides the training samples into blocks.
+        optimizer: turns gradients into updates.
+        codec: encodes updates for the network.
+        seed: the scenario's seed.
+        global_rows: the global batch size: samples per step of one model, over all ranks.
+        schedule: decides when to evaluate and when to stop.
+        on_nonfinite: what to do with updates that contain NaN or infinity, as in the scenario.
+        first_step: the step at which programs start; greater than 1 in a resumed run.
+        evaluated_rows: if given, evaluation uses at most this many training samples and this many test samples.
+        measures: the values that an evaluation reports besides loss and accuracy.
+    """
+
+    model: Model
+    dataset: Dataset
+    partition: Partition
+    optimizer: Optimizer
+    codec: Codec
+    seed: int
+    global_rows: int
+    schedule: Schedule
+    on_nonfinite: OnNonfinite = None
+    first_step: int = 1
+    evaluated_rows: int | None = None
+    measures: Measures = field(default_factory=Measures)
+
+    # --- data -------------------------------------------------------------------------------------------------
+
+    def steps(self) -> Iterator[int]:
+        """Return the steps of a run: 1, 2, ..., or the remaining steps of a resumed run."""
+        last, step = self.schedule.last_step, self.first_step
+        while step <= last:
+            yield step
+            step += 1
+
+    def blocks(self, num_blocks: int) -> SampleOrder:
+        """Partition the training samples into blocks; `ids(step, block)` gives a block's samples in one step.
+
+        Args:
+            num_blocks: the number of blocks per step; together they have `global_rows` samples.
+
+        Raises:
+            ValueError: there are more blocks than samples per step.
+        """
+        if num_blocks > self.global_rows:
+            raise ValueError(f"{num_blocks} blocks need at least {num_blocks} rows per step; got {self.global_rows}")
+        if num_blocks not in self._orders:
+            self._orders[num_blocks] = self._deal(num_blocks)
+        return self._orders[num_blocks]
+
+    @cached_property
+    def _orders(self) -> dict[int, SampleOrder]:
+        """The sample orders by number of blocks, shared by the ranks of one process."""
+        return {}
+
+    def _deal(self, num_blocks: int) -> SampleOrder:
+        generator = rng.stream(self.seed, "partition")
+        groups = self.dataset.train_groups
+        shards = self.partition.split(self.dataset.train_targets if groups is None else groups, num_blocks, generator)
+        sizes = [len(shard) for shard in shards]
+        is_shared = self.partition.has_rates
+        rows = share_rows(self.global_rows, sizes) if is_shared else split_rows(self.global_rows, num_blocks)
+        return SampleOrder(shards, rows, self.seed)
+
+    def rows(self, num_blocks: int) -> Sequence[int]:
+        """Return the number of samples per step of each block.
+
+        Args:
+            num_blocks: as in `blocks`.
+        """
+        return self.blocks(num_blocks).rows
+
+    # --- kernels ----------------------------------------------------------------------------------------------
+
+    @cached_property
+    def init(self) -> Kernel:
+        """`(seed_offset, learning_rate or None) -> TrainState`: a new model; None: the optimizer's learning rate."""
+        model, shape, num_outputs = self.model, self.dataset.input_shape, self.dataset.num_outputs
+
+        def new(key: Key) -> Any:
+            return model.init(key, shape, num_outputs)
+
+        # A prepared model compiles its own random part; its loaded weights must not become constants of a program.
+        draw = jit_of(model, new, shape, num_outputs) if model.prepared is None else new
+
+        def init(seed_offset: int, learning_rate: float | None) -> TrainState:
+            rate = self.optimizer.learning_rate if learning_rate is None else learning_rate
+            state: TrainState = self._start(draw(rng.key(self.seed, "init", seed_offset)), np.float32(rate))
+            return state
+
+        return Kernel("init", init)
+
+    @cached_property
+    def start(self) -> Kernel:
+        """`(params) -> TrainState`: a model, or a part of one, that begins at these parameters."""
+
+        def start_at(params: Params) -> TrainState:
+            state: TrainState = self._start(params, np.float32(self.optimizer.learning_rate))
+            return state
+
+        return Kernel("start", start_at)
+
+    @cached_property
+    def gradients(self) -> Kernel:
+        """`([params, ...], [ids, ...]) -> (losses, gradients)`: one of each per block, a model and its sample ids.
+
+        Each block is computed by a separate call of the same compiled function, so ranks that compute the same block
+        get the same bits whatever else they compute. Append `*task.draws(step, len(blocks))` for fresh dropout masks.
+        """
+
+        def gradients(
+            models: Sequence[Params], blocks: Sequence[np.ndarray], *draws: Any
+        ) -> tuple[list[Any], list[Any]]:
+            each = zip(models, blocks, *draws, strict=True)
+            pairs = [self._gradient(params, *self._train_rows, *batch) for params, *batch in each]
+            return [loss for loss, _ in pairs], [gradient for _, gradient in pairs]
+
+        def rows(_models: Sequence[Params], blocks: Sequence[np.ndarray], *_draws: Any) -> int:
+            return sum(len(ids) for ids in blocks)
+
+        def losses(models: Sequence[Params], blocks: Sequence[np.ndarray], *draws: Any) -> list[Any]:
+            each = zip(models, blocks, *draws, strict=True)
+            return [self._mean_loss(params, *self._train_rows, *batch) for params, *batch in each]
+
+        # A callback yields each block's gradient anyway, so the gradient of a sum would keep all of them in memory.
+        objective = None if self.model.is_opaque else losses
+        return Kernel("gradients", gradients, "gradient", rows, is_mapped=True, objective=objective)
+
+    def training_kernel(
+        self,
+        function: Callable[..., Any],
+        rows: Callable[..., int],
+        *facts: Hashable,
+        wrap: Callable[[Kernel], Kernel] = lambda kernel: kernel,
+    ) -> Kernel:
+        """Return a kernel that computes gradients and applies them in one compiled program; calls share one kernel.
+
+        Args:
+            function: `(gradient, apply, *facts, *arguments) -> result`, defined at the top level of a module. It is
+                given `gradient(params, ids, *draw) -> (loss, gradient)` and the function of `Task.apply`.
+            rows: as in `Kernel`.
+            facts: the settings that are compiled into the program.
+            wrap: turns the kernel into the one that is shared, such as one that prepares the arguments.
+        """
+        key = function, *facts
+        if key not in self._training_kernels:
+            gradient, apply = self._gradient, self.apply.function
+
+            def train(data: tuple[Any, Any], *arguments: Any) -> Any:
+                return function(lambda params, *batch: gradient(params, *data, *batch), apply, *facts, *arguments)
+
+            compiled = jit_of(self.model, train, self.optimizer, *key)
+            kernel = Kernel("gradients", lambda *arguments: compiled(self._train_rows, *arguments), "gradient", rows)
+            self._training_kernels[key] = wrap(kernel)
+        return self._training_kernels[key]
+
+    @cached_property
+    def has_convolutions(self) -> bool:
+        """Whether jax computes convolutions for the model; their gradients are far slower in a compiled loop."""
+        if not self.model.has_values or self.model.is_opaque:
+            return False
+        data = self.dataset.train_inputs, self.dataset.train_targets, np.zeros(1, np.int32)
+        like: Any = jax.ShapeDtypeStruct
+        batch = [like((2, *rows.shape[1:]), rows.dtype) for rows in data]
+        return "conv_general_dilated" in str(jax.make_jaxpr(self.model.train_loss)(self.backward.shapes, *batch))
+
+    @cached_property
+    def gains_from_loops(self) -> bool:
+        """Whether several steps take less time in one compiled loop than in separate calls."""
+        return self.model.has_values and not (self.model.is_opaque or self.has_convolutions)
+
+    @cached_property
+    def _training_kernels(self) -> dict[Hashable, Kernel]:
+        return {}
+
+    def draws(self, step: Any, num_blocks: int = 1) -> tuple[list[Any], ...]:
+        """Return the last argument of `gradients`, which makes dropout depend on the seed and the step.
+
+        Without it a mask depends on the sample ids alone. A model without random numbers gets no argument.
+
+        Args:
+            step: a number that differs each time a rank uses the same samples.
+            num_blocks: the number of blocks in the call.
+        """
+        return ([self._first_draw + step] * num_blocks,) if self.model.is_random else ()
+
+    @cached_property
+    def _first_draw(self) -> int:
+        return int(rng.stream(self.seed, "dropout").integers(2**30))
+
+    @cached_property
+    def backward(self) -> Backward:
+        """The backward pass of one block, split into several kernels."""
+        return Backward(self.model, self.dataset, lambda: self._train_rows)
+
+    @cached_property
+    def apply(self) -> Kernel:
+        """`(TrainState, gradient) -> TrainState`: one optimizer step."""
+        transform, schedule, has_state = self._transform, self.optimizer.schedule, self.model.has_shared_state
+
+        def apply(state: TrainState, gradient: Params) -> TrainState:
+            trained, kept = _split(state.params, has_state=has_state)
+            slopes, changes = _split(gradient, has_state=has_state)
+            direction, opt_state = transform.update(slopes, state.opt_state, trained)
+            factor = 1.0 if schedule is None else schedule.factor(state.step + 1)
+            params = _moved(trained, state.learning_rate * factor, direction)
+            if has_state:
+                params |= _moved(kept, -1.0, changes)
+            return TrainState(params, opt_state, state.step + 1, state.learning_rate)
+
+        return Kernel("apply", jit_of(self.optimizer, apply, has_state))
+
+    async def evaluated(self, node: Node, state: TrainState) -> Any:
+        """Return the parameters for `Node.checkpoint`: those of `state`, or a schedule-free optimizer's average.
+
+        Args:
+            node: this rank.
+            state: the model in training.
+        """
+        return state.params if self.optimizer.to_average is None else await node.compute(self._average, state)
+
+    @cached_property
+    def _average(self) -> Kernel:
+        to_average: Any = self.optimizer.to_average
+
+        def average(state: TrainState) -> Any:
+            return _moved(state.params, state.learning_rate, to_average(state.opt_state))
+
+        return Kernel("average", jit_of(self.optimizer, average))
+
+    def coding(self, codec: Codec, purpose: str) -> Coding:
+        """Return the kernels of a codec; repeated calls return the same kernels.
+
+        Args:
+            codec: the codec.
+            purpose: the name of the random stream for its keys.
+        """
+        return self._codings.setdefault((codec, purpose), Coding(codec, self.seed, purpose, self.on_nonfinite))
+
+    @cached_property
+    def _codings(self) -> dict[tuple[Codec, str], Coding]:
+        """The cached kernels by codec and purpose."""
+        return {}
+
+    @property
+    def has_coded(self) -> bool:
+        """Whether any rank in this process has requested the codec's kernels."""
+        return any(codec is self.codec for codec, _ in self._codings)
+
+    @cached_property
+    def uplink(self) -> Coding:
+        """The codec's kernels for gradients and anything else that workers send."""
+        return self.coding(self.codec, UPLINK)
+
+    @property
+    def init_codec(self) -> Kernel:
+        """`(like) -> state`: the codec state of one end of the uplink."""
+        return self.uplink.init
+
+    @property
+    def encode(self) -> Kernel:
+        """`(update, state, rank, step) -> (payload, state)`; the random key is that of the rank and the step."""
+        return self.uplink.encode
+
+    @property
+    def decode(self) -> Kernel:
+        """`(payload, state, like) -> (update, state)`."""
+        return self.uplink.decode
+
+    @cached_property
+    def weighted_sum(self) -> Kernel:
+        """`(weights, trees) -> tree`: the weighted sum of the trees, added in the given order, with their dtypes."""
+
+        def call(weights: Sequence[float], addends: Sequence[PyTree]) -> Any:
+            is_plain = all(isinstance(weight, int | float) for weight in weights)
+            return trees.weighted_sum((np if is_plain else jnp).asarray(weights, np.float32), list(addends))
+
+        def on_host(weights: Sequence[float], addends: Sequence[PyTree]) -> Any:
+            leaves = [np.asarray(leaf) for leaf in jax.tree.leaves(addends)]
+            is_product = len(addends) == 1 and all(leaf.dtype == np.float32 for leaf in leaves)
+            if not is_product or not rounding.is_like_jax():  # jax may round a sum of products once
+                return NotImplemented
+            factors = [np.float32(weights[0])] * len(leaves)
+            places = host_arrays.side_by_side(leaves)  # contiguous, so that they also form one vector
+            products = [host_arrays.computed(np.multiply, *each) for each in zip(leaves, factors, places, strict=True)]
+            return jax.tree.unflatten(jax.tree.structure(addends[0]), products)
+
+        return Kernel("weighted_sum", call, is_weighted_sum=True, is_linear=True, on_host=on_host)
+
+    # --- evaluation, outside the timed loop -------------------------------------------------------------------
+
+    def evaluate(self, params: Params) -> dict[str, float | None]:
+        """Return `train_loss`, `test_loss` and `test_accuracy`; None where there are no samples or no classes."""
+        return self.evaluator.evaluate(params)
+
+    @cached_property
+    def evaluator(self) -> Evaluator:
+        """The evaluator of this task's models."""
+        return Evaluator(self.model, self.dataset, self.evaluated_rows, self.measures)
+
+    @cached_property
+    def _transform(self) -> Any:
+        return self.optimizer.transform()
+
+    @property
+    def _train_rows(self) -> Any:
+        return self._held_rows.get()
+
+    @cached_property
+    def _held_rows(self) -> Held:
+        inputs, targets = self.dataset.train_inputs, self.dataset.train_targets
+        return Held(None, lambda: (for_kernels(inputs), for_kernels(targets)))
+
+    @cached_property
+    def _start(self) -> Any:
+        transform, has_state = self._transform, self.model.has_shared_state
+
+        def start(params: Params, rate: Any) -> TrainState:
+            return TrainState(params, transform.init(_split(params, has_state=has_state)[0]), jnp.int32(0), rate)
+
+        return jit_of(self.optimizer, start, has_state)
+
+    @cached_property
+    def _mean_loss(self) -> Any:
+        model = self.model
+
+        def mean_loss(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> Any:
+            return model.train_loss(params, inputs[ids], targets[ids], ids, *draw)
+
+        return mean_loss
+
+    @cached_property
+    def _gradient(self) -> Any:
+        mean_loss = self._mean_loss
+
+        def gradient(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> tuple[Any, Any]:
+            return jax.value_and_grad(mean_loss)(params, inputs, targets, ids, *draw)
+
+        return jit_of(self.model, gradient)
+
+
+def _split(params: Params, *, has_state: bool) -> tuple[Any, Any]:
+    """Split into trainable parameters and model state, which bypasses the optimizer (see `Model.train_loss`)."""
+    return split_state(params) if has_state else (params, {})
+
+
+def _moved(params: Params, rate: Any, direction: Any) -> Any:
+    return jax.tree.map(lambda p, d: (p + rate * d).astype(p.dtype), params, direction)

@@ -1,0 +1,466 @@
+"""The trace of a run: typed rows with the same schema in both drivers.
+
+A `RankLog` collects one rank's timeline events, seconds by activity, bytes, and one row per step. The driver supplies
+its clock.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
+
+from psgdsim.base.errors import ProgramError
+from psgdsim.core.run_checkpoints import RunState
+
+if TYPE_CHECKING:
+    from psgdsim.base.types import Params
+    from psgdsim.core.metrics.base import Best
+    from psgdsim.core.node import Kernel
+    from psgdsim.core.views.history import History
+
+Activity = Literal["compute", "encode", "transfer", "wait"]
+
+ACTIVITIES: tuple[Activity, ...] = ("compute", "encode", "transfer", "wait")
+"""In order of precedence: computing while sending counts as compute; waiting for bytes in flight counts as transfer."""
+
+_COLUMNS = tuple(f"{activity}_s" for activity in ACTIVITIES)
+
+RESERVED = frozenset({"rank", "step", "time", "bytes", *_COLUMNS})
+"""Columns of a step's row that a program cannot record."""
+
+_COUNTS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "num_replaced", "samples")
+
+_PLAIN = frozenset({int, float, bool})
+_PLACES = {activity: place for place, activity in enumerate(ACTIVITIES)}
+_IDLE = _PLACES["wait"]
+
+Level = Literal["off", "steps", "full"]
+"""The trace level: `full` keeps events and step rows; `steps` only rows; `off` only the last row of most ranks."""
+
+MAX_EVENTS = 2_000_000
+"""The maximum number of events, divided among the ranks; further events are counted but not kept."""
+
+
+class Event(NamedTuple):
+    """One thing that took time on one rank, or happened to the network.
+
+    Attributes:
+        kind: `compute`, `encode`, `send`, `receive`, `fault` or `change`.
+        name: the kernel, the message's tag, or a description of the event.
+        start: when it began [s].
+        end: when it ended [s].
+        step: the current step.
+        peer: the other rank of a message, -1 where there is none or there are several.
+        nbytes: the frame's size [byte], 0 where there is none.
+    """
+
+    kind: str
+    name: str
+    start: float
+    end: float
+    step: int
+    peer: int = -1
+    nbytes: int = 0
+
+
+class Moment(NamedTuple):
+    """A snapshot of a rank's counters: the time [s], bytes sent, seconds by activity, and samples."""
+
+    time: float
+    sent_nbytes: int
+    seconds: list[float]
+    samples: int = 0
+
+
+@dataclass
+class RankLog:
+    """Everything one rank reports.
+
+    Args:
+        rank: the rank that owns the log.
+        clock: returns the time [s].
+        max_events: how many events are kept; with 0, they are not even counted.
+        keeps_rows: whether the rows of all steps are kept; if not, only the last one of each incarnation.
+    """
+
+    rank: int
+    clock: Callable[[], float]
+    max_events: int = MAX_EVENTS
+    keeps_rows: bool = True
+    step: int = 1
+    events: list[Event] = field(default_factory=list)
+    dropped_events: int = 0
+    rows: list[dict[str, Any]] = field(default_factory=list)
+    staleness: Counter[int | float] = field(default_factory=Counter)
+    sent_nbytes: int = 0
+    payload_nbytes: int = 0
+    relay_nbytes: int = 0
+    num_replaced: int = 0
+    nbytes_before: int = 0  # bytes sent before the checkpoint that this run resumed from
+    samples: int = 0  # samples that gradients were computed on
+    has_several_blocks: bool = False
+
+    def __post_init__(self) -> None:
+        self._seconds = [0.0] * len(ACTIVITIES)
+        self._active = [0] * len(ACTIVITIES)
+        self._current = _IDLE
+        self._since = self.clock()
+        self._values: dict[str, Any] = {}
+        self._at_step_start = self._seconds[:]
+        self._samples_in_rows = 0
+        self._num_told = 0  # rows already returned by `new_rows`
+
+    def _settle(self) -> None:
+        """Charge the time since the last change to the activity that takes precedence; idle time is waiting."""
+        now = self.clock()
+        seconds = self._seconds
+        seconds[self._current] = seconds[self._current] + (now - self._since)  # arrays are not changed in place
+        self._since = now
+
+    def enter(self, activity: Activity) -> None:
+        """Begin an activity; activities nest and overlap."""
+        place = _PLACES[activity]
+        self._active[place] += 1
+        if place < self._current:
+            self._settle()
+            self._current = place
+
+    def leave(self, activity: Activity) -> None:
+        """End an activity."""
+        place = _PLACES[activity]
+        self._active[place] -= 1
+        if place == self._current and not self._active[place]:
+            self._settle()
+            while self._current < _IDLE and not self._active[self._current]:
+                self._current += 1
+
+    def enter_several(self, num: int) -> None:
+        """Begin `num` transfers."""
+        for _ in range(num):
+            self.enter("transfer")
+
+    def leave_several(self, num: int) -> None:
+        """End `num` transfers."""
+        for _ in range(num):
+            self.leave("transfer")
+
+    @property
+    def is_only_waiting(self) -> bool:
+        """Whether waiting is the only current activity."""
+        return self._current == _IDLE and self._active[_IDLE] > 0
+
+    def charge_wait(self, activity: Activity, seconds: float) -> None:
+        """Charge time that was counted as waiting to another activity."""
+        self._seconds[_PLACES[activity]] = self._seconds[_PLACES[activity]] + seconds
+        self._seconds[_IDLE] = self._seconds[_IDLE] - seconds
+
+    @contextmanager
+    def during(self, activity: Activity) -> Iterator[None]:
+        """Keep an activity active for the duration of a block."""
+        self.enter(activity)
+        try:
+            yield
+        finally:
+            self.leave(activity)
+
+    def add_event(
+        self, kind: str, name: str, start: float, *, end: float | None = None, peer: int = -1, nbytes: int = 0
+    ) -> None:
+        """Record an event; `end` defaults to now."""
+        if len(self.events) < self.max_events:
+            fields = kind, name, start, self.clock() if end is None else end, self.step, peer, nbytes
+            self.events.append(tuple.__new__(Event, fields))  # skips the named tuple's constructor, which is Python
+        elif self.max_events:
+            self.dropped_events += 1
+
+    def count_sent(self, nbytes: int, payload_nbytes: int, *, copies: int = 0) -> None:
+        """Count the bytes that this rank sends: whole frames, their tensors, and the copies that the network makes."""
+        self.sent_nbytes = self.sent_nbytes + nbytes
+        self.payload_nbytes = self.payload_nbytes + payload_nbytes
+        if copies:
+            self.relay_nbytes += nbytes * copies
+
+    def count_samples(self, kernel: Kernel, arguments: tuple[Any, ...]) -> None:
+        """Count the samples of a kernel that has finished; one that continues a computation has no new ones."""
+        if kernel.rows is not None and not kernel.continues:
+            self.samples += int(kernel.rows(*arguments))
+            self.has_several_blocks |= kernel.is_mapped and len(arguments[0]) > 1
+
+    def record(self, values: dict[str, Any]) -> None:
+        """Add named values to the row of the current step.
+
+        Raises:
+            ProgramError: a name is reserved, or a value is not a number.
+        """
+        for name, value in values.items():
+            if name in RESERVED:
+                raise ProgramError(f"rank {self.rank} records {name!r}, which is filled in for every step; rename it")
+            is_plain = isinstance(value, bool | int | float)
+            if not (is_plain or (hasattr(value, "dtype") and name != "staleness")):
+                expected = "a plain number" if name == "staleness" else "a number or a value"
+                raise ProgramError(f"rank {self.rank} records {name}={value!r}; expected {expected}")
+        self._values.update(values)
+
+    def moment(self) -> Moment:
+        """Return a snapshot of the counters."""
+        self._settle()
+        return Moment(self.clock(), self.sent_nbytes, self._seconds[:], self.samples)
+
+    def close_step(self, step: int, moment: Moment | None = None) -> dict[str, Any]:
+        """End the current step, now or at an earlier `moment` within it, and return its row."""
+        end = moment or self.moment()
+        row = {"rank": self.rank, "step": step, "time": end.time, "bytes": end.sent_nbytes, "staleness": 0}
+        for column, now, before in zip(_COLUMNS, end.seconds, self._at_step_start, strict=True):
+            row[column] = now - before
+        row["samples"], self._samples_in_rows = end.samples - self._samples_in_rows, end.samples
+        row.update(self._values)
+        self.staleness[row["staleness"]] += 1
+        if not self.keeps_rows and self.rows and self.rows[-1]["step"] < step:
+            self.rows.pop()
+        self.rows.append(row)
+        self._values = {}
+        self._at_step_start = end.seconds
+        self.step = step + 1
+        return row
+
+    def memory(self, read: Callable[[Any], Any]) -> dict[str, Any]:
+        """Return the state needed to resume this log in another process, without events; see `take_up`."""
+        return {
+            "step": self.step,
+            "rows": plain_rows(self.rows, read),
+            "staleness": dict(self.staleness),
+            "seconds": self._seconds[:],
+            **{name: getattr(self, name) for name in _COUNTS},
+        }
+
+    def take_up(self, memory: dict[str, Any]) -> None:
+        """Resume from the state of another process's log."""
+        self.step, self.rows = memory["step"], memory["rows"]
+        self.staleness = Counter(memory["staleness"])
+        self._seconds, self._at_step_start = memory["seconds"][:], memory["seconds"][:]
+        for name in _COUNTS:
+            setattr(self, name, memory.get(name, 0))  # version 0.1.0 saved no samples
+        self._samples_in_rows = self.samples
+        self.nbytes_before, self._since = self.sent_nbytes, self.clock()
+
+    def new_rows(self, at_most: int) -> list[dict[str, Any]]:
+        """Return the rows of the steps that ended since the last call; none if only the last row is kept."""
+        if not self.keeps_rows:
+            return []
+        rows = self.rows[self._num_told : self._num_told + at_most]
+        self._num_told += len(rows)
+        return rows
+
+    def report(self, read: Callable[[Any], Any], digest: str, unread: int) -> RankReport:
+        """Return the log as plain data, using `read` to convert values to numbers; see `RankReport` for the rest."""
+        self._settle()
+        return RankReport(
+            rank=self.rank,
+            rows=plain_rows(self.rows, read),
+            events=self.events,
+            dropped_events=self.dropped_events,
+            seconds=dict(zip(ACTIVITIES, self._seconds, strict=True)),
+            sent_nbytes=self.sent_nbytes,
+            payload_nbytes=self.payload_nbytes,
+            relay_nbytes=self.relay_nbytes,
+            digest=digest,
+            unread=unread,
+            staleness=dict(self.staleness),
+            num_replaced=self.num_replaced,
+            samples=self._samples_in_rows,
+            has_several_blocks=self.has_several_blocks,
+        )
+
+
+def plain_rows(rows: Iterable[dict[str, Any]], read: Callable[[Any], Any]) -> list[dict[str, Any]]:
+    """Return step rows with their recorded values converted to numbers by `read`."""
+    return [{name: _plain(value, read) for name, value in row.items()} for row in rows]
+
+
+def _plain(value: Any, read: Callable[[Any], Any]) -> Any:
+    """Convert a value to a Python number; return non-numbers unchanged."""
+    number = value if type(value) in _PLAIN else read(value)
+    return number.item() if hasattr(number, "item") else number
+
+
+@dataclass
+class RankReport:
+    """One rank's final report, as plain data; fields as in `RankLog`.
+
+    Attributes:
+        digest: sha256 of the models this rank ended with.
+        unread: the number of messages that arrived but were never received.
+        staleness: the number of steps with each staleness, including steps whose rows are not kept.
+        num_replaced: the number of non-finite updates that were replaced by zeros before encoding.
+        control_nbytes: control traffic: heartbeats, barriers, results [byte].
+        host: the name of its machine, if there are several.
+        samples: the number of samples that it computed gradients on in its finished steps.
+        has_several_blocks: whether it computed several blocks at once, as ranks do that share blocks with others.
+    """
+
+    rank: int
+    rows: list[dict[str, Any]]
+    events: list[Event]
+    dropped_events: int
+    seconds: dict[str, float]
+    sent_nbytes: int
+    payload_nbytes: int
+    relay_nbytes: int
+    digest: str
+    unread: int
+    staleness: dict[int | float, int] = field(default_factory=dict)
+    num_replaced: int = 0
+    control_nbytes: int = 0
+    host: str = ""
+    samples: int = 0
+    has_several_blocks: bool = False
+
+
+class LinkReport(NamedTuple):
+    """The statistics of one link of a simulated network.
+
+    Attributes:
+        name: the link's name.
+        nbytes: the traffic carried, including headers that the network adds [byte].
+        utilisation: the fraction of its capacity that was used over the whole run.
+        queue_mean: the mean number of messages in transit or queued; None if the link has no queue.
+        queue_max: the maximum of that number.
+    """
+
+    name: str
+    nbytes: int
+    utilisation: float
+    queue_mean: float | None = None
+    queue_max: int | None = None
+
+
+class LinkBin(NamedTuple):
+    """The statistics of one simulated link in one time interval.
+
+    Attributes:
+        start: the start of the interval [s].
+        end: the end of the interval [s].
+        name: the link's name.
+        nbytes: the traffic carried in the interval [byte]; the bins sum to the link's total.
+        utilisation: the fraction of its capacity that was used in the interval.
+    """
+
+    start: float
+    end: float
+    name: str
+    nbytes: int
+    utilisation: float
+
+
+@dataclass
+class Outcome:
+    """The result of a driver: all data of a run, before it is written to a folder.
+
+    Attributes:
+        time: virtual or wall seconds from the start of training to the end of its last rank, pauses left out.
+        reports: one per rank that could report.
+        evals: rows with `time`, `step`, `model` and what the task's `evaluate` returns.
+        models: the final parameters as pytrees of numpy arrays; empty if there are none.
+        error: why the run failed, or None.
+        links: one per link of the simulated network, in its order.
+        link_bins: the link statistics over time, bin by bin.
+        network_events: the network's events in a simulation.
+        way: how it was simulated: `rank by rank`, `as one`, `as they come` or `without values`; empty for a real run.
+        remarks: warnings for the user, one line each.
+        machines: the machine of each rank of a real run.
+        devices: the device that each rank computed on, such as `cpu` or `gpu 0 (NVIDIA A100)`; one for a simulation.
+        is_exact: whether identical computations gave identical bits on all ranks.
+        lost_rows: the step rows received from ranks that were lost before their final report.
+        lost_nbytes: the bytes that those ranks had sent by then, by rank.
+        values_from: the name of the run whose values it has, if only its clock was simulated.
+        membership: the views of a run whose workers may leave and join.
+    """
+
+    time: float
+    reports: list[RankReport]
+    evals: list[dict[str, Any]]
+    models: list[Any]
+    error: Exception | None = None
+    links: list[LinkReport] = field(default_factory=list)
+    link_bins: list[LinkBin] = field(default_factory=list)
+    network_events: list[Event] = field(default_factory=list)
+    way: str = ""
+    remarks: list[str] = field(default_factory=list)
+    machines: list[str] = field(default_factory=list)
+    is_exact: bool = True
+    lost_rows: list[dict[str, Any]] = field(default_factory=list)
+    lost_nbytes: dict[int, int] = field(default_factory=dict)
+    devices: list[str] = field(default_factory=list)
+    values_from: str = ""
+    membership: History | None = None
+
+    @property
+    def rows(self) -> list[dict[str, Any]]:
+        """The rows of all steps that are known."""
+        return [row for report in self.reports for row in report.rows] + self.lost_rows
+
+
+class Progress(Protocol):
+    """A callback for the progress of a run."""
+
+    def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
+        """Report that the first leader rank finished `step` of `last_step` at `time` [s].
+
+        `last_step` is infinite if unknown; `loss` is the latest loss of rank 0, or None; `nbytes` is the total that all
+        ranks have sent so far [byte].
+        """
+
+
+@runtime_checkable
+class Watcher(Progress, Protocol):
+    """A `Progress` that also receives the run's status about once a second."""
+
+    def note(self, state: Mapping[str, Any]) -> None:
+        """Receive the current content of `live/status.json`."""
+
+
+class Findings(Protocol):
+    """The partial results that a driver provides during a run."""
+
+    def state(self) -> dict[str, Any]:
+        """Return the progress, with the keys of `summary.json`."""
+
+    def evals(self) -> Sequence[dict[str, Any]]:
+        """Return the rows of all evaluations whose models are available, computing any deferred ones."""
+
+    def num_rows(self) -> int:
+        """Return the number of new step rows since the last call of `rows`, computing the values that they need."""
+
+    def rows(self, every: int) -> Iterable[dict[str, Any]]:
+        """Return the new rows of one step in `every`; rows with deferred values are returned by a later call."""
+
+
+class Journal(Protocol):
+    """The writer of a run's progress, partial results and checkpoints."""
+
+    @property
+    def run_folder(self) -> Path:
+        """The run folder."""
+
+    def enter(self, stage: str) -> None:
+        """Record the run's current stage."""
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it is time to write; cheap to check."""
+
+    def write(self, findings: Findings) -> None:
+        """Write the results that are new since the last call."""
+
+    def save(self, state: RunState) -> None:
+        """Save a checkpoint from which the run can resume."""
+
+    def keep_best(self, best: Best, params: Params) -> None:
+        """Save a model if it is the best one so far."""
+
+    def begin_again(self) -> None:
+        """Discard all results because the run restarts from the beginning."""

@@ -1,0 +1,9 @@
+"""Elastic membership: numbered views of the workers, and steps that count for all members or for none.
+
+The members of a view train together. Each step in which they exchange data ends with a vote, and counts only if all
+members have voted. A loss revokes the view. Its members then go back to the end of their last step and ask for a new
+view, which may admit workers that have no state; these copy it from a member.
+
+There is no consensus protocol: one coordinator decides, by the pure function `rules.decide`. Two sides of a network
+partition can therefore never both continue. `quorum.Quorum` keeps the facts, in the simulator and in a real run.
+"""

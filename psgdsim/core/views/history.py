@@ -1,0 +1,107 @@
+"""The views of a run, and the time that changing them has cost."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass
+from statistics import median
+from typing import Any
+
+from psgdsim.core.views.protocol import View
+
+
+@dataclass
+class Change:
+    """The beginning of a view.
+
+    Attributes:
+        time: when training continued in it [s].
+        step: the step after which it begins.
+        members: its workers.
+        is_repeat: whether its first step had been tried before.
+        detect_s: the time that all remaining members had spent on that attempt, including the wait for a timeout [s].
+        recover_s: the time from then until training continued: pauses and copies of the state [s].
+    """
+
+    time: float
+    step: int
+    members: tuple[int, ...]
+    is_repeat: bool
+    detect_s: float
+    recover_s: float
+
+
+class History:
+    """The views and commits of a run with `size` workers at most, from the end of `step` on.
+
+    Attributes:
+        changes: one for each view.
+        members: the members at the end of the run, or now.
+        num_steps: the steps up to the last commit.
+        step_seconds: the time per step of the same run without faults, if that has been simulated [s].
+    """
+
+    def __init__(self, size: int, step: int) -> None:
+        self.changes: list[Change] = []
+        self.members: tuple[int, ...] = ()
+        self.num_steps = 0
+        self.step_seconds: float | None = None
+        self._size, self._step, self._worker_steps = size, step, 0
+        self._committed_at = 0.0
+        self._stopped_at: float | None = None
+        self._paces: list[float] = []
+
+    def stop(self, now: float) -> None:
+        """Record that all members wait for a new view."""
+        self._stopped_at = now if self._stopped_at is None else self._stopped_at
+
+    def begin(self, view: View, requests: Sequence[tuple[float | None, float]], now: float) -> None:
+        """Record a new view, given each remaining member's time in a failed step and the time of its request [s]."""
+        stopped = now if self._stopped_at is None else self._stopped_at
+        # Members that have asked may still wait for the timeout of a second silent one.
+        detect = min((wasted or 0.0) + max(0.0, stopped - asked) for wasted, asked in requests)
+        recover, is_repeat = now - stopped, any(wasted is not None for wasted, _ in requests)
+        self.changes.append(Change(now, view.step, view.members, is_repeat, detect, recover))
+        self.members, self._stopped_at = view.members, now if view.copies else None
+
+    def commit(self, step: int, now: float) -> None:
+        """Record a committed step, or the end of the copies with which a view begins."""
+        change, num = self.changes[-1], step - self._step
+        if self._stopped_at is not None:
+            change.recover_s += now - self._stopped_at
+            change.time, self._stopped_at = now, None
+        elif num and self._step >= change.step:
+            self._paces.append((now - max(self._committed_at, change.time)) / num)
+        self.num_steps += num
+        self._worker_steps += num * len(change.members)
+        self._step, self._committed_at = step, now
+
+    @property
+    def efficiency(self) -> float | None:
+        """The samples per second in committed steps, over those of the run without faults; None if unknown.
+
+        Unless that run was simulated, its time per step is taken to be the median between two commits of one view.
+        """
+        pace = self.step_seconds or (median(self._paces) if self._paces else 0.0)
+        seconds = self._committed_at - self.changes[0].time if self.changes else 0.0
+        return self._worker_steps / self._size * pace / seconds if pace and seconds > 0 else None
+
+    def absences(self, end: float) -> Iterator[tuple[float, float, list[int]]]:
+        """Yield the start [s], end [s] and missing ranks of each view that lacks some, given the run's end [s]."""
+        ends = [*(change.time for change in self.changes[1:]), end]
+        for change, stop in zip(self.changes, ends, strict=False):
+            if missing := sorted(set(range(self._size)).difference(change.members)):
+                yield change.time, max(stop, change.time), missing
+
+    def summary(self) -> dict[str, Any]:
+        """Return the `membership` entry of `summary.json`."""
+        return {
+            "steps_committed": self.num_steps,
+            "steps_repeated": sum(change.is_repeat for change in self.changes),
+            "mean_workers": self._worker_steps / self.num_steps if self.num_steps else None,
+            "detect_s": sum(change.detect_s for change in self.changes),
+            "recover_s": sum(change.recover_s for change in self.changes),
+            "efficiency": self.efficiency,
+            "baseline": "simulated" if self.step_seconds else "estimated",
+            "views": [asdict(change) for change in self.changes],
+        }

@@ -1,0 +1,73 @@
+"""The requests that a worker sends to the coordinator, and the views that it gets."""
+
+from __future__ import annotations
+
+import zlib
+from typing import Any, Final, Literal, NamedTuple
+
+Kind = Literal["regroup", "commit", "watch"]
+
+FAILED: Final = "failed"
+COMMITTED: Final = "committed"
+CHANGING: Final = "changing"
+"""The answers to `commit`: the step must be repeated; it counts; or it counts, and a new view follows."""
+
+_TAG_NBYTES: Final = 32
+
+
+class View(NamedTuple):
+    """The workers that train together; all of them get the same view.
+
+    Attributes:
+        number: counts the views of a run from 1; 0 in a run whose members never change.
+        members: their ranks, ascending.
+        step: the step after which the view begins.
+        copies: `(donor, receiver)` for each member that lacks the state of that step.
+    """
+
+    number: int
+    members: tuple[int, ...]
+    step: int = 0
+    copies: tuple[tuple[int, int], ...] = ()
+
+    @classmethod
+    def of(cls, plain: Any) -> View:
+        """Return the view that was sent or recorded as plain data."""
+        number, members, step, copies = plain
+        return cls(number, tuple(members), step, tuple((donor, receiver) for donor, receiver in copies))
+
+
+class Request(NamedTuple):
+    """A worker's request to the coordinator.
+
+    Attributes:
+        kind: `regroup` leaves the current view, and is answered with the next `View`, or None if the run is over.
+            `commit` votes for a step, and is answered with `FAILED`, `COMMITTED` or `CHANGING`. `watch` is answered
+            with None once the view is revoked.
+        view: the number of the worker's view.
+        step: the step to commit, or the last step whose state the worker has.
+        wasted: the time spent on a step that must be repeated [s], or None.
+        lost: the peers that the worker cannot reach; the driver fills this in.
+    """
+
+    kind: Kind
+    view: int
+    step: int = 0
+    wasted: float | None = None
+    lost: tuple[int, ...] = ()
+
+
+def tag_in(view: int, tag: str) -> str:
+    """Return a tag that no message of another view has.
+
+    Example:
+        >>> tag_in(3, "gradient 7")
+        'gradient 7.3'
+    """
+    whole = f"{tag}.{view}"
+    return whole if len(whole.encode()) <= _TAG_NBYTES else f"{zlib.crc32(tag.encode()):08x}.{view}"
+
+
+def is_older(view: int, tag: str) -> bool:
+    """Return whether a result of `tag_in` belongs to a view before this one."""
+    return int(tag.rpartition(".")[2]) < view

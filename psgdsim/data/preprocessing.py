@@ -1,0 +1,75 @@
+"""Standardise images, and augment them with random crops and flips."""
+
+from __future__ import annotations
+
+import functools
+from dataclasses import replace
+from typing import Annotated, Any, Final
+
+from pydantic import Field
+
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Array, Key
+from psgdsim.data.base import Dataset
+from psgdsim.data.splits import fixed_permutation
+from psgdsim.data.streams import Streamed, stretches
+
+Crop = Annotated[int, Field(ge=0, le=4096)]
+
+MAX_MEASURED: Final = 2**26
+"""Mean and standard deviation are those of a fixed subset of the images if all have more values than this."""
+
+
+def prepared(data: Dataset, *, standardize: bool, crop: int, flip: bool) -> Dataset:
+    """Return a data set of images with the options that all of them have.
+
+    Args:
+        data: images of shape `(height, width)` or `(height, width, channels)`; arrays are changed in place.
+        standardize: scale each channel to mean 0 and variance 1 over the training images.
+        crop: in training, shift each image by up to this many pixels each way; the border is that of black pixels.
+        flip: in training, mirror each image left to right with probability 1/2.
+    """
+    data = replace(data, has_images=True)
+    if not (standardize or crop or flip):
+        return data
+    mean, spread, black = _statistics(data.train_inputs)
+    if standardize:
+        train, test = (_standardized(each, mean, spread) for each in (data.train_inputs, data.test_inputs))
+        data, black = replace(data, train_inputs=train, test_inputs=test), (black - mean) / spread
+    return replace(data, augment=functools.partial(_augmented, crop, flip, black)) if crop or flip else data
+
+
+def _statistics(images: Any) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return mean, standard deviation and minimum of each channel."""
+    size = max(1, images[:1].size)
+    ids = np.sort(fixed_permutation(len(images))[: max(1, MAX_MEASURED // size)])
+    channels = images.shape[3] if len(images.shape) == 4 else 1
+    sums, least = np.zeros((2, channels)), np.inf
+    for some in stretches(len(ids), 8 * size):
+        pixels = images[ids[some]].reshape(-1, channels).astype(float)
+        sums += [pixels.sum(axis=0), (pixels * pixels).sum(axis=0)]
+        least = min(least, pixels.min())
+    mean, square = sums / (len(ids) * size // channels)
+    spread = np.sqrt(np.where(square - mean**2 > 1e-12, square - mean**2, 1.0))
+    return mean.astype(np.float32), spread.astype(np.float32), np.full(channels, min(least, 0.0), np.float32)
+
+
+def _standardized(images: Any, mean: np.ndarray, spread: np.ndarray) -> Any:
+    if isinstance(images, Streamed):
+        return Streamed(lambda ids: (images[ids] - mean) / spread, np.arange(len(images)))
+    images -= mean
+    images /= spread
+    return images
+
+
+def _augmented(crop: int, flip: bool, black: np.ndarray, images: Array, _ids: Array, key: Key) -> Any:  # noqa: FBT001
+    num, height, width = images.shape[:3]
+    shifts, flips = jax.random.split(key)
+    down, right = jax.random.randint(shifts, (2, num, 1), -crop, crop + 1)
+    rows, columns = jnp.arange(height) + down, jnp.arange(width) + right
+    if flip:
+        columns = jnp.where(jax.random.bernoulli(flips, shape=(num, 1)), columns[:, ::-1], columns)
+    rows, columns = rows[:, :, None], columns[:, None, :]
+    is_inside = (rows >= 0) & (rows < height) & (columns >= 0) & (columns < width)
+    moved = images[jnp.arange(num)[:, None, None], rows.clip(0, height - 1), columns.clip(0, width - 1)]
+    return jnp.where(is_inside if images.ndim == 3 else is_inside[..., None], moved, black)

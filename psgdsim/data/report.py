@@ -1,0 +1,73 @@
+"""The description of loaded data that a run prints and keeps in `summary.json`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from psgdsim.base.errors import MAX_NAME, listed
+from psgdsim.base.lazy import np
+from psgdsim.data.base import Dataset
+from psgdsim.data.streams import Streamed
+
+MAX_KEPT: Final = 100
+"""The most names of one list in `summary.json`."""
+
+
+def describe(dataset: Dataset) -> dict[str, Any]:
+    """Return the `data` entry of `summary.json`; only `samples` unless the data comes from the user's files."""
+    samples = {"samples": {"train": len(dataset.train_inputs), "test": len(dataset.test_inputs)}}
+    if (source := dataset.source) is None:
+        return samples
+    return {
+        **samples,
+        "files": {split: _kept(names) for split, names in source.files.items()},
+        "skipped": {reason: _kept(names) for reason, names in source.skipped.items()},
+        "dropped": dict(source.dropped),
+        "inputs": {"shape": list(dataset.input_shape), "columns": _kept(source.inputs)},
+        "target": source.target,
+        "classes": _kept(source.classes),
+        "guesses": _distinct(source.guesses),
+        "warnings": warnings(dataset),
+    }
+
+
+def lines(dataset: Dataset) -> list[str]:
+    """Return the lines to print before the first step; none unless the data comes from the user's files."""
+    if (source := dataset.source) is None:
+        return []
+    train, test = (listed(source.files.get(split, ()), 3) for split in ("train", "test"))
+    columns = f" from {listed(source.inputs)}" if source.inputs else ""
+    classes = f"; {len(source.classes)} classes: {listed(source.classes)}" if source.classes else ""
+    streamed = "; streamed from disk" if isinstance(dataset.train_inputs, Streamed) else ""
+    found = [
+        f"train: {len(dataset.train_inputs):,} samples from {train}",
+        f"test: {len(dataset.test_inputs):,} samples from {test or 'the same data'}",
+        f"inputs: {' x '.join(map(str, dataset.input_shape))}{columns}{streamed}",
+        f"target: {source.target}{classes}",
+        *(f"skipped, {reason}: {listed(names, 3)}" for reason, names in source.skipped.items()),
+        *(f"dropped, {reason}: {num:,}" for reason, num in source.dropped.items()),
+    ]
+    if source.guesses:
+        found.append(f"guessed: {'; '.join(_distinct(source.guesses))}")
+    return [f"data: {line}" for line in found]
+
+
+def warnings(dataset: Dataset) -> list[str]:
+    """Return the signs that the user's files were not read as meant, one sentence each."""
+    if (source := dataset.source) is None:
+        return []
+    found = _distinct(source.warnings)
+    if source.classes and len(unseen := np.setdiff1d(dataset.test_targets, dataset.train_targets)):
+        num = int(np.isin(dataset.test_targets, unseen).sum())
+        names = listed([source.classes[each] for each in unseen])
+        found.append(f"{num:,} of {len(dataset.test_targets):,} test samples have classes that training lacks: {names}")
+    return [f"data: {line}" for line in found]
+
+
+def _kept(names: Sequence[str]) -> dict[str, Any]:
+    return {"count": len(names), "names": [name[:MAX_NAME] for name in names[:MAX_KEPT]]}
+
+
+def _distinct(sentences: Sequence[str]) -> list[str]:
+    return list(dict.fromkeys(sentences))[:MAX_KEPT]

@@ -1,0 +1,45 @@
+"""The record that a loader keeps of the user's files: what it read, left out and guessed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+
+@dataclass
+class Source:
+    """Where a data set came from; `report` turns it into text.
+
+    Args:
+        files: `train` or `test` -> the files read for it.
+        skipped: reason -> the files, folders or arrays that were not read.
+        dropped: reason -> the number of samples left out.
+        inputs: names of the columns that the model sees.
+        target: what the model predicts.
+        classes: class names, by class number; empty for regression and for text.
+        guesses: decisions that the scenario left open.
+        warnings: signs that the data is not what the user means.
+    """
+
+    files: dict[str, list[str]] = field(default_factory=dict)
+    skipped: dict[str, list[str]] = field(default_factory=dict)
+    dropped: dict[str, int] = field(default_factory=dict)
+    inputs: list[str] = field(default_factory=list)
+    target: str = ""
+    classes: list[str] = field(default_factory=list)
+    guesses: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+    def use(self, split: str, names: Iterable[object]) -> None:
+        """Record the files read for a split."""
+        self.files[split] = list(dict.fromkeys(map(str, names)))
+
+    def skip(self, reason: str, names: Iterable[object]) -> None:
+        """Record files that were not read."""
+        for name in names:
+            self.skipped.setdefault(reason, []).append(str(name))
+
+    def drop(self, reason: str, num: int) -> None:
+        """Record samples that were left out."""
+        if num:
+            self.dropped[reason] = self.dropped.get(reason, 0) + int(num)

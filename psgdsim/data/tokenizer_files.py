@@ -1,0 +1,80 @@
+"""Load one of Hugging Face's `tokenizers` from a file, a folder or the hub."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.io.files import decode
+from psgdsim.data.source import Source
+
+FILE: Final = "tokenizer.json"
+
+_HUB_NAME: Final = re.compile(r"(\w[\w.-]*/)?\w[\w.-]*(?<!\.json)")
+
+
+def load_tokenizer(name: str, source: Source) -> Any:
+    """Return a `tokenizers.Tokenizer` that neither pads nor truncates, and has no random numbers.
+
+    Args:
+        name: a `tokenizer.json`, a model's folder, or a model's name on the hub.
+        source: records the guesses.
+
+    Raises:
+        ValueError: it cannot be read, or a library is missing.
+    """
+    try:
+        import tokenizers  # noqa: F401
+    except ImportError:
+        raise ValueError('tokenizer: needs a library: pip install -e ".[tokenizers]"') from None
+    try:
+        tokenizer = _read(name)
+    except Exception as error:  # the libraries have no common class for that
+        reason = str(error).strip().partition("\n")[0]
+        raise ValueError(f"tokenizer: {name}: cannot be read as a file, a folder or a hub name: {reason}") from None
+    tokenizer.no_padding()  # a file may ask for texts of one length
+    tokenizer.no_truncation()
+    for setting in ("dropout", "alpha"):  # of BPE and Unigram; all ranks and runs must get the same tokens
+        if getattr(tokenizer.model, setting, None):
+            setattr(tokenizer.model, setting, None)
+            source.guesses.append(f"the tokenizer's random {setting} is switched off")
+    return tokenizer
+
+
+def _read(name: str) -> Any:
+    from huggingface_hub import errors, hf_hub_download
+
+    path = Path(name)
+    if path.is_dir():
+        return _from_file(path / FILE) if (path / FILE).exists() else _converted(name)
+    if path.exists() or not _HUB_NAME.fullmatch(name):
+        return _from_file(path)
+    try:
+        return _from_file(Path(hf_hub_download(name, FILE)))
+    except errors.LocalEntryNotFoundError:  # the hub cannot be reached
+        raise
+    except errors.EntryNotFoundError:
+        return _converted(name)
+
+
+def _from_file(path: Path) -> Any:
+    """Read a `tokenizer.json`; the library's own reader refuses the encodings of Windows."""
+    from tokenizers import Tokenizer
+
+    return Tokenizer.from_str(decode(path.read_bytes()))
+
+
+def _converted(name: str) -> Any:
+    """Return the tokenizer of a model that has only older files, such as `vocab.txt`."""
+    try:
+        from transformers import AutoTokenizer
+    except ImportError:
+        raise ValueError(f'it has no {FILE}; other files need a library: pip install -e ".[hugging-face]"') from None
+    try:
+        tokenizer = AutoTokenizer.from_pretrained(name, trust_remote_code=False)
+    except ValueError as error:
+        raise ValueError(f"it has no {FILE}, and transformers says: {' '.join(str(error).split())}") from None
+    if not tokenizer.get_vocab().keys() - tokenizer.all_special_tokens:  # as made from a config.json alone
+        raise ValueError(f"it has no {FILE} and no other vocabulary; name the model that it was trained from")
+    return tokenizer.backend_tokenizer

@@ -1,0 +1,157 @@
+"""Give a jax model its initial weights, freeze parameters, and add LoRA adapters.
+
+Strategies, codecs and optimizers see only the trained arrays. The frozen ones are held once per process, and reach
+compiled functions as arguments (see `jit.Held`).
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base import rng, trees
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Key, Params
+from psgdsim.base.xla.jit import Held, lazy_jit
+from psgdsim.models import weights
+from psgdsim.models.base import STATE, Model, Prepared, Problem, split_state
+from psgdsim.models.tuning import matching
+
+FACTORS: Final = ("lora_a", "lora_b")
+
+
+def tuned(model: Model, problem: Problem) -> Model:
+    """Return a model from `plain` with its `tuning` applied.
+
+    Raises:
+        ValueError: the weights or a pattern do not fit the model.
+    """
+    parts = _Parts(model, problem)
+    start, notes = parts.start()
+    held = parts.held({name: start.pop(name) for name in parts.frozen if name in start})
+    draw = parts.drawing([name for name in parts.trained if name not in start])
+
+    def whole(params: Params) -> Params:
+        return parts.whole(params, parts.zeros(parts.frozen) if held is None else held.get())
+
+    def init(key: Key, _input_shape: tuple[int, ...], _num_outputs: int) -> Params:
+        arrays = draw(key) | start
+        return arrays if model.tuning.freezes else parts.tree(arrays)
+
+    def save(params: Params, path: Path) -> None:
+        weights.save(path, dict(trees.named_leaves(whole(params) if model.tuning.freezes else params)))
+
+    def of_whole(function: Callable[..., Any] | None) -> Any:
+        return function and (lambda params, *others: function(whole(params), *others))
+
+    sizes = [
+        sum(parts.shapes[name].size for name in names if name not in parts.state)
+        for names in (parts.trained, parts.frozen)
+    ]
+    prepared = Prepared(sizes[0], sizes[1], tuple(notes), {"safetensors": save}, held)
+    if not model.tuning.freezes:
+        return replace(model, init=init, prepared=prepared)
+    return replace(
+        model,
+        init=init,
+        apply=of_whole(model.apply),
+        noisy_apply=of_whole(model.noisy_apply),
+        stateful_apply=of_whole(model.stateful_apply),
+        expected_loss=of_whole(model.expected_loss),
+        min_loss=None,
+        stages=(),
+        prepared=prepared,
+    )
+
+
+class _Parts:
+    """The arrays of a model by name, divided into trained and frozen ones; shared state counts as trained."""
+
+    def __init__(self, model: Model, problem: Problem) -> None:
+        self._model, self._problem, tuning = model, problem, model.tuning
+        like = jax.eval_shape(lambda: self._init(jax.random.key(0)))
+        self._structure, self._own = jax.tree.structure(like), dict(trees.named_leaves(like))
+        params, self.state = (self._own, {}) if model.stateful_apply is None else split_state(self._own)
+        self._named = matching("trainable", tuning.trainable or (), params)
+        self.frozen = [name for name in params if tuning.freezes and name not in self._named]
+        matrices = [name for name, leaf in params.items() if leaf.ndim >= 2]
+        self._targets = [] if tuning.lora is None else matching("lora.targets", tuning.lora.targets or ["*"], matrices)
+        self._adapters = {name: leaf for target in self._targets for name, leaf in self._factors(target).items()}
+        self.shapes = self._own | self._adapters
+        self.trained = [name for name in self.shapes if name not in self.frozen]
+
+    def _init(self, key: Key) -> Params:
+        return self._model.init(key, self._problem.inputs.shape[1:], self._problem.num_outputs)
+
+    def _factors(self, target: str) -> dict[str, Any]:
+        """Return the shapes of a matrix's adapter; the last axis of an array is that of its outputs."""
+        like: Any = jax.ShapeDtypeStruct
+        lora: Any = self._model.tuning.lora
+        *inputs, outputs = self._own[target].shape
+        shapes = (math.prod(inputs), lora.rank), (lora.rank, outputs)
+        return {
+            f"{target}/{name}": like(shape, self._own[target].dtype)
+            for name, shape in zip(FACTORS, shapes, strict=True)
+        }
+
+    def start(self) -> tuple[dict[str, Any], list[str]]:
+        """Return the numpy arrays that `weights` gives, and what to tell the user about them."""
+        source = self._model.tuning.weights
+        if source is None:
+            return {}, []
+        if source == weights.ZEROS:
+            return {name: np.zeros(it.shape, it.dtype) for name, it in self._own.items() if name not in self.state}, []
+        shapes = {name: leaf.shape for name, leaf in self.shapes.items()}
+        arrays, notes = weights.load(source, shapes, [*self._named, *self._adapters, *self.state], self._translate)
+        return {name: array.astype(self.shapes[name].dtype, copy=False) for name, array in arrays.items()}, notes
+
+    def _translate(self, arrays: dict[str, Any], shapes: weights.Shapes, folder: Path) -> dict[str, Any]:
+        if self._model.stateful_apply is not None and not self.state:  # it is recomputed
+            arrays = {name: array for name, array in arrays.items() if not name.startswith(f"{STATE}.")}
+        return arrays if self._model.translate is None else self._model.translate(arrays, shapes, folder)
+
+    def drawing(self, names: Collection[str]) -> Callable[[Key], dict[str, Any]]:
+        """Return the function that draws some initial arrays; the model's own are those that it has without tuning."""
+
+        def draw(key: Key) -> dict[str, Any]:
+            arrays = dict(trees.named_leaves(self._init(key))) | self.zeros(self._adapters)
+            for i, target in enumerate(self._targets):
+                name = f"{target}/{FACTORS[0]}"
+                like, own_key = self._adapters[name], jax.random.fold_in(key, 2**31 + i)
+                arrays[name] = jax.random.uniform(own_key, like.shape, like.dtype, -1, 1) / math.sqrt(like.shape[0])
+            return {name: arrays[name] for name in names}
+
+        return lazy_jit(draw) if names else lambda _: {}
+
+    def zeros(self, names: Collection[str]) -> dict[str, Any]:
+        """Return some of the arrays, filled with zeros."""
+        return {name: jnp.zeros(self.shapes[name].shape, self.shapes[name].dtype) for name in names}
+
+    def held(self, loaded: dict[str, Any]) -> Held | None:
+        """Return the frozen arrays: those that were loaded, and random ones; None if there are none to hold."""
+        if not self.frozen or not self._model.has_values:
+            return None
+        draw, seed = self.drawing([name for name in self.frozen if name not in loaded]), self._problem.seed
+        shapes = {name: self.shapes[name] for name in self.frozen}
+        return Held(shapes, functools.partial(_with_drawn, loaded, draw, seed))
+
+    def tree(self, arrays: Mapping[str, Any]) -> Params:
+        """Return named arrays in the structure of the model's own parameters."""
+        return jax.tree.unflatten(self._structure, [arrays[name] for name in self._own])
+
+    def whole(self, params: Mapping[str, Any], frozen: Mapping[str, Any]) -> Params:
+        """Return the model's own parameters, with the adapters added to their matrices."""
+        arrays = {**frozen, **params}
+        lora: Any = self._model.tuning.lora
+        for target in self._targets:
+            a, b = (arrays.pop(f"{target}/{name}") for name in FACTORS)
+            arrays[target] = arrays[target] + (lora.scale * a @ b).reshape(arrays[target].shape)
+        return self.tree(arrays) if self._model.stateful_apply is None else arrays
+
+
+def _with_drawn(loaded: dict[str, Any], draw: Callable[[Key], dict[str, Any]], seed: int) -> dict[str, Any]:
+    return loaded | draw(rng.key(seed, "init", 0))

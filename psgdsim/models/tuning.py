@@ -1,0 +1,99 @@
+"""The keys that every model has: its initial weights, its frozen parameters and its LoRA adapters."""
+
+from __future__ import annotations
+
+import fnmatch
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Annotated, ClassVar, Final
+
+from pydantic import BaseModel, ConfigDict, Field, Strict
+
+from psgdsim.base import errors
+from psgdsim.base.errors import closest
+
+MAX_LISTED: Final = 12
+
+Patterns = Annotated[tuple[Annotated[str, Field(min_length=1)], ...], Field(min_length=1)]
+"""Patterns over the names of parameters (see `matching`)."""
+
+
+class Lora(BaseModel):
+    """Low-rank adapters: a frozen matrix W is used as W + (alpha / rank) A B, where A starts at random and B at 0.
+
+    Source: Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", ICLR 2022, arXiv 2106.09685, section 4.1.
+    """
+
+    model_config: ClassVar[ConfigDict] = ConfigDict(strict=True, frozen=True, extra="forbid", allow_inf_nan=False)
+
+    rank: int = Field(8, ge=1, le=4096, description="the inner dimension of A B.")
+    alpha: float = Field(16.0, gt=0, le=1e6, description="the scale of A B, times the rank.")
+    targets: Annotated[Patterns, Strict(strict=False)] | None = Field(
+        None, description="patterns of the matrices to adapt; null for all, or for peft's choice in `hugging_face`."
+    )
+
+    @property
+    def scale(self) -> float:
+        """The factor of A B."""
+        return self.alpha / self.rank
+
+
+@dataclass(frozen=True)
+class Tuning:
+    """The values of a model's keys `weights`, `trainable` and `lora`."""
+
+    weights: str | None = None
+    trainable: tuple[str, ...] | None = None
+    lora: Lora | None = None
+
+    @property
+    def freezes(self) -> bool:
+        """Whether only the parameters that `trainable` names, and the adapters, are trained."""
+        return self.trainable is not None or self.lora is not None
+
+
+def dotted(name: str) -> str:
+    """Return an array's name as patterns and messages spell it: `layers.0.weight`."""
+    return name.replace("/", ".")
+
+
+def matching(key: str, patterns: Sequence[str], names: Collection[str]) -> list[str]:
+    """Return the names that match any pattern.
+
+    A pattern with wildcards matches a whole name. One without them may also be a part of a name, between dots.
+
+    Args:
+        key: the scenario's key that holds the patterns, for the error.
+        patterns: the patterns.
+        names: the names to choose from.
+
+    Raises:
+        ValueError: a pattern matches no name.
+
+    Example:
+        >>> matching("trainable", ["bias", "*.1.w*"], ["layers/0/bias", "layers/0/weight", "layers/1/weight"])
+        ['layers/0/bias', 'layers/1/weight']
+    """
+    found = set()
+    for pattern in map(dotted, patterns):
+        some = [
+            name
+            for name in names
+            if fnmatch.fnmatchcase(dotted(name), pattern) or f".{pattern}." in f".{dotted(name)}."
+        ]
+        if not some:
+            raise ValueError(f"{key}: nothing matches {pattern!r}; {hint(pattern, names)}")
+        found.update(some)
+    return [name for name in names if name in found]
+
+
+def hint(name: str, names: Collection[str]) -> str:
+    """Return the closest name or part of a name, and the first few names; a model may have hundreds."""
+    whole = [dotted(each) for each in names]
+    close = closest(name, {*whole, *(part for each in whole for part in each.split("."))})
+    return f"{'' if close is None else f'did you mean {close!r}? '}(valid: {listed(whole)})"
+
+
+def listed(names: Collection[str], most: int = MAX_LISTED) -> str:
+    """Return the first few names of parameters, with dots, and the number of the others."""
+    return errors.listed([dotted(name) for name in names], most)

@@ -1,0 +1,128 @@
+"""Read a model's initial weights, and match them with its parameters by name."""
+
+from __future__ import annotations
+
+import re
+import zipfile
+from collections.abc import Callable, Collection, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base import trees
+from psgdsim.base.lazy import np
+from psgdsim.models import hub
+from psgdsim.models.tuning import dotted, hint, listed
+
+ZEROS: Final = "zeros"
+HUB: Final = "hf://"
+OF_RUN: Final = "params.npz"
+
+Shapes = Mapping[str, tuple[int, ...]]
+
+Translate = Callable[[dict[str, Any], Shapes, Path], dict[str, Any]]
+"""`(arrays of a file, the model's shapes, the file's folder) -> arrays`; all names are `dotted`."""
+
+_FORMATS: Final = "a run folder, an .npz or safetensors file"
+
+_WRAPPERS: Final = re.compile(r"(?:(?:module|_orig_mod)\.)*")
+"""The prefixes that PyTorch's `DistributedDataParallel` and `compile` add to all names of a `state_dict`."""
+
+
+def weight_files(weights: str) -> list[Path]:
+    """Return the files that the key `weights` names.
+
+    Raises:
+        ValueError: there are none.
+    """
+    if weights.startswith(HUB):
+        return sorted(hub.folder_of(weights.removeprefix(HUB)).glob(hub.WEIGHTS))
+    path = Path(weights)
+    if not path.exists():
+        raise ValueError(f"{weights}: no such file; expected {_FORMATS}, {HUB}OWNER/MODEL, or {ZEROS}")
+    if not path.is_dir():
+        return [path]
+    for pattern in (OF_RUN, hub.WEIGHTS, "*.safetensors"):
+        if files := sorted(path.glob(pattern)):
+            return files
+    raise ValueError(f"{weights}: expected a folder with safetensors files, or the {OF_RUN} of a run that has ended")
+
+
+def load(
+    weights: str, shapes: Shapes, optional: Collection[str], translate: Translate | None = None
+) -> tuple[dict[str, Any], list[str]]:
+    """Return the numpy arrays of some files by the model's names, and what to tell the user about them.
+
+    Args:
+        weights: the value of the key `weights`.
+        shapes: the shape of each array of the model.
+        optional: the arrays that the files need not have.
+        translate: converts from another naming.
+
+    Raises:
+        ValueError: the files cannot be read, or do not fit the model.
+    """
+    names = {dotted(name): name for name in shapes}
+    wanted = {each: shapes[name] for each, name in names.items()}
+    try:
+        files = weight_files(weights)
+        arrays = {dotted(name): array for file in files for name, array in _read(file).items()}
+    except ValueError as error:
+        raise ValueError(f"weights: {error}") from None
+    prefix = _added_prefix(arrays, wanted)
+    arrays = {name.removeprefix(prefix): array for name, array in arrays.items()}
+    try:
+        arrays = arrays if translate is None else translate(arrays, wanted, files[0].parent)
+        _check(arrays, wanted, set(map(dotted, optional)))
+    except ValueError as error:
+        raise ValueError(f"weights: {weights}: {error}") from None
+    missing = [name for name in names if name not in arrays]
+    notes = [f"{len(arrays)} arrays from {weights}" + (f"; not in it: {listed(missing)}" if missing else "")]
+    notes += [f"their names are read without the prefix {prefix!r}"] if prefix else []
+    return {names[name]: array for name, array in arrays.items()}, notes
+
+
+def _added_prefix(saved: Collection[str], own: Collection[str]) -> str:
+    """Return the prefix that a wrapper has given to all saved names and the model lacks; usually empty."""
+    prefix = min((found[0] for name in saved if (found := _WRAPPERS.match(name))), key=len, default="")
+    return "" if any(name.startswith(prefix) for name in own) else prefix
+
+
+def _check(arrays: Mapping[str, Any], shapes: Shapes, optional: Collection[str]) -> None:
+    for name, array in arrays.items():
+        if name not in shapes:
+            raise ValueError(f"{name}: the model has no such array; {hint(name, shapes)}")
+        if array.shape != shapes[name]:
+            raise ValueError(f"{name}: expected the model's shape {list(shapes[name])}; got {list(array.shape)}")
+        if not np.can_cast(array.dtype, np.float64):
+            raise ValueError(f"{name}: expected real numbers; got {array.dtype}")
+    if missing := [name for name in shapes if name not in arrays and name not in optional]:
+        raise ValueError(
+            f"expected {listed(missing)}, too; only adapters and arrays that `trainable` names may be missing. A run "
+            "saves no frozen parameters; `psgdsim export RUN --to safetensors` does"
+        )
+
+
+def _read(file: Path) -> dict[str, Any]:
+    import ml_dtypes  # noqa: F401 - gives numpy bfloat16
+    from safetensors import SafetensorError
+    from safetensors.numpy import load_file
+
+    try:
+        if file.suffix.lower() in (".pt", ".pth", ".bin", ".ckpt", ".pkl"):
+            raise ValueError("a pickle can hold code; save it with safetensors.torch.save_model")
+        if file.suffix.lower() != ".npz":
+            return dict(load_file(file))
+        with file.open("rb") as stream, np.lib.npyio.NpzFile(stream, allow_pickle=False) as archive:
+            return {name: trees.from_numpy(np.asarray(array)) for name, array in archive.items()}
+    except (OSError, EOFError, ValueError, TypeError, AttributeError, zipfile.BadZipFile, SafetensorError) as error:
+        raise ValueError(f"{file}: cannot be read: {error}; expected {_FORMATS}") from None
+
+
+def save(path: Path, arrays: Mapping[str, Any]) -> None:
+    """Write named arrays to a safetensors file."""
+    from safetensors.numpy import save_file
+
+    path.touch()
+    mode = path.stat().st_mode  # as the umask says; the library would make the file private
+    save_file({name: np.asarray(array, order="C") for name, array in arrays.items()}, path, {"format": "pt"})
+    path.chmod(mode)

@@ -1,0 +1,90 @@
+"""The control channel between the coordinator and one process: messages and heartbeats in both directions."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Final
+
+from psgdsim.real.control import envelope, messages
+from psgdsim.real.control.emulation import Notice
+from psgdsim.real.net.connection import Connection, cancel
+
+HEARTBEAT_INTERVAL: Final = 0.25
+_FLUSH_TIMEOUT = 1.0
+
+
+class Channel:
+    """Typed messages over a connection; silence is an error.
+
+    Args:
+        connection: authenticated; the channel owns it.
+        timeout: how long the other side may be silent [s].
+
+    Attributes:
+        timeout: as above; may be changed.
+        heartbeat: builds the heartbeats, sent every `HEARTBEAT_INTERVAL` seconds.
+        on_notice: takes the notices of an emulated run as they come; `receive` does not return them.
+    """
+
+    def __init__(self, connection: Connection, timeout: float) -> None:
+        self._connection = connection
+        self.timeout = timeout
+        self.heartbeat: Callable[[], messages.Heartbeat] = messages.Heartbeat
+        self.on_notice: Callable[[Notice, float], None] = lambda _notice, _at: None
+        self._beating = asyncio.create_task(self._beat())
+
+    @property
+    def remote(self) -> tuple[str, int]:
+        """The other side's host and port."""
+        return self._connection.remote
+
+    @property
+    def sent_nbytes(self) -> int:
+        """The total sent over this channel [byte]."""
+        return self._connection.sent["control"]
+
+    def post(self, message: messages.Message) -> None:
+        """Send a message without waiting; if the peer is gone, `receive` reports it."""
+        self._connection.start_write([envelope.encode(message)], "control")
+
+    async def send(self, message: messages.Message) -> None:
+        """Send a message.
+
+        Raises:
+            ConnectionEnded: the other side is gone.
+        """
+        await self._connection.write([envelope.encode(message)], "control")
+
+    async def receive(self) -> messages.Message:
+        """Return the next message, heartbeats included.
+
+        Raises:
+            ConnectionEnded: the other side is gone, or silent for too long.
+            ProtocolError: it sent something else than messages.
+        """
+        while True:
+            length = envelope.parse_length(await self._connection.read(envelope.LENGTH_NBYTES))
+            message = envelope.decode(await self._connection.read(length))
+            if not isinstance(message, messages.Emulated):
+                return message
+            self.on_notice(message.notice, message.at)
+
+    async def _beat(self) -> None:
+        """Send heartbeats while the connection is idle, and abort it when the peer sends none."""
+        while True:
+            await asyncio.sleep(HEARTBEAT_INTERVAL)
+            if self._connection.silence(HEARTBEAT_INTERVAL) >= self.timeout:
+                self._connection.abort(f"it sent no heartbeat for {self.timeout:g} s")
+                return
+            if self._connection.is_idle:
+                self.post(self.heartbeat())
+
+    async def close(self) -> None:
+        """Close the connection once the writes in progress have finished."""
+        await cancel(self._beating)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_FLUSH_TIMEOUT):
+                await self._connection.flush()
+        await self._connection.close()

@@ -1,0 +1,104 @@
+"""The additional messages between the ranks and the coordinator of an emulated run."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class _Notice(msgspec.Struct, tag=True, forbid_unknown_fields=True, frozen=True):
+    """Base of all notices."""
+
+
+class Computing(_Notice, frozen=True):
+    """A rank begins a gradient, or a part of one (see `Kernel`); `Done` with the same number is the answer."""
+
+    number: int
+    rows: int
+    share: float | None = None
+    continues: bool = False
+
+
+class Coding(_Notice, frozen=True):
+    """A rank begins to encode or decode `nbytes` bytes, or a server begins to sum or apply them."""
+
+    number: int
+    nbytes: int
+    is_update: bool = False
+
+
+class Sending(_Notice, frozen=True):
+    """A rank begins to send a frame, to one rank or to a multicast group."""
+
+    number: int
+    dsts: tuple[int, ...]
+    nbytes: int
+    is_group: bool = False
+
+
+class GivenUp(_Notice, frozen=True):
+    """A rank has cancelled its computation; it has one at a time."""
+
+
+class Beginning(_Notice, frozen=True):
+    """A rank begins a step at which a fault is scheduled."""
+
+    step: int
+
+
+class Behind(_Notice, frozen=True):
+    """A rank finds that this machine does not keep up."""
+
+    text: str
+
+
+class Done(_Notice, frozen=True):
+    """A rank's work has finished; `loss` gives the cause if the receiver of a frame is lost."""
+
+    number: int
+    loss: str = ""
+
+
+class Arrived(_Notice, frozen=True):
+    """The next frame from a rank has arrived; multicast frames are ordered separately."""
+
+    src: int
+    is_group: bool = False
+
+
+class Parted(_Notice, frozen=True):
+    """The links to a rank have carried nothing for too long."""
+
+    peer: int
+    cause: str
+
+
+class Crash(_Notice, frozen=True):
+    """A rank is to die; `returns` if it will be started again, to take part from `at_step` if that is given."""
+
+    cause: str
+    returns: bool
+    at_step: int | None = None
+
+
+class Freeze(_Notice, frozen=True):
+    """A rank's process is to stop; `returns` if the freeze will end."""
+
+    returns: bool
+
+
+class Thaw(_Notice, frozen=True):
+    """A frozen rank may continue."""
+
+
+class Evicted(_Notice, frozen=True):
+    """The coordinator has shut a rank out, because it cannot reach `peer`."""
+
+    peer: int
+
+
+class Restart(_Notice, frozen=True):
+    """A rank that has crashed may begin again."""
+
+
+Work = Computing | Coding | Sending
+Notice = Work | GivenUp | Beginning | Behind | Done | Arrived | Parted | Crash | Freeze | Thaw | Evicted | Restart

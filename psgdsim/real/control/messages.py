@@ -1,0 +1,366 @@
+"""The typed messages between the coordinator and its workers; see `envelope` for their encoding."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+from psgdsim.core.views.protocol import Request, View
+from psgdsim.real.control.emulation import Notice
+
+PART_NBYTES: Final = 2**19
+"""Size of the parts in which larger data travels."""
+
+Address = tuple[str, int]
+
+PartKind = Literal["report", "models", "rank", "record", "best"]
+
+
+MAX_CAUSE: Final = 10_000
+"""Longest text of a failure [characters]."""
+
+
+class Message(msgspec.Struct, tag=True, forbid_unknown_fields=True):
+    """Base of all control messages."""
+
+
+class Hello(Message):
+    """A process asks to join; the first message of a worker and of the relay.
+
+    Attributes:
+        version: its psgdsim version.
+        pid: its process id.
+        port: where it listens for frames.
+        machine: its host name.
+        rank: the rank that it asks for, or the number after the last for the relay; None for any that is free.
+    """
+
+    version: str
+    pid: int
+    port: int
+    machine: str
+    rank: int | None = None
+
+
+class Refused(Message):
+    """The coordinator refuses the process."""
+
+    reason: str
+
+
+class Welcome(Message):
+    """The coordinator assigns a process its rank; sent when the rendezvous is complete.
+
+    Attributes:
+        rank: the worker's rank; for the relay, the number after the last.
+        num_ranks: how many ranks there are.
+        scenario: the whole scenario, as text.
+        name: the scenario's.
+        peers: where each rank listens for frames, and after them the relay if there is one.
+        run_id: random; the connections among workers are authenticated by a key derived from it.
+        max_frame: the largest frame to accept [byte].
+        heartbeat_timeout: how long either side may be silent [s].
+        first_step: with which step programs begin.
+        incarnation: 1 for the rank's first process; later ones start while the other ranks are training.
+        absent: the ranks that are lost, or not back yet; they connect to this one once they are.
+        neighbours: the ranks on the worker's machine, this one among them.
+        folder: the run folder, as the coordinator's machine calls it; None if there is none.
+    """
+
+    rank: int
+    num_ranks: int
+    scenario: str
+    name: str
+    peers: list[Address]
+    run_id: str
+    max_frame: int
+    heartbeat_timeout: float
+    first_step: int = 1
+    incarnation: int = 1
+    absent: list[int] = []
+    neighbours: list[int] = []
+    folder: bytes | None = None
+
+
+class Unreached(Message):
+    """A process cannot connect to another one.
+
+    Attributes:
+        peer: the rank of that one, or the number after the last for the relay.
+        cause: why not.
+    """
+
+    peer: int
+    cause: str
+
+
+class Reach(Message):
+    """A process is to connect to one that could not connect to it.
+
+    Attributes:
+        peer: the process to connect to.
+        detour: if that failed too, the number of the connection that the coordinator proxies for the pair.
+        incarnation: the peer's incarnation.
+    """
+
+    peer: int
+    detour: int | None = None
+    incarnation: int = 1
+
+
+class Ready(Message):
+    """The process is connected to all others, and a worker has finished its warm-up.
+
+    Attributes:
+        arithmetic: tells apart machines whose results differ in the last bits.
+        device: the device that a worker computes on.
+    """
+
+    arithmetic: str = ""
+    device: str = ""
+
+
+class Start(Message):
+    """Training starts or resumes now.
+
+    Attributes:
+        time: the training time at which to start [s].
+        is_mixed: whether replicas periodically adopt the models of rank 0.
+    """
+
+    time: float = 0.0
+    is_mixed: bool = False
+
+
+class Barrier(Message):
+    """A rank has reached a step barrier of the leading ranks.
+
+    Attributes:
+        step: the step.
+        time: when it ended [s].
+        is_reached: whether an asynchronous rank has found that its models reach the target.
+        is_asking: whether the step is still running and the rank asks if the time limit ends the run with it.
+    """
+
+    step: int
+    time: float
+    is_reached: bool = False
+    is_asking: bool = False
+
+
+class Evaluate(Message):
+    """The first leading rank is asked to evaluate its models."""
+
+    step: int
+
+
+class Evaluated(Message):
+    """The first leading rank's evaluation, one row per model; asynchronous runs, and step 0, come unrequested.
+
+    Attributes:
+        step: the step after which the models were evaluated.
+        rows: the metrics (see `metrics.base.Row`).
+        time: when that step ended [s], unless the coordinator asked.
+    """
+
+    step: int
+    rows: list[dict[str, float | int | str | dict[str, list[float | int | None]] | None]]
+    time: float | None = None
+
+
+class Lost(Message):
+    """A rank is lost; the run continues without it or until it rejoins.
+
+    Attributes:
+        rank: the lost rank.
+        cause: why.
+        incarnation: the incarnation of the lost process.
+    """
+
+    rank: int
+    cause: str
+    incarnation: int = 1
+
+
+class Ask(Message):
+    """A worker's request about the members, in a run whose workers may leave and join."""
+
+    request: Request
+
+
+class Reply(Message):
+    """The answer to `Ask`.
+
+    Attributes:
+        kind: the kind of the request.
+        number: the number of its view.
+        time: the training time [s].
+        view: the new view, if there is one.
+        verdict: the result of a vote.
+    """
+
+    kind: str
+    number: int
+    time: float
+    view: View | None = None
+    verdict: str | None = None
+
+
+class Stop(Message):
+    """The target is reached: an asynchronous leading rank is to stop after its step."""
+
+
+class Save(Message):
+    """A rank is asked to send its state after a step that no rank has finished yet."""
+
+    step: int
+
+
+class Resume(Message):
+    """The barrier is released; training continues or ends.
+
+    Attributes:
+        step: the barrier's step.
+        go_on: whether there is another step.
+        pause: the time that the coordinator took to decide [s]; it is excluded from training time.
+    """
+
+    step: int
+    go_on: bool
+    pause: float
+
+
+class Finished(Message):
+    """A worker's program has ended.
+
+    Attributes:
+        time: when [s].
+        lost: the ranks that it lost before, and why.
+    """
+
+    time: float
+    lost: dict[int, str] = {}
+
+
+class Collect(Message):
+    """Everyone has finished; a process is asked for its report, and rank `owner` for the run's models."""
+
+    owner: int = 0
+
+
+class Part(Message):
+    """A piece of something larger than a message: a report (msgpack), the final models (one frame), or a saved rank.
+
+    A saved rank is the content of a checkpoint. Ranks send theirs after a step, and receive it before they resume.
+    The best model so far is serialized like a saved rank. Pieces of a record are appended to its file as they arrive.
+    """
+
+    kind: PartKind
+    data: bytes
+    is_last: bool
+
+
+class RelayReport(Message):
+    """The amount the relay forwarded, by original sender [byte]."""
+
+    copied: dict[int, int]
+
+
+class Failed(Message):
+    """A process has failed.
+
+    Attributes:
+        where: its stage or step.
+        cause: the reason.
+        lost_peer: the rank that it lost, if that is what happened; the reason then lies with that rank.
+    """
+
+    where: str
+    cause: str
+    lost_peer: int | None = None
+
+
+class Abort(Message):
+    """The run has failed; a worker is asked to stop at once and to report what it has.
+
+    Attributes:
+        cause: why.
+        is_heir: whether its models are to stand for those of the run.
+    """
+
+    cause: str
+    is_heir: bool
+
+
+class Emulated(Message):
+    """A notice of an emulated run, and when it was due by the monotonic clock of its one machine [s]."""
+
+    notice: Notice
+    at: float
+
+
+class Shutdown(Message):
+    """The process is asked to end."""
+
+
+class Heartbeat(Message):
+    """A heartbeat, which for a worker includes its progress.
+
+    Attributes:
+        step: steps it has ended.
+        time: when it ended the last [s].
+        loss: of that step, if it has one.
+        nbytes: what it has sent [byte].
+        state: `waiting` if it is blocked on a message, `meeting` at a step barrier, `ended` when its program is not
+            running.
+        waits: what it waits for, if it is waiting.
+        messages_sent: so far, one per receiver.
+        messages_received: so far.
+        rows: of the steps that it has ended since the last one, if they are kept.
+    """
+
+    step: int = 0
+    time: float = 0.0
+    loss: float | None = None
+    nbytes: int = 0
+    state: Literal["busy", "waiting", "meeting", "ended"] = "busy"
+    waits: list[str] = []
+    messages_sent: int = 0
+    messages_received: int = 0
+    rows: list[dict[str, float | int | None]] = []
+
+
+AnyMessage = (
+    Hello
+    | Refused
+    | Welcome
+    | Unreached
+    | Reach
+    | Ready
+    | Start
+    | Barrier
+    | Evaluate
+    | Evaluated
+    | Lost
+    | Ask
+    | Reply
+    | Stop
+    | Save
+    | Resume
+    | Finished
+    | Collect
+    | Part
+    | RelayReport
+    | Failed
+    | Abort
+    | Emulated
+    | Shutdown
+    | Heartbeat
+)
+
+
+def parts(kind: PartKind, data: bytes) -> list[Part]:
+    """Cut data into messages."""
+    starts = range(0, max(len(data), 1), PART_NBYTES)
+    return [Part(kind, data[at : at + PART_NBYTES], at + PART_NBYTES >= len(data)) for at in starts]

@@ -1,0 +1,202 @@
+"""Connect the processes of a run: directly in either direction, or else through the coordinator as a proxy."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from psgdsim.base.errors import ProtocolError, PsgdsimError
+from psgdsim.real.control import messages
+from psgdsim.real.control.messages import Address
+from psgdsim.real.net.connection import Connection, cancel
+from psgdsim.real.net.handshake import Claim, Role
+from psgdsim.real.net.tcp import Listener, connect, format_address, is_loopback
+
+NUM_PORTS: Final = 64
+"""How many ports from the coordinator's on a worker tries before it takes any."""
+
+
+def secret_of(token: bytes, run_id: str, number: int) -> bytes:
+    """Return the key needed to connect to one process of a run.
+
+    Each has its own: behind an address that several machines share, another one may answer.
+
+    Args:
+        token: the run's token.
+        run_id: the run's.
+        number: the rank of that process, or the number after the last for the relay.
+    """
+    return hmac.digest(token, f"psgdsim mesh {run_id} {number}".encode(), "sha256")
+
+
+def listen_near(host: str, port: int, taken: int | None = None, *, level: int = logging.DEBUG) -> Listener:
+    """Listen on the coordinator's port, or the next one above it that is free.
+
+    A firewall then needs to open only a few known ports.
+
+    Args:
+        host: the address to listen on.
+        port: the coordinator's port.
+        taken: the coordinator's port, if it is on this machine. macOS would let a single address be bound beside
+            `0.0.0.0`, and give it the coordinator's connections.
+        level: the level at which refused connections are logged.
+    """
+    for candidate in range(port + (port == taken), min(port + NUM_PORTS, 2**16)):
+        try:
+            return Listener(host, candidate, level=level)
+        except PsgdsimError:
+            continue
+    return Listener(host, 0, level=level)
+
+
+def listen_within(host: str, ports: range, taken: int | None = None, *, level: int = logging.DEBUG) -> Listener:
+    """Listen on the first port of a range that is free.
+
+    Args:
+        host: the address to listen on.
+        ports: the range.
+        taken: see `listen_near`.
+        level: the level at which refused connections are logged.
+
+    Raises:
+        PsgdsimError: no port is free.
+    """
+    last = PsgdsimError(f"port {taken} is the coordinator's")
+    for port in (port for port in ports if port != taken):
+        try:
+            return Listener(host, port, level=level)
+        except PsgdsimError as error:
+            last = error
+    if len(ports) == 1:
+        raise last
+    raise PsgdsimError(f"no port of {ports[0]}..{ports[-1]} (real.port) can be had; the last: {last}")
+
+
+class Links:
+    """The connections of one process to all others of its run.
+
+    In each pair, the process with the higher number connects to the other, unless the other's address refers to a
+    different machine from here. If that fails, the other process tries. If that fails too, both connect to the
+    coordinator, which every process can reach, and it forwards their traffic.
+
+    Args:
+        welcome: lists the run's processes and identifies this one.
+        coordinator: where the coordinator listens.
+        token: the run's token.
+        take: given each connection and whose it is; a second one of the same process takes the place of the first.
+        on_unreachable: sends the coordinator the message about a peer that cannot be reached.
+        renew: called before the first connection of a peer's replacement; the former process is then refused.
+    """
+
+    def __init__(
+        self,
+        welcome: messages.Welcome,
+        *,
+        coordinator: Address,
+        token: bytes,
+        take: Callable[[int, Connection], None],
+        on_unreachable: Callable[[messages.Unreached], None],
+        renew: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        number, peers = welcome.rank, welcome.peers
+        self._number, self._peers, self._coordinator = number, peers, coordinator
+        self._token, self._run_id, self._take = token, welcome.run_id, take
+        self._on_unreachable, self._renew = on_unreachable, renew
+        self._incarnation, self._incarnations = welcome.incarnation, dict.fromkeys(range(len(peers)), 1)
+        self._missing = set(range(len(peers))).difference([number, *welcome.absent])
+        self._is_complete: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def connect(self, listener: Listener) -> None:
+        """Connect to all others.
+
+        Args:
+            listener: accepts the incoming connections.
+
+        Raises:
+            ProtocolError: a peer cannot be reached by any route; the message names it.
+        """
+        listener.serve(secret_of(self._token, self._run_id, self._number), self._admit)
+        for peer in sorted(self._missing):
+            if self._is_caller(peer):
+                self._start(self._call(peer))
+        if self._missing:
+            await self._is_complete
+
+    def reach(self, request: messages.Reach) -> None:
+        """Connect to one that could not connect to this process."""
+        self._note(request.peer, request.incarnation)
+        self._start(self._call(request.peer) if request.detour is None else self._go_round(request))
+
+    def _is_caller(self, peer: int) -> bool:
+        """Whether this process initiates the connection to a peer; a rejoining process connects to all."""
+        if self._incarnation > 1:
+            return True
+        is_hidden, is_peer_hidden = (is_loopback(self._peers[number][0]) for number in (self._number, peer))
+        return self._number > peer if is_hidden == is_peer_hidden else is_hidden
+
+    def _start(self, connecting: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(connecting)
+        self._tasks.add(task)
+        task.add_done_callback(self._end)
+
+    def _end(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        error = None if task.cancelled() else task.exception()
+        if error is not None and not self._is_complete.done():
+            self._is_complete.set_exception(error)
+
+    async def _call(self, peer: int) -> None:
+        secret = secret_of(self._token, self._run_id, peer)
+        try:
+            connection = await connect(*self._peers[peer], secret, Claim(Role.PEER, self._number, self._incarnation))
+        except ProtocolError as error:
+            self._on_unreachable(messages.Unreached(peer, str(error)))
+        else:
+            self._add(peer, connection)
+
+    async def _go_round(self, request: messages.Reach) -> None:
+        assert request.detour is not None
+        try:
+            connection = await connect(*self._coordinator, self._token, Claim(Role.PROXY, request.detour))
+        except ProtocolError as error:
+            where = format_address(*self._peers[request.peer])
+            raise ProtocolError(
+                f"rank {request.peer} at {where} cannot be reached; on the way round: {error}"
+            ) from None
+        self._add(request.peer, connection)
+
+    async def _admit(self, connection: Connection, claim: Claim) -> None:
+        is_peer = claim.role == Role.PEER and claim.rank < len(self._peers) and claim.rank != self._number
+        if is_peer and self.is_present(claim.rank, claim.incarnation):
+            self._note(claim.rank, claim.incarnation)
+            self._add(claim.rank, connection)
+        else:
+            await connection.close()
+
+    def is_present(self, peer: int, incarnation: int) -> bool:
+        """Whether a process has not been replaced by a later incarnation, as far as is known here."""
+        return incarnation >= self._incarnations[peer]
+
+    def _note(self, peer: int, incarnation: int) -> None:
+        if incarnation > self._incarnations[peer]:
+            self._incarnations[peer] = incarnation
+            self._renew(peer)
+
+    def _add(self, peer: int, connection: Connection) -> None:
+        self._take(peer, connection)
+        self.forget(peer)
+
+    def forget(self, peer: int) -> None:
+        """Stop waiting for a connection to a peer; if it is lost, its next process makes one."""
+        self._missing.discard(peer)
+        if not self._missing and not self._is_complete.done():
+            self._is_complete.set_result(None)
+
+    async def close(self) -> None:
+        """Stop connecting."""
+        self._is_complete.cancel()
+        await cancel(*self._tasks)

@@ -1,0 +1,278 @@
+"""The coordinator's side of training: step barriers, stop decisions and evaluation results."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from psgdsim.base.errors import StrategyError
+from psgdsim.core import run_checkpoints
+from psgdsim.core.node import check_together
+from psgdsim.real.clock import Clock
+from psgdsim.real.control import messages
+from psgdsim.real.coordinator.members import Left, Member, Said
+from psgdsim.real.coordinator.supervisor import Comeback, Supervisor
+from psgdsim.real.coordinator.views import Views
+from psgdsim.real.fingerprint import can_adopt
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.quorum import start_quorum
+
+
+class Training:
+    """The training loop of one run, including the warm-up.
+
+    Args:
+        experiment: the experiment to run.
+        supervisor: reads the events of the run.
+
+    Attributes:
+        time: the finish time of the last rank, as far as it is known [s].
+        is_exact: whether identical computations give identical bits on all ranks.
+        views: decides the members, if workers may leave and join.
+    """
+
+    def __init__(self, experiment: Experiment, supervisor: Supervisor) -> None:
+        self._experiment, self._supervisor, self._membership = experiment, supervisor, supervisor.membership
+        self._schedule, self._strategy = experiment.task.schedule, experiment.strategy
+        self._leaders = experiment.leaders
+        self._evals: list[dict[str, Any]] = [] if experiment.resumed is None else list(experiment.resumed.evals)
+        self._arrived: dict[int, messages.Barrier] = {}
+        self._finished: dict[int, float] = {}
+        self._cuts: set[frozenset[int]] = set()
+        self._asked = 0, 0.0  # the step and time of the latest `is_last` query
+        self.time = 0.0
+        self._clock = Clock()
+        self.is_exact = True
+        self._is_mixed = self._are_unlike = False
+        self._first_arithmetic: tuple[Member, str] | None = None
+        self.views: Views | None = None
+        if (elasticity := experiment.strategy.elasticity) is not None:
+            faults = () if experiment.scenario.real.emulate == "none" else experiment.faults
+            quorum = start_quorum(experiment.scenario, elasticity, faults, experiment.resumed)
+            self.views = Views(quorum, supervisor, self._clock)
+
+    @property
+    def leading(self) -> Sequence[int]:
+        """The ranks that end the steps together, ascending; the models of the first are the run's."""
+        if self.views is None:
+            return self._leaders
+        return sorted(self.views.quorum.state.members) or self._leaders
+
+    @property
+    def evals(self) -> list[dict[str, Any]]:
+        """The rows of all evaluations, in the order of their steps."""
+        return sorted(self._evals, key=lambda row: (row["step"], row["model"]))
+
+    async def warm_up(self) -> None:
+        """Wait until all ranks are ready; synchronous ranks pass a barrier after their single warm-up step."""
+        membership = self._membership
+        arrived: dict[int, int] = {}
+        ready: dict[Member, str] = {}
+        while len(ready) < len(membership.members):
+            said = await self._supervisor.next()
+            message = said.message if isinstance(said, Said) else None
+            if isinstance(message, messages.Ready):
+                ready[said.member] = message.arithmetic
+            elif isinstance(message, messages.Barrier):
+                arrived[said.member.rank] = message.step
+            else:
+                raise said.unexpected()
+            ended = [rank for rank, member in membership.workers.items() if member in ready]
+            if arrived and len(arrived) + len(ended) == len(membership.workers):
+                check_together(arrived, ended)
+                membership.send_all(membership.present, messages.Resume(arrived[0], go_on=False, pause=0.0))
+                arrived = {}
+        self._compare({member: text for member, text in ready.items() if member in membership.workers.values()})
+
+    def _compare(self, arithmetics: Mapping[Member, str]) -> None:
+        """Record ranks that round differently; raise `StrategyError` if the strategy needs identical bits."""
+        self._first_arithmetic = min(arithmetics.items(), key=lambda pair: pair[0].rank)
+        first, *others = sorted(arithmetics, key=lambda member: member.rank)
+        odd = next((member for member in others if arithmetics[member] != arithmetics[first]), None)
+        settings = self._experiment.scenario.real
+        self.is_exact = odd is None and (arithmetics[first].startswith("cpu") or settings.replicas == "exact")
+        if odd is None:
+            return
+        on_cpu = all(arithmetics[member].startswith("cpu") for member in (first, odd))
+        why = "different CPUs" if on_cpu else f"other devices or kernels ({odd.device} against {first.device})"
+        unlike = f"{odd.name} at {odd.place} rounds differently from {first.name} at {first.place}: {why}"
+        if self._strategy.is_bitwise:
+            raise StrategyError(f"{unlike}; this strategy needs the same bits from all, so that machines must be alike")
+        if settings.replicas == "exact":
+            raise StrategyError(f"{unlike}; use machines that are alike, or real.replicas: close")
+        self._is_mixed, self._are_unlike = can_adopt(self._experiment), True
+        rule = f", and adopt those of rank 0 every {settings.adopt_every} steps (real.adopt_every)" * self._is_mixed
+        self._membership.remarks.append(f"{unlike}; replicas of the parameters differ in their last digits{rule}")
+
+    def _compare_newcomer(self, member: Member, arithmetic: str) -> None:
+        """Record a replacement that rounds differently, if it holds a replica."""
+        if self.views is not None and self._first_arithmetic is not None and not self._are_unlike:
+            first, expected = self._first_arithmetic
+            if arithmetic != expected:
+                self._compare({first: expected, member: arithmetic})
+
+    def compare_replicas(self) -> None:
+        """Warn if replicas end with different parameters although their GPUs rounded alike in the warm-up."""
+        if self.is_exact or self._are_unlike:
+            return
+        replicas = set(self._strategy.replicas(self._experiment.world_size)).intersection(self.leading)
+        reports = [member.report for member in self._membership.present if member.rank in replicas]
+        if len({report.digest for report in reports if report is not None}) > 1:
+            self._membership.remarks.append(
+                "replicas of the parameters differ at the end, as GPU kernels may round differently from call to "
+                "call; real.replicas: exact asks for deterministic kernels"
+            )
+
+    async def run(self) -> None:
+        """Coordinate the training steps until all programs have ended."""
+        membership = self._membership
+        for member in membership.members:
+            member.stage = "training"
+        if self.views is not None:
+            membership.expendable = set(membership.workers)
+        elif self._strategy.survives_loss or (self._strategy.awaits_lost and self._supervisor.can_replace):
+            membership.expendable = set(membership.workers).difference(
+                self._leaders if self._experiment.is_led_by_servers else [0]
+            )
+        begin = self._hand_out()
+        membership.send_all(membership.present, messages.Start(begin, self._is_mixed))
+        self._clock.start(begin)
+        while any(self._is_awaited(member) for member in membership.present):
+            await self._handle(await self._supervisor.next())
+            await self._meet_if_all_are_there()
+        await self._supervisor.dismiss([member for member in membership.present if member.rank not in self._finished])
+        if self._strategy.is_lock_step:
+            self.time = max((time for rank, time in self._finished.items() if rank in self.leading), default=self.time)
+
+    async def _handle(self, event: Said | Left) -> None:
+        if isinstance(event, Said):
+            await self._hear(event)
+            return
+        membership, member, comeback = self._membership, event.member, Comeback(returns=False)
+        membership.send_all(membership.members, messages.Lost(member.rank, event.cause, member.incarnation))
+        self._arrived.pop(member.rank, None)
+        if member.rank not in self._finished:
+            comeback = self._supervisor.recover(event, is_needed=self._strategy.awaits_lost)
+        if self.views is not None:
+            self.views.lose(event, comeback)
+
+    def _is_awaited(self, member: Member) -> bool:
+        """Whether the run must wait for this rank; a restarted rank may rejoin after the servers have finished."""
+        if self.views is not None:
+            return member.rank in self.views.quorum.state.members and member.rank not in self._finished
+        is_late = member.incarnation > 1 and not member.progress.messages_received
+        return member.rank not in self._finished and not (is_late and self._finished.keys() >= set(self._leaders))
+
+    def _hand_out(self) -> float:
+        """Send each rank of a resumed run its saved state; return the training time at which the run resumes [s]."""
+        saved = self._experiment.resumed
+        if saved is None:
+            return 0.0
+        for member in self._membership.present:
+            if member.rank in saved.ranks:
+                for part in messages.parts("rank", run_checkpoints.dumps(saved.ranks[member.rank])):
+                    self._membership.send_all([member], part)
+        return float(max(rank["log"]["rows"][-1]["time"] for rank in saved.ranks.values()))
+
+    def fail(self) -> None:
+        """Record the time at which the run failed."""
+        self.time = max(self.time, self._clock())
+
+    async def _hear(self, said: Said) -> None:
+        rank, message = said.member.rank, said.message
+        if isinstance(message, messages.Finished):
+            self._finished[rank] = message.time
+            self._note_cuts(said.member, message.lost if self.views is None else {})
+        elif isinstance(message, messages.Ask) and self.views is not None:
+            self.views.hear(said.member, message)
+        elif isinstance(message, messages.Ready) and said.member.is_returning:
+            said.member.stage = "training"
+            self._compare_newcomer(said.member, message.arithmetic)
+            self._membership.send_all([said.member], messages.Start(self._clock()))
+        elif isinstance(message, messages.Barrier):
+            self._arrived[rank] = message
+            if message.is_reached:
+                others = [
+                    member
+                    for member in self._membership.present
+                    if member.rank in self._leaders and member is not said.member
+                ]
+                self._membership.send_all(others, messages.Stop())
+        elif isinstance(message, messages.Evaluated) and not (self._strategy.is_lock_step and message.step):
+            self.take(message)
+        else:
+            raise said.unexpected()
+
+    def _note_cuts(self, member: Member, lost: Mapping[int, str]) -> None:
+        """Warn about live ranks that lost their connection to each other while the run continued."""
+        for peer in (self._membership.workers[rank] for rank in lost):
+            pair = frozenset((member.rank, peer.rank))
+            if not peer.is_lost and pair not in self._cuts:
+                self._cuts.add(pair)
+                self._membership.remarks.append(
+                    f"{member.name} lost {peer.name}, and the run continued: {lost[peer.rank]}"
+                )
+
+    @property
+    def _at_barrier(self) -> list[Member]:
+        """The present ranks that meet at the step barrier."""
+        leading = set(self.leading)
+        return [member for member in self._membership.present if member.rank in leading]
+
+    async def _meet_if_all_are_there(self) -> None:
+        """Release the step barrier, to continue or to stop, once all leading ranks have reached it."""
+        leading = [member.rank for member in self._at_barrier]
+        ended = [rank for rank in leading if rank in self._finished]
+        if not self._arrived or len(self._arrived) + len(ended) < len(leading):
+            return
+        if self._strategy.is_lock_step:
+            check_together({rank: met.step for rank, met in self._arrived.items()}, ended)
+            await self._decide(
+                self._arrived[min(self._arrived)], max(barrier.time for barrier in self._arrived.values())
+            )
+        else:
+            for rank, barrier in self._arrived.items():
+                self._membership.send_all([self._membership.workers[rank]], messages.Resume(barrier.step, False, 0.0))
+        self._arrived = {}
+
+    async def _decide(self, met: messages.Barrier, now: float) -> None:
+        """Tell all ranks whether to continue after the barrier's step, or answer their `is_last` query."""
+        since, step = time.monotonic(), met.step
+        if met.is_asking:
+            self._asked = step, now
+            goes_on = not self._schedule.is_end(step, now, None)
+            self._membership.send_all(self._at_barrier, messages.Resume(step, goes_on, time.monotonic() - since))
+            return
+        self._clock.hold()
+        self.time = now
+        is_evaluated = self._schedule.is_evaluation(step)
+        score = await self._evaluate(step) if is_evaluated else None
+        asked, then = self._asked
+        go_on = not self._schedule.is_end(step, then if asked == step else now, score)
+        if not go_on and not is_evaluated:
+            await self._evaluate(step)
+        resume = messages.Resume(step, go_on, time.monotonic() - since)
+        self._membership.send_all(self._at_barrier, resume)
+        self._clock.release(resume.pause)
+        if self.views is not None and not go_on:
+            self.views.end()
+
+    async def _evaluate(self, step: int) -> float | None:
+        """Have the first rank evaluate its models; return `Schedule.score`."""
+        asked = None
+        while True:
+            if (first := self._membership.workers[self.leading[0]]) is not asked:  # again after its loss
+                self._membership.send_all([asked := first], messages.Evaluate(step))
+            event = await self._supervisor.next()
+            if isinstance(event, Said) and isinstance(event.message, messages.Evaluated):
+                self.take(event.message)
+                return self._schedule.score(event.message.rows)
+            if self.views is None:
+                raise event.unexpected()
+            await self._handle(event)
+
+    def take(self, evaluated: messages.Evaluated) -> None:
+        """Record an evaluation."""
+        start = {"time": self.time if evaluated.time is None else evaluated.time, "step": evaluated.step}
+        self._evals += [{**start, "model": model, **row} for model, row in enumerate(evaluated.rows)]

@@ -1,0 +1,116 @@
+"""The coordinator's part of a checkpoint: it chooses the steps, collects the ranks' states and writes them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Final
+
+from psgdsim.core import run_checkpoints
+from psgdsim.core.metrics.base import Best
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.trace import Journal
+from psgdsim.scenario.experiment import Experiment
+
+NOTICE: Final = 2.0
+"""How far ahead ranks are told of a checkpoint step, at their current speed [s]."""
+
+
+class Saver:
+    """Write a checkpoint once all ranks that share a step barrier have sent their state.
+
+    Args:
+        experiment: the experiment to run.
+        journal: writes the checkpoint.
+        evals: returns the rows of all evaluations until now.
+        leading: returns the ranks that end the steps together.
+    """
+
+    def __init__(
+        self,
+        experiment: Experiment,
+        journal: Journal | None,
+        evals: Callable[[], list[dict[str, Any]]],
+        leading: Callable[[], Sequence[int]],
+    ) -> None:
+        self._journal, self._evals = journal, evals
+        self._leading, self._is_elastic = leading, experiment.strategy.elasticity is not None
+        self._arrived: dict[int, dict[int, Any]] = {}
+        self._last: RunState | None = None
+        self._seconds = experiment.task.schedule.checkpoint_seconds
+        self._asked_at, self._asked_step = time.monotonic(), 0
+        self._saving: set[asyncio.Task[None]] = set()
+        self._best_lock = asyncio.Lock()
+
+    def take(self, rank: int, data: bytes) -> None:
+        """Accept a rank's state after a step.
+
+        Raises:
+            CheckpointError: the data is corrupt.
+        """
+        kept = run_checkpoints.loads(f"rank {rank}", data)
+        self._arrived.setdefault(kept["step"], {})[rank] = kept
+        self.save_complete()
+
+    def save_complete(self) -> None:
+        """Write the latest checkpoint that lacks no rank, if any; the loss of a worker may complete one, too."""
+        step = max(filter(self._is_complete, self._arrived), default=None)
+        if step is not None and self._journal is not None:
+            self._last = RunState(step, self._arrived.pop(step), self._evals_until(step))
+            # A rank that was told too late about an earlier checkpoint step will never send that state.
+            self._arrived = {later: ranks for later, ranks in self._arrived.items() if later > step}
+            self._start(asyncio.to_thread(self._journal.save, self._last))
+
+    def _is_complete(self, step: int) -> bool:
+        ranks, expected = self._arrived[step], set(self._leading())
+        if self._is_elastic:  # a state begins with the members of its step, and others may have joined since
+            expected &= set(next(iter(ranks.values()))["state"][0])
+        return expected <= ranks.keys()
+
+    def take_best(self, data: bytes) -> None:
+        """Accept the best model that the first leading rank has evaluated.
+
+        Raises:
+            CheckpointError: the data is corrupt.
+        """
+        best, params = run_checkpoints.loads("the best model", data)
+        if self._journal is not None:
+            self._start(self._keep_best(self._journal, Best(*best), params))
+
+    async def _keep_best(self, journal: Journal, best: Best, params: Any) -> None:
+        async with self._best_lock:
+            await asyncio.to_thread(journal.keep_best, best, params)
+
+    def _start(self, saving: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(saving)
+        self._saving.add(task)
+        task.add_done_callback(self._saving.discard)
+
+    def _evals_until(self, step: int) -> list[dict[str, Any]]:
+        return [row for row in self._evals() if row["step"] <= step]
+
+    def ask(self, step: int, now: float) -> int | None:
+        """Return the step after which all ranks should send their state, if a checkpoint is due.
+
+        Args:
+            step: the last step that the leading rank reported.
+            now: a monotonic time [s].
+        """
+        seconds = self._seconds
+        if seconds is None or now - self._asked_at < seconds:
+            return None
+        pace = (step - self._asked_step) / (now - self._asked_at)
+        self._asked_at, self._asked_step = now, step
+        return step + 2 + math.ceil(NOTICE * pace)
+
+    async def finish(self) -> None:
+        """Wait until all checkpoints are on disk, including evaluations that arrived late."""
+        self.save_complete()
+        await asyncio.gather(*self._saving)
+        if self._last is None or self._journal is None:
+            return
+        evals = self._evals_until(self._last.step)
+        if len(evals) > len(self._last.evals):
+            await asyncio.to_thread(self._journal.save, self._last._replace(evals=evals))

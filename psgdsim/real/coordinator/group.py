@@ -1,0 +1,85 @@
+"""The process group of a run: membership, launching, rendezvous and failure handling, from start to shutdown."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from psgdsim.base.log import logger
+from psgdsim.real.control import messages
+from psgdsim.real.control.peering import listen_within
+from psgdsim.real.coordinator.launching import Commands, ProcessManager
+from psgdsim.real.coordinator.members import Member
+from psgdsim.real.coordinator.membership import Layout, Membership
+from psgdsim.real.coordinator.proxy import Proxies, ProxyNotices
+from psgdsim.real.coordinator.rendezvous import Rendezvous
+from psgdsim.real.coordinator.supervisor import Supervisor
+from psgdsim.real.launchers import launch
+from psgdsim.real.net.tcp import Listener, is_loopback
+
+
+class ProcessGroup:
+    """Builds the parts that manage the processes of a run, and starts and stops them in order.
+
+    Args:
+        layout: the processes that the run needs.
+        token: the secret that every process must know.
+        output: a folder for one file of output per rank.
+        on_heartbeat: called with the sender of each heartbeat.
+
+    Attributes:
+        membership: the processes that have joined.
+        processes: the processes that the coordinator has started.
+        supervisor: handles their failures.
+    """
+
+    def __init__(
+        self, layout: Layout, *, token: str, output: Path | None = None, on_heartbeat: Callable[[Member], None]
+    ) -> None:
+        self._layout, self._token = layout, token
+        self.membership = Membership(layout)
+        self.processes = ProcessManager(layout, self.membership.events, token, output)
+        notices = ProxyNotices(self.membership)
+        self._proxies = Proxies(notices.send, notices.warn)
+        self.supervisor = self._make_supervisor(on_heartbeat)
+        self._rendezvous = Rendezvous(self.membership, self._proxies)
+        self._listener: Listener | None = None
+
+    def _make_supervisor(self, on_heartbeat: Callable[[Member], None]) -> Supervisor:
+        return Supervisor(self.membership, self.processes, self._proxies, on_heartbeat)
+
+    async def start(self, commands: Commands) -> None:
+        """Listen, start the processes or invite them, and wait until all have joined."""
+        layout, host = self._layout, await self._choose_host()
+        self._listener = listener = self._listen(host)
+        listener.serve(self._token.encode(), self._rendezvous.admit)
+        self.processes.start(commands, host, listener.port)
+        if not layout.is_launched:
+            logger.info(launch.invitation(layout.world_size, host, listener.port, layout.num_servers))
+            if listener.is_local and not is_loopback(host):
+                logger.info(
+                    f"real.host: {host} stands for an address that only this machine reaches; 0.0.0.0 is for all"
+                )
+        await self._rendezvous.wait(self.processes, self.supervisor)
+
+    async def _choose_host(self) -> str:
+        return await self.processes.choose_host()
+
+    def _listen(self, host: str) -> Listener:
+        return listen_within(host, self._layout.settings.ports, level=self._layout.log_level)
+
+    async def stop(self, *, timeout: float) -> None:
+        """End all processes, close all connections and stop listening.
+
+        Args:
+            timeout: how long the processes may take to exit on their own [s].
+        """
+        membership = self.membership
+        membership.send_all(membership.members, messages.Shutdown())
+        if self._listener is not None:
+            await self._listener.close()
+        await self._proxies.close()
+        await self.processes.stop(
+            [rank for rank, member in membership.workers.items() if member.is_gone], timeout=timeout
+        )
+        await self._rendezvous.close()

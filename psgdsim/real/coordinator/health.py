@@ -1,0 +1,84 @@
+"""The live status of a real run, derived from the heartbeats of its ranks."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from statistics import fmean, median
+from typing import Any, Final
+
+from psgdsim.core.membership import view
+from psgdsim.real.control.messages import Heartbeat
+from psgdsim.real.coordinator.barriers import Training
+from psgdsim.real.coordinator.members import Member
+from psgdsim.real.coordinator.membership import Membership
+
+SLOW: Final = 1.5
+"""A rank is a straggler if its compute time per step exceeds the median of the others by this factor."""
+
+NUM_RECENT: Final = 20
+"""The number of recent steps over which a rank's speed is averaged."""
+
+
+class Findings:
+    """The coordinator's results so far (see `trace.Findings`).
+
+    Args:
+        membership: the run's processes.
+        training: the training loop.
+    """
+
+    def __init__(self, membership: Membership, training: Training) -> None:
+        self._membership, self._training = membership, training
+        self._num_told: dict[int, int] = {}  # the number of rows already returned, by rank
+
+    @property
+    def sent_nbytes(self) -> int:
+        """The total sent by all ranks [byte]."""
+        return sum(member.progress.nbytes for member in self._membership.workers.values())
+
+    def state(self) -> dict[str, Any]:
+        """Return the run's progress."""
+        leader = self._membership.workers.get(self._training.leading[0])
+        at = Heartbeat() if leader is None else leader.progress
+        ranks = sorted(self._membership.workers.items())
+        return {
+            "steps": at.step,
+            "time_s": at.time,
+            "bytes": {"total": self.sent_nbytes},
+            "machines": [member.place for _, member in ranks],
+            "trouble": dict(self._troubles(dict(ranks), time.monotonic())),
+        }
+
+    def _troubles(self, ranks: Mapping[int, Member], now: float) -> Iterator[tuple[str, str]]:
+        """Yield each rank that is lost, silent or slow, with a description."""
+        silent = view(self._membership.state, now).silent
+        seconds = {rank: computing_time(member.rows) for rank, member in ranks.items() if not member.is_server}
+        for rank, member in ranks.items():
+            others = median(value for other, value in seconds.items() if other != rank) if len(seconds) > 1 else 0.0
+            if member.is_lost:
+                yield str(rank), "lost"
+            elif rank in silent:
+                yield str(rank), f"silent for {silent[rank]:.0f} s"
+            elif others and seconds.get(rank, 0.0) > SLOW * others:
+                yield str(rank), f"{seconds[rank] / others:.1f} times slower"
+
+    def evals(self) -> Sequence[dict[str, Any]]:
+        """Return the rows of all evaluations."""
+        return self._training.evals
+
+    def num_rows(self) -> int:
+        """Return the number of step rows received since the last call of `rows`."""
+        return sum(len(member.rows) for member in self._membership.workers.values()) - sum(self._num_told.values())
+
+    def rows(self, every: int) -> Iterator[dict[str, Any]]:
+        """Return the step rows received since the last call."""
+        for rank, member in self._membership.workers.items():
+            new = member.rows[self._num_told.get(rank, 0) :]
+            self._num_told[rank] = len(member.rows)
+            yield from (row for row in new if not row["step"] % every)
+
+
+def computing_time(rows: Sequence[Mapping[str, Any]]) -> float:
+    """Return a rank's mean compute time over its recent steps [s]; 0 if unknown."""
+    return fmean(row["compute_s"] + row["encode_s"] for row in rows[-NUM_RECENT:]) if rows else 0.0

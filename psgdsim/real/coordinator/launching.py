@@ -1,0 +1,160 @@
+"""Starting, restarting and stopping the processes of a run, on this machine or on those of a hosts file."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+
+from psgdsim.base.log import logger
+from psgdsim.real.coordinator.members import Event, Exited, Launched
+from psgdsim.real.coordinator.membership import Layout
+from psgdsim.real.launchers import launch
+from psgdsim.real.launchers.devices import environments
+from psgdsim.real.launchers.launch import Child, Launcher
+from psgdsim.real.launchers.ssh import Machine, is_this_machine
+from psgdsim.real.net.connection import cancel
+from psgdsim.real.net.tasks import gather
+from psgdsim.real.net.tcp import address_here, format_address, is_loopback, is_unspecified
+from psgdsim.scenario.hosts import Host
+
+Commands = tuple[Sequence[str], Sequence[str]]
+"""The commands that start a worker and the relay; the coordinator's address is appended."""
+
+
+class ProcessManager:
+    """The processes that the coordinator starts.
+
+    Args:
+        layout: the processes that the run needs.
+        events: receives `Launched` and `Exited`.
+        token: the secret that every process must know.
+        output: a folder for one file of output per rank.
+
+    Attributes:
+        children: all processes started so far, including those that have ended.
+        variables: returns extra environment variables for a process of this machine, given its number.
+    """
+
+    def __init__(self, layout: Layout, events: asyncio.Queue[Event], token: str, output: Path | None) -> None:
+        self.children: list[Child] = []
+        self.variables: Callable[[int], dict[str, str]] = lambda _: {}
+        self._layout, self._events, self._token, self._output = layout, events, token, output
+        self._places = {place.name: place for place in layout.placement}
+        self._local_places: set[str] = set()
+        self._machines: list[Machine] = []
+        self._launcher = Launcher(token, self._write_output, self._report_exit)
+        self._commands: Commands = (), ()
+        self._host, self._port = "", 0
+        self._launching: asyncio.Task[None] | None = None
+        self._restarting: set[asyncio.Task[None]] = set()
+        self._restart_lock = asyncio.Lock()
+
+    async def choose_host(self) -> str:
+        """Return the address to listen on: all addresses if ranks start elsewhere, unless the scenario names one."""
+        found = await gather([asyncio.to_thread(is_this_machine, place) for place in self._places.values()])
+        self._local_places = {name for name, is_local in zip(self._places, found, strict=True) if is_local}
+        if is_loopback(self._layout.settings.host) and not all(found):
+            return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - joining requires the token
+        return self._layout.settings.host
+
+    def start(self, commands: Commands, host: str, port: int) -> None:
+        """Start all processes in the background, so that a signal or a failure can interrupt it.
+
+        Args:
+            commands: how to start a worker and the relay.
+            host: the address that the coordinator listens on.
+            port: its port.
+        """
+        self._commands, self._host, self._port = commands, host, port
+        for place in self._places.values():
+            self._start_at(place, self._ranks_at(place))
+        self._launching = asyncio.create_task(self._start_all_here())
+
+    async def wait_until_started(self) -> None:
+        """Wait until the processes of this machine are started; raise the error that prevented it, if any."""
+        assert self._launching is not None
+        await self._launching
+
+    def restart(self, rank: int) -> None:
+        """Start a new process for a rank in the background."""
+        self._restarting.add(asyncio.create_task(self._start_again(rank)))
+
+    def kill(self, number: int, signum: int = signal.SIGKILL) -> None:
+        """Signal the processes of a rank; by default with SIGKILL, because they may be frozen."""
+        for child in self.children:
+            if child.number == number:
+                child.send_signal(signum)
+
+    async def stop(self, unresponsive: Iterable[int], *, timeout: float) -> None:
+        """End all processes.
+
+        Args:
+            unresponsive: the ranks to kill at once.
+            timeout: how long the others may take to exit on their own [s].
+        """
+        if self._launching is not None:
+            await cancel(self._launching, *self._restarting)
+        for rank in unresponsive:
+            self.kill(rank)
+        await launch.stop(self.children, patience=timeout)
+        self._launcher.close()
+        await gather([machine.close() for machine in self._machines])
+
+    async def _start_all_here(self) -> None:
+        layout, (worker, relay) = self._layout, self._commands
+        try:
+            for rank, devices in enumerate(environments([], layout.num_ranks if layout.is_launched_here else 0)):
+                await self._start_here(rank, worker, devices)
+            if layout.has_relay:
+                await self._start_here(layout.num_ranks, relay, {})
+        finally:
+            self._events.put_nowait(Launched())
+
+    async def _start_again(self, rank: int) -> None:
+        if self._layout.placement:
+            self._start_at(self._layout.placement[rank], [rank])
+            return
+        async with self._restart_lock:
+            await self._start_here(rank, self._commands[0], environments([], self._layout.num_ranks)[rank])
+
+    async def _start_here(self, number: int, command: Sequence[str], devices: dict[str, str]) -> None:
+        command, variables = [*command, self._address()], {**devices, **self.variables(number)}
+        self.children.append(await self._launcher.start(number, self._layout.name(number), command, variables))
+
+    def _start_at(self, place: Host, ranks: Sequence[int]) -> None:
+        machine = Machine(
+            place,
+            ranks,
+            self._ranks_at(place),
+            self._commands[0][1:],
+            is_here=place.name in self._local_places,
+            token=self._token,
+            ports=self._layout.settings.ports,
+            address=self._address,
+            is_again=any(ranks[0] in machine.forks for machine in self._machines),
+        )
+        self._machines.append(machine)
+        for rank, fork in machine.forks.items():
+            self.children.append(Child(rank, self._layout.name(rank), fork, self._write_output, self._report_exit))
+
+    def _ranks_at(self, place: Host) -> list[int]:
+        return [rank for rank, other in enumerate(self._layout.placement) if other.name == place.name]
+
+    def _address(self, caller: str = "") -> str:
+        """Return the coordinator's address, for a machine that sees this one as `caller`."""
+        return format_address(caller if caller and is_unspecified(self._host) else address_here(self._host), self._port)
+
+    def _write_output(self, child: Child, text: str) -> None:
+        logger.log(self._layout.log_level, f"[{child.name}] {text}")
+        if self._output is not None and child.number < self._layout.num_ranks:
+            with contextlib.suppress(OSError):  # a full disk, which the log reports
+                self._output.mkdir(exist_ok=True)
+                with (self._output / f"rank_{child.number}.txt").open("a", encoding="utf-8") as file:
+                    file.write(f"{text}\n")
+
+    def _report_exit(self, child: Child) -> None:
+        self._events.put_nowait(Exited(child))

@@ -1,0 +1,248 @@
+"""The coordinator's side of the control channels: a record of each process, and one queue of all events."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from psgdsim._version import __version__
+from psgdsim.base.errors import ProtocolError, RankFailed
+from psgdsim.core import wire
+from psgdsim.core.trace import RankReport
+from psgdsim.real.control import messages
+from psgdsim.real.control.channel import Channel
+from psgdsim.real.control.messages import Address
+from psgdsim.real.launchers.launch import Child
+from psgdsim.real.net.connection import ConnectionEnded
+from psgdsim.real.net.handshake import Role
+
+HELLO_TIMEOUT = 5.0
+MAX_REPORT_NBYTES = 2**32
+
+
+def name_of(rank: int, *, is_server: bool, host: str = "") -> str:
+    """Return a rank's name for messages, including its host if that is remote."""
+    return f"rank {rank}{' (server)' * is_server}{f' on {host}' if host else ''}"
+
+
+@dataclass(eq=False)
+class Member:
+    """The coordinator's record of one process.
+
+    Args:
+        role: worker or relay.
+        rank: its rank, or the number after the last for the relay.
+        channel: its control channel.
+        address: where it listens for frames.
+        place: where it runs, for messages.
+        host: the name of its machine, if there are several.
+        is_server: whether it is a server.
+        has_models: whether it holds the run's final models.
+
+    Attributes:
+        stage: its current stage, for messages.
+        device: the device that it computes on, once it is ready.
+        progress: its last heartbeat.
+        last_heartbeat: when that arrived, or the process joined, by the monotonic clock [s].
+        rows: the step rows received with its heartbeats.
+        report: its final report.
+        models: the final models, if it has them.
+        is_gone: whether its channel has ended.
+        is_lost: whether it is gone and the run continues without it.
+        incarnation: 1 for the first process with this rank, and one more for each restart.
+        num_before: the number of rows that came from earlier incarnations.
+        nbytes_before: the total sent by earlier incarnations [byte].
+        keep: receives the rank's serialized state for a checkpoint.
+        keep_best: receives its best model so far, serialized.
+        record: receives the next chunk of its replay record.
+    """
+
+    role: Role
+    rank: int
+    channel: Channel
+    address: Address
+    place: str = ""
+    host: str = ""
+    is_server: bool = False
+    has_models: bool = False
+    stage: str = "start-up"
+    device: str = ""
+    progress: messages.Heartbeat = field(default_factory=messages.Heartbeat)
+    last_heartbeat: float = field(default_factory=time.monotonic)
+    rows: list[dict[str, Any]] = field(default_factory=list)
+    report: RankReport | None = None
+    models: list[Any] | None = None
+    is_gone: bool = False
+    is_lost: bool = False
+    incarnation: int = 1
+    num_before: int = 0
+    nbytes_before: int = 0
+    keep: Callable[[int, bytes], None] = lambda _rank, _data: None
+    keep_best: Callable[[bytes], None] = lambda _data: None
+    record: Callable[[bytes], None] = lambda _data: None
+
+    def __post_init__(self) -> None:
+        self._parts: dict[str, bytearray] = {}
+
+    @property
+    def name(self) -> str:
+        """Its name in messages."""
+        return "the relay" if self.role == Role.RELAY else name_of(self.rank, is_server=self.is_server, host=self.host)
+
+    @property
+    def where(self) -> str:
+        """Its stage and last step, for messages."""
+        return f"{self.stage}, after step {self.progress.step}" if self.progress.step else self.stage
+
+    @property
+    def is_reported(self) -> bool:
+        """Whether it has nothing more to report."""
+        return self.report is not None and (self.models is not None or not self.has_models)
+
+    @property
+    def is_returning(self) -> bool:
+        """Whether it has replaced a lost process and is not training yet."""
+        return self.incarnation > 1 and self.stage != "training"
+
+    @property
+    def lost_rows(self) -> list[dict[str, Any]]:
+        """The rows that no report has."""
+        return self.rows if self.report is None else self.rows[: self.num_before]
+
+    @property
+    def lost_nbytes(self) -> int:
+        """The amount sent in completed steps that no report counts [byte]."""
+        has_rows = self.report is None and len(self.rows) > self.num_before
+        return self.nbytes_before + (int(self.rows[-1]["bytes"]) if has_rows else 0)
+
+    def follow(self, former: Member) -> None:
+        """Replace a lost process, and inherit its rows and byte count."""
+        self.incarnation, self.rows, self.num_before = former.incarnation + 1, former.rows, len(former.rows)
+        self.nbytes_before, self.device = former.lost_nbytes, former.device
+
+    def take_part(self, part: messages.Part) -> None:
+        """Accept one chunk of its report.
+
+        Raises:
+            ProtocolError: the report is too large or malformed.
+        """
+        data = self._parts.setdefault(part.kind, bytearray())
+        data += part.data
+        if len(data) > MAX_REPORT_NBYTES:
+            raise ProtocolError(f"a report of more than {MAX_REPORT_NBYTES} bytes")
+        if not part.is_last:
+            return
+        del self._parts[part.kind]
+        if part.kind == "rank":
+            self.keep(self.rank, bytes(data))
+            return
+        if part.kind == "best":
+            self.keep_best(bytes(data))
+            return
+        if part.kind == "models":
+            self.models = wire.unpack_frame(data)[1]
+            return
+        try:
+            self.report = msgspec.msgpack.decode(data, type=RankReport)
+        except (msgspec.MsgspecError, RecursionError) as error:
+            raise ProtocolError(f"its report: {error}") from None
+
+
+@dataclass(frozen=True)
+class Joined:
+    """A process has said hello."""
+
+    member: Member
+
+
+@dataclass(frozen=True)
+class Said:
+    """A process has sent a message."""
+
+    member: Member
+    message: messages.Message
+
+    def unexpected(self) -> RankFailed:
+        """Return the error for receiving this message out of order."""
+        cause = f"it said {type(self.message).__name__} out of order"
+        return RankFailed(self.member.name, self.member.where, cause)
+
+
+@dataclass(frozen=True)
+class Left:
+    """A process's control channel has closed or failed."""
+
+    member: Member
+    cause: str
+
+    def unexpected(self) -> RankFailed:
+        """Return the error for this loss in a run that needs every rank."""
+        return RankFailed(self.member.name, self.member.where, self.cause)
+
+
+@dataclass(frozen=True)
+class Exited:
+    """A process on this machine has ended."""
+
+    child: Child
+
+
+@dataclass(frozen=True)
+class Signalled:
+    """This process has received a termination signal."""
+
+    signum: int
+
+
+@dataclass(frozen=True)
+class Launched:
+    """All processes of this machine have been started, or one of them cannot be."""
+
+
+Event = Joined | Said | Left | Exited | Signalled | Launched
+
+
+async def greet(channel: Channel) -> messages.Hello:
+    """Return a new process's hello.
+
+    Raises:
+        ProtocolError: it sent another message, timed out, or runs a different version.
+    """
+    try:
+        async with asyncio.timeout(HELLO_TIMEOUT):
+            message = await channel.receive()
+    except (TimeoutError, ConnectionEnded):
+        raise ProtocolError("it did not say hello") from None
+    if not isinstance(message, messages.Hello):
+        raise ProtocolError(f"it said {type(message).__name__} before hello")
+    if message.version != __version__:
+        versions = f"the coordinator has psgdsim {__version__}, the worker {message.version}"
+        raise ProtocolError(f"{versions}; install the same on both")
+    return message
+
+
+async def listen(member: Member, events: asyncio.Queue[Event]) -> None:
+    """Queue every message from a process, and a `Left` event when its channel ends."""
+    try:
+        while True:
+            message = await member.channel.receive()
+            if isinstance(message, messages.Heartbeat):
+                member.progress, member.last_heartbeat = message, time.monotonic()
+                member.rows += message.rows
+            if isinstance(message, messages.Ready):
+                member.device = message.device
+            if isinstance(message, messages.Part) and message.kind in ("rank", "best"):
+                member.take_part(message)
+                continue
+            if isinstance(message, messages.Part) and message.kind == "record":
+                member.record(message.data)
+                continue
+            events.put_nowait(Said(member, message))
+    except (ConnectionEnded, ProtocolError) as error:
+        member.is_gone = True
+        events.put_nowait(Left(member, str(error)))

@@ -1,0 +1,161 @@
+"""The coordinator's record of the processes of a run; `psgdsim.core.membership` makes the decisions."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+
+from psgdsim.core import membership
+from psgdsim.real.control import messages
+from psgdsim.real.coordinator.members import Event, Left, Member, name_of
+from psgdsim.scenario.hosts import Host
+from psgdsim.scenario.schema import RealMode
+
+
+@dataclass(frozen=True)
+class Layout:
+    """The processes that a run needs, and where they run.
+
+    Attributes:
+        world_size: the number of workers.
+        settings: where to listen, and whether to start the processes.
+        num_servers: the number of servers.
+        leader: the rank whose models are the result of the run.
+        has_relay: whether there is a relay; its number is `num_ranks`.
+        placement: the machine of each rank, if there is a hosts file.
+    """
+
+    world_size: int
+    settings: RealMode
+    num_servers: int = 0
+    leader: int = 0
+    has_relay: bool = False
+    placement: Sequence[Host] = ()
+
+    @property
+    def num_ranks(self) -> int:
+        """The number of workers and servers."""
+        return self.world_size + self.num_servers
+
+    @property
+    def is_launched(self) -> bool:
+        """Whether the coordinator starts the ranks, here or on other machines."""
+        return self.settings.processes == "local" or bool(self.placement)
+
+    @property
+    def is_launched_here(self) -> bool:
+        """Whether the coordinator starts the ranks on its own machine, without a hosts file."""
+        return self.is_launched and not self.placement
+
+    @property
+    def log_level(self) -> int:
+        """The level for the ranks' output and connection problems: on other machines, the user cannot see them."""
+        return logging.INFO if self.placement else logging.DEBUG
+
+    def name(self, number: int) -> str:
+        """Return the name of a process in messages."""
+        if number == self.num_ranks:
+            return "the relay"
+        host = self.placement[number].name if self.placement else ""
+        return name_of(number, is_server=number >= self.world_size, host=host)
+
+
+class Membership:
+    """The processes that have joined a run, and the queue of their events.
+
+    Args:
+        layout: the processes that the run needs.
+
+    Attributes:
+        layout: as given.
+        workers: the workers and servers that have joined, by rank.
+        relay: the relay, once it has joined.
+        events: all events of the run, in order.
+        expendable: the ranks whose loss does not end the run.
+        awaited: the losses of the ranks that the run waits for.
+        num_restarts: the restarts that count towards `real.restarts`.
+        remarks: warnings for the summary of the run.
+        on_join: called with each new member before its first message is read.
+        on_return: called with a member that replaces a lost one; None while no rank may be replaced.
+        on_send: called with each message of `send_all`.
+    """
+
+    def __init__(self, layout: Layout) -> None:
+        self.layout = layout
+        self.workers: dict[int, Member] = {}
+        self.relay: Member | None = None
+        self.events: asyncio.Queue[Event] = asyncio.Queue()
+        self.expendable: Collection[int] = ()
+        self.awaited: dict[int, Left] = {}
+        self.num_restarts = 0
+        self.remarks: list[str] = []
+        self.on_join: Callable[[Member], None] = lambda _: None
+        self.on_return: Callable[[Member], None] | None = None
+        self.on_send: Callable[[messages.Message], None] = lambda _: None
+        self._waiting_since = 0.0
+        self._join_timeout: float | None = None
+
+    @property
+    def present(self) -> list[Member]:
+        """The workers and servers that have joined and are not lost."""
+        return [member for member in self.workers.values() if not member.is_lost]
+
+    @property
+    def members(self) -> list[Member]:
+        """The present ranks and the relay."""
+        return [*self.present, *([] if self.relay is None else [self.relay])]
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the run waits for a rank, or one is about to rejoin."""
+        return bool(self.awaited) or any(member.is_returning for member in self.present)
+
+    @property
+    def state(self) -> membership.State:
+        """A snapshot for the functions of `psgdsim.core.membership`."""
+        layout = self.layout
+        joined = [*self.workers.values(), *([] if self.relay is None else [self.relay])]
+        return membership.State(
+            size=layout.num_ranks + layout.has_relay,
+            last_heartbeat={member.rank: member.last_heartbeat for member in joined},
+            lost={member.rank for member in joined if member.is_lost},
+            awaited=tuple(self.awaited),
+            expendable=self.expendable,
+            allows_rejoin=self.on_return is not None,
+            restarts_left=layout.settings.restarts - self.num_restarts if layout.is_launched else None,
+            waiting_since=self._waiting_since,
+            join_timeout=self._join_timeout,
+        )
+
+    def view(self) -> membership.View:
+        """Return the membership at this moment."""
+        return membership.view(self.state, asyncio.get_running_loop().time())
+
+    def expect_join(self, timeout: float) -> None:
+        """Give the next missing or awaited process `timeout` seconds from now to join."""
+        self._waiting_since, self._join_timeout = asyncio.get_running_loop().time(), timeout
+
+    def wait_for_replacement(self, left: Left) -> None:
+        """Record that the run waits until a lost rank has rejoined."""
+        self.awaited[left.member.rank] = left
+        self.expect_join(self.layout.settings.join_timeout)
+
+    async def next_event(self) -> Event | None:
+        """Return the next event; None if a missing or awaited process has not joined in time."""
+        while self.events.empty():
+            view = self.view()
+            if view.is_timed_out:
+                return None
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(view.deadline):
+                    return await self.events.get()
+        return self.events.get_nowait()
+
+    def send_all(self, receivers: Iterable[Member], message: messages.Message) -> None:
+        """Send a message without waiting; a broken connection shows up as a `Left` event."""
+        for member in list(receivers):
+            member.channel.post(message)
+        self.on_send(message)

@@ -1,0 +1,101 @@
+"""Proxy connections: the coordinator forwards traffic between processes that cannot reach each other."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from psgdsim.real.control import messages
+from psgdsim.real.coordinator.membership import Membership
+from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
+
+CHUNK_NBYTES = 2**18
+
+
+class Proxies:
+    """The proxied connections of one run.
+
+    Args:
+        send: sends a message to a process, given its number (see `peering.Links`).
+        on_proxy: called with each pair that needs a proxy, and the reason.
+    """
+
+    def __init__(self, send: Callable[[int, messages.Reach], None], on_proxy: Callable[[int, int, str], None]) -> None:
+        self._send, self._on_proxy = send, on_proxy
+        self._refused: dict[frozenset[int], str] = {}
+        self._ends: dict[int, list[Connection]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def hear(self, number: int, unreached: messages.Unreached) -> None:
+        """Ask the unreachable peer to connect in the other direction; if that has failed too, proxy the pair."""
+        peer, pair = unreached.peer, frozenset((number, unreached.peer))
+        if pair not in self._refused:
+            self._refused[pair] = unreached.cause
+            self._send(peer, messages.Reach(number))
+            return
+        proxy_id = len(self._ends) + 1
+        self._ends[proxy_id] = []
+        self._on_proxy(min(pair), max(pair), f"{self._refused[pair]}; {unreached.cause}")
+        self._send(peer, messages.Reach(number, proxy_id))
+        self._send(number, messages.Reach(peer, proxy_id))
+
+    def forget(self, number: int) -> None:
+        """Forget the failed connections of a lost process: they say nothing about the next one."""
+        self._refused = {pair: cause for pair, cause in self._refused.items() if number not in pair}
+
+    async def admit(self, connection: Connection, proxy_id: int) -> None:
+        """Accept one end of a proxied connection; start forwarding once both ends have connected."""
+        ends = self._ends.get(proxy_id, [])
+        if proxy_id not in self._ends or len(ends) == 2:
+            await connection.close()
+            return
+        ends.append(connection)
+        if len(ends) == 2:
+            for src, dst in (ends, reversed(ends)):
+                self._tasks.add(asyncio.create_task(_pass_on(src, dst)))
+
+    async def close(self) -> None:
+        """Close all proxied connections."""
+        await cancel(*self._tasks)
+        for ends in self._ends.values():
+            for connection in ends:
+                await connection.close()
+
+
+class ProxyNotices:
+    """The callbacks of `Proxies` in a run.
+
+    Args:
+        membership: the processes that have joined.
+    """
+
+    def __init__(self, membership: Membership) -> None:
+        self._membership, self._num_pairs = membership, 0
+
+    def send(self, number: int, message: messages.Reach) -> None:
+        """Ask a process to connect to the current incarnation of a peer."""
+        members = self._membership.members
+        message.incarnation = next((member.incarnation for member in members if member.rank == message.peer), 1)
+        self._membership.send_all([member for member in members if member.rank == number], message)
+
+    def warn(self, one: int, other: int, causes: str) -> None:
+        """Add a warning about a proxied pair; only the first pair is named."""
+        membership = self._membership
+        names = {member.rank: member.name for member in membership.members}
+        self._num_pairs += 1
+        if self._num_pairs == 1:
+            membership.remarks.append(
+                f"{names[one]} and {names[other]} cannot reach each other, so that what they send takes the way "
+                f"through the coordinator, and longer: {causes}"
+            )
+        elif self._num_pairs == 2:
+            membership.remarks.append("the same is true of other ranks: psgdsim doctor --hosts FILE names all machines")
+
+
+async def _pass_on(src: Connection, dst: Connection) -> None:
+    buffer = memoryview(bytearray(CHUNK_NBYTES))
+    try:
+        while True:
+            await dst.write([buffer[: await src.read_into(buffer)]], "control")
+    except ConnectionEnded as error:
+        dst.abort(str(error))

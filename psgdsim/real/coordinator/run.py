@@ -1,0 +1,310 @@
+"""Run an experiment in real mode: rendezvous, warm-up, training and the collection of reports."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import os
+import secrets
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.errors import ProtocolError, PsgdsimError, ScenarioError
+from psgdsim.base.processes import module_command
+from psgdsim.base.signals import signals_to
+from psgdsim.core.trace import Journal, Outcome, Progress
+from psgdsim.real.control import messages
+from psgdsim.real.coordinator.barriers import Training
+from psgdsim.real.coordinator.checkpoints import Saver
+from psgdsim.real.coordinator.group import ProcessGroup
+from psgdsim.real.coordinator.health import Findings
+from psgdsim.real.coordinator.launching import Commands
+from psgdsim.real.coordinator.members import Member, Signalled
+from psgdsim.real.coordinator.membership import Layout
+from psgdsim.real.coordinator.results import Collector
+from psgdsim.real.coordinator.stall import StallDetector
+from psgdsim.real.launchers import launch
+from psgdsim.real.net import tls
+from psgdsim.real.net.interfaces import address_of
+from psgdsim.real.net.tcp import is_loopback
+from psgdsim.real.record_format import RecordFile
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.hosts import Host, Hosts
+from psgdsim.scenario.placement import place
+from psgdsim.scenario.schema import RealMode
+
+MAX_FRAME: Final = 2**30
+"""The largest frame that a process accepts unless told otherwise [byte]."""
+
+
+def run_real(
+    experiment: Experiment,
+    scenario_text: str,
+    *,
+    progress: Progress | None = None,
+    journal: Journal | None = None,
+    hosts: Hosts | None = None,
+    output: Path | None = None,
+    commands: Commands | None = None,
+    max_frame: int = MAX_FRAME,
+    make_group: Callable[..., ProcessGroup] = ProcessGroup,
+) -> Outcome:
+    """Run an experiment as processes that talk TCP.
+
+    Args:
+        experiment: the experiment to run.
+        scenario_text: the scenario it was built from; every worker rebuilds it.
+        progress: called with the progress of the first leading rank.
+        journal: records the run's stages, and periodically writes partial results.
+        hosts: the machines on which to start the ranks, if not this one.
+        output: a folder for a file with the output of each rank that prints anything.
+        commands: how to start a worker and the relay, if not as `psgdsim worker` and `psgdsim relay`.
+        max_frame: the largest frame that a process accepts [byte].
+        make_group: replaces `ProcessGroup`, as in an emulated run.
+
+    Returns:
+        The outcome. After a failure, `error` is set and the other fields hold the partial results.
+
+    Raises:
+        ScenarioError: the address is open to the network, without a token or certificates, or the hosts do not fit.
+    """
+    launch.check_system()
+    default = module_command("psgdsim", "worker", "--connect"), module_command("psgdsim", "relay", "--connect")
+    placement = () if hosts is None else tuple(map(tls.with_certificates, place(experiment.scenario, hosts)))
+    token = _choose_token(experiment, is_launched=bool(placement))
+
+    coordinator = Coordinator(
+        experiment,
+        scenario_text,
+        token=token,
+        placement=placement,
+        output=output,
+        progress=progress,
+        journal=journal,
+        make_group=make_group,
+    )
+    with signals_to(coordinator.interrupt):
+        return _run_in_a_loop(lambda: coordinator.run(commands or default, max_frame))
+
+
+def _choose_token(experiment: Experiment, *, is_launched: bool) -> str:
+    settings = experiment.scenario.real
+    token = os.environ.get(launch.TOKEN_VARIABLE, "")
+    try:
+        has_certificates = tls.load_context(is_acceptor=True) is not None
+    except ProtocolError as error:
+        raise ScenarioError(str(error)) from None
+    if settings.processes == "local" or is_launched:
+        return token or secrets.token_hex(32)
+    if not token and not has_certificates and not is_loopback(address_of(settings.host)):
+        raise ScenarioError(
+            f"real.host: {settings.host} can be reached from other machines; set {launch.TOKEN_VARIABLE} to the "
+            "same secret text here and for the workers, or use real.host: 127.0.0.1"
+        )
+    return token
+
+
+def _with_address(settings: RealMode) -> RealMode:
+    """Return the settings with an interface name resolved to its address."""
+    address = address_of(settings.host)
+    return settings if address == settings.host else settings.model_copy(update={"host": address})
+
+
+def _run_in_a_loop(run: Callable[[], Coroutine[Any, Any, Outcome]]) -> Outcome:
+    """Run a coroutine function to completion; use a thread if an event loop is already running, as in a notebook."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return asyncio.run(run())
+    with ThreadPoolExecutor(1) as executor:
+        return executor.submit(contextvars.copy_context().run, lambda: asyncio.run(run())).result()
+
+
+class Coordinator:
+    """The coordinator of one run, from launching the first process to collecting the last report.
+
+    Args:
+        experiment: the experiment to run.
+        text: its scenario, as the workers get it.
+        token: the shared secret that authenticates every process.
+        placement: the machine of each rank, if there are several on which to start them.
+        output: a folder for each rank's output file.
+        progress: called with the progress of the first leading rank.
+        journal: records the run's stages, and periodically writes partial results.
+        make_group: replaces `ProcessGroup`.
+    """
+
+    def __init__(
+        self,
+        experiment: Experiment,
+        text: str,
+        *,
+        token: str,
+        placement: Sequence[Host] = (),
+        output: Path | None = None,
+        progress: Progress | None,
+        journal: Journal | None = None,
+        make_group: Callable[..., ProcessGroup] = ProcessGroup,
+    ) -> None:
+        self._experiment, self._text, self._progress, self._journal = experiment, text, progress, journal
+        self._schedule = experiment.task.schedule
+        layout = Layout(
+            experiment.world_size,
+            _with_address(experiment.scenario.real),
+            num_servers=experiment.num_ranks - experiment.world_size,
+            leader=experiment.leaders[0],
+            has_relay=experiment.topology.multicast != "unicast",
+            placement=placement,
+        )
+        self._group = make_group(layout, token=token, output=output, on_heartbeat=self._note_heartbeat)
+        self._membership = self._group.membership
+        self._stall = StallDetector()
+        self._training = Training(experiment, self._group.supervisor)
+        self._saver = Saver(experiment, journal, lambda: self._training.evals, lambda: self._training.leading)
+        self._findings = Findings(self._membership, self._training)
+        heirs = [*experiment.leaders, *experiment.strategy.replicas(experiment.world_size)]
+        self._collector = Collector(self._group.supervisor, self._training, heirs)
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._run_id, self._max_frame = secrets.token_hex(16), MAX_FRAME
+
+    def interrupt(self, signum: int) -> None:
+        """Let a signal end the run; may be called from any thread, at any time."""
+        event = Signalled(signum)
+        if self._loop is None:
+            self._membership.events.put_nowait(event)
+            return
+        with contextlib.suppress(RuntimeError):  # the loop is closed: the run has ended
+            self._loop.call_soon_threadsafe(self._membership.events.put_nowait, event)
+
+    async def run(self, commands: Commands, max_frame: int) -> Outcome:
+        """Run to the end, or to the first failure; no process outlives it."""
+        error: PsgdsimError | None = None
+        timeout, is_local = 0.0, self._experiment.scenario.real.processes == "local"
+        self._loop = asyncio.get_running_loop()
+        try:
+            self._enter(f"{'starting' if is_local else 'waiting for'} {self._experiment.num_ranks} processes")
+            await self._group.start(commands)
+            self._enter("compiling")
+            self._max_frame = max_frame
+            for member in sorted(self._membership.members, key=lambda member: member.rank):
+                self._welcome(member)
+            await self._training.warm_up()
+            is_open = self._experiment.is_led_by_servers or self._training.views is not None
+            self._membership.on_return = self._welcome if is_open else None
+            self._enter("training")
+            await self._training.run()
+            self._enter("collecting reports")
+            await self._collector.collect()
+            self._training.compare_replicas()
+            await self._saver.finish()
+            timeout = launch.STOP_TIMEOUT
+        except PsgdsimError as failure:
+            error = failure
+            self._training.fail()
+            self._membership.remarks += await self._collector.collect_partial(failure)
+        finally:
+            await self._group.stop(timeout=timeout)
+        return self._outcome(error)
+
+    def _enter(self, stage: str) -> None:
+        if self._journal is not None:
+            self._journal.enter(stage)
+
+    def _note_heartbeat(self, member: Member) -> None:
+        """Report the leading rank's progress, and check for a deadlock.
+
+        Raises:
+            Deadlock: no rank can make progress.
+        """
+        at, workers = member.progress, self._membership.workers
+        beats = {worker.name: worker.progress for _, worker in sorted(workers.items()) if not worker.is_lost}
+        deadlock = None if self._membership.is_incomplete else self._stall.look(beats, time.monotonic())
+        if deadlock is not None:
+            raise deadlock
+        views = self._training.views
+        if views is not None and views.quorum.paused_until is not None:
+            views.settle()
+        is_leader = member is workers.get(self._training.leading[0]) and at.step > 0
+        if is_leader:
+            self._ask_to_save(at.step)
+        if is_leader and self._progress is not None:
+            loss = workers[0].progress.loss if member.is_server else at.loss  # a server has none
+            self._progress(at.time, at.step, self._schedule.last_step, loss, self._findings.sent_nbytes)
+        if self._journal is not None and self._journal.is_due:
+            self._journal.write(self._findings)
+
+    def _ask_to_save(self, step: int) -> None:
+        """Ask all ranks for their state if a checkpoint is due."""
+        self._saver.save_complete()
+        last = self._saver.ask(step, time.monotonic())
+        if last is not None:
+            self._membership.send_all(
+                [member for member in self._membership.present if not member.is_returning], messages.Save(last)
+            )
+
+    def _welcome(self, member: Member) -> None:
+        """Send a process its rank, peers and scenario; it then connects, and warms up unless it is rejoining."""
+        membership, scenario = self._membership, self._experiment.scenario
+        timeout = scenario.real.heartbeat_timeout
+        member.channel.timeout = timeout
+        member.stage, member.keep, member.keep_best = "warm-up", self._saver.take, self._saver.take_best
+        if self._journal is not None:
+            file = RecordFile(self._journal.run_folder, member.rank, member.incarnation, membership.remarks.append)
+            member.record = file.add
+        others = [
+            *(other for _, other in sorted(membership.workers.items())),
+            *([membership.relay] if membership.relay else []),
+        ]
+        welcome = messages.Welcome(
+            rank=member.rank,
+            num_ranks=self._experiment.num_ranks,
+            scenario=self._text,
+            name=scenario.name,
+            peers=[other.address for other in others],
+            run_id=self._run_id,
+            max_frame=self._max_frame,
+            heartbeat_timeout=timeout,
+            first_step=1 if self._experiment.resumed is None else self._experiment.resumed.step + 1,
+            incarnation=member.incarnation,
+            absent=[
+                other.rank for other in others if other.is_lost or (other is not member and other.stage == "start-up")
+            ]
+            if member.incarnation > 1
+            else [],
+            neighbours=[rank for rank, other in sorted(membership.workers.items()) if other.host == member.host],
+            folder=None if self._journal is None else bytes(self._journal.run_folder.absolute()),
+        )
+        membership.send_all([member], welcome)
+
+    def _outcome(self, error: PsgdsimError | None) -> Outcome:
+        workers = [member for _, member in sorted(self._membership.workers.items())]
+        copied = self._collector.copied
+        reports = []
+        for member in workers:
+            if member.report is None:
+                continue
+            member.report.host = member.host
+            member.report.control_nbytes += member.channel.sent_nbytes
+            if copied is not None:
+                member.report.relay_nbytes = copied.get(member.rank, 0)
+            reports.append(member.report)
+        return Outcome(
+            time=max(self._training.time, self._experiment.end_time(reports)),
+            reports=reports,
+            evals=self._training.evals,
+            models=next((member.models for member in workers if member.models), []),
+            error=error,
+            remarks=self._membership.remarks,
+            machines=[member.place for member in workers],
+            devices=[member.device or "unknown" for member in workers]
+            if any(member.device for member in workers)
+            else [],
+            is_exact=self._training.is_exact,
+            lost_rows=[row for member in workers for row in member.lost_rows],
+            lost_nbytes={member.rank: member.lost_nbytes for member in workers},
+            membership=None if self._training.views is None else self._training.views.quorum.history,
+        )

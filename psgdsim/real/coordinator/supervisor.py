@@ -1,0 +1,161 @@
+"""Failure handling: turn events into messages, tolerated losses or errors, and replace lost ranks."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from psgdsim.base.errors import RankFailed
+from psgdsim.base.log import logger
+from psgdsim.core.membership import Recovery, can_replace, recovery
+from psgdsim.real.control import messages
+from psgdsim.real.coordinator.failures import find_reason, loss, weight
+from psgdsim.real.coordinator.launching import ProcessManager
+from psgdsim.real.coordinator.members import Event, Exited, Joined, Left, Member, Said
+from psgdsim.real.coordinator.membership import Membership
+from psgdsim.real.coordinator.proxy import Proxies
+from psgdsim.real.launchers.launch import Child
+from psgdsim.real.net.connection import ConnectionEnded
+
+
+class Comeback(NamedTuple):
+    """Whether a process may replace a lost one, and the step at which it is due, if that is fixed."""
+
+    returns: bool
+    at_step: int | None = None
+
+
+class Supervisor:
+    """Reads the events of a run, and handles those about heartbeats, failures and rejoining ranks.
+
+    Args:
+        membership: the processes that have joined.
+        processes: kills and restarts them.
+        proxies: connects the processes that cannot reach each other.
+        on_heartbeat: called with the sender of each heartbeat.
+
+    Attributes:
+        membership: as given.
+    """
+
+    def __init__(
+        self,
+        membership: Membership,
+        processes: ProcessManager,
+        proxies: Proxies,
+        on_heartbeat: Callable[[Member], None],
+    ) -> None:
+        self.membership = membership
+        self._processes, self._proxies, self._on_heartbeat = processes, proxies, on_heartbeat
+        self._written_off: list[Child] = []  # processes whose loss is handled, so that their exit is no new failure
+
+    async def next(self) -> Said | Left:
+        """Return the next message other than a heartbeat, or the loss of an expendable rank.
+
+        Raises:
+            PsgdsimError: the run has failed, or a signal has arrived.
+        """
+        while True:
+            event = await self.membership.next_event()
+            if event is None:
+                raise self._timeout_error()
+            left = await self._lose(event)
+            if left is not None:
+                return left
+            await self.check(event)
+            if not isinstance(event, Said) or event.member.is_lost:
+                continue
+            if not isinstance(event.message, messages.Heartbeat | messages.Unreached):
+                return event
+
+    def _timeout_error(self) -> RankFailed:
+        left = next(iter(self.membership.awaited.values()))
+        limit = f"{self.membership.layout.settings.join_timeout:g} s (real.join_timeout)"
+        cause = f"{left.cause}; no process has replaced it within {limit}"
+        return RankFailed(left.member.name, left.member.where, cause)
+
+    async def _lose(self, event: Event) -> Left | None:
+        """If an event means a new loss of an expendable rank, remove the rank and return the loss."""
+        membership = self.membership
+        if isinstance(event, Exited):
+            former = membership.workers.get(event.child.number)
+            if event.child in self._written_off or former is None:
+                return None
+            if former.is_lost:  # its replacement has exited before joining
+                self._written_off.append(event.child)
+                return Left(former, event.child.fate)
+        present = membership.present
+        left = await loss(event, [member for member in present if member.rank in membership.expendable], present)
+        if left is None:
+            return None
+        member = left.member
+        member.is_lost = True
+        logger.log(membership.layout.log_level, f"{member.name} is lost: {left.cause}; the run continues")
+        self._written_off += [child for child in self._processes.children if child.number == member.rank]
+        await member.channel.close()
+        self._processes.kill(member.rank)
+        self._proxies.forget(member.rank)
+        return left
+
+    async def check(self, event: Event) -> None:
+        """Handle an event that is no tolerated loss; raise the error that it means, if any."""
+        membership = self.membership
+        if isinstance(event, Said) and isinstance(event.message, messages.Heartbeat):
+            self._on_heartbeat(event.member)
+        elif isinstance(event, Joined) and event.member.incarnation > 1 and membership.on_return is not None:
+            membership.awaited.pop(event.member.rank, None)
+            membership.on_return(event.member)
+        elif isinstance(event, Said) and isinstance(event.message, messages.Unreached):
+            if not event.member.is_lost and event.message.peer not in membership.state.lost:
+                self._proxies.hear(event.member.rank, event.message)
+        elif weight(event) > 0 and not self._is_known(event):
+            raise await find_reason(event, membership.events, self._is_known, membership.members)
+
+    def _is_known(self, event: Event) -> bool:
+        """Return whether an event is about a rank that is already lost."""
+        if isinstance(event, Exited):
+            return event.child in self._written_off or event.child.number in self.membership.state.lost
+        return isinstance(event, Left | Said) and event.member.is_lost
+
+    @property
+    def can_replace(self) -> bool:
+        """Whether a new process may replace a lost rank."""
+        return can_replace(self.membership.state)
+
+    def evict(self, member: Member, peer: int) -> None:
+        """Treat a rank as lost, because it cannot reach a peer."""
+        self.membership.events.put_nowait(Left(member, f"it cannot reach {self.membership.layout.name(peer)}"))
+
+    def recover(self, left: Left, *, is_needed: bool) -> Comeback:
+        """Restart a lost rank if that is allowed, or invite a replacement that is started by hand.
+
+        Args:
+            left: the loss.
+            is_needed: whether the run waits for the rank.
+
+        Raises:
+            RankFailed: the run needs the rank, and it cannot be replaced.
+        """
+        membership, member = self.membership, left.member
+        decision = recovery(membership.state, member.rank, is_needed=is_needed)
+        if decision is Recovery.FAIL:
+            raise left.unexpected()
+        if decision is Recovery.INVITE:
+            logger.info(f"{member.name} is lost; the next worker that joins takes its place")
+        elif decision is Recovery.RESTART:
+            membership.num_restarts += 1
+            logger.info(f"{member.name} is lost, and started again; restarts left: {membership.state.restarts_left}")
+            self._processes.restart(member.rank)
+        if is_needed:
+            membership.wait_for_replacement(left)
+        return Comeback(decision is not Recovery.DROP)
+
+    async def dismiss(self, late: Iterable[Member]) -> None:
+        """Accept no more replacements after training, and shut down those that have joined too late."""
+        self.membership.on_return = None
+        for member in late:
+            member.is_lost = True
+            with contextlib.suppress(ConnectionEnded):
+                await member.channel.send(messages.Shutdown())
+            await member.channel.close()

@@ -1,0 +1,157 @@
+"""Build the scenario's network from real links, so that the kernel's queues and TCP determine arrival times.
+
+Each process has a network namespace, connected to the router's namespace. In the router, a link is a veth pair with a
+token bucket (`tc tbf`): packets leave through one device and re-enter through the other. Routing rules send a packet
+through each link of its route, then through the delay line for the route's latency. This can build any topology,
+including shared media.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address
+from itertools import permutations
+from typing import Final
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.core.network_model import FRAME
+from psgdsim.real.emulation.delay_line import DelayLine
+from psgdsim.real.launchers.namespaces import NAMESPACE_VARIABLE, Namespace
+from psgdsim.topologies.base import Topology
+
+COORDINATOR: Final = "198.18.0.1"
+"""The router's address, from the benchmarking range (RFC 2544); traffic to it crosses no emulated link."""
+
+MTU: Final = 9000
+"""Packets are large because each one passes through Python in the delay line [byte]."""
+
+BURST: Final = 1e-3
+"""An idle link may burst this much time's worth of data, plus one packet, to make up for late timers [s]."""
+
+QUEUE_NBYTES: Final = 2**26
+"""The queue size of a link, large enough that no packet is dropped [byte]."""
+
+_DELAY = "delay"
+_FIRST_TABLE = 1000
+# Without ARP a device sends to its own hardware address, so all have the same.
+_DEVICE = f"address 02:00:00:00:00:01 mtu {MTU} gso_max_segs 1"
+
+Routes = Mapping[tuple[int, int], Sequence[int]]
+"""The links between two processes; the relay has the number after the last rank."""
+
+
+def address_of(number: int) -> IPv4Address:
+    """Return the address of a rank, or of the relay."""
+    return IPv4Address(COORDINATOR) + 1 + number
+
+
+def routes_of(topology: Topology, num_ranks: int) -> Routes:
+    """Return the routes between all processes of a run.
+
+    Raises:
+        ScenarioError: a route crosses a link twice, and routing rules cannot tell the two crossings apart.
+    """
+    hosts = [topology.host_of(rank) for rank in range(num_ranks)]
+    routes = {(src, dst): topology.route(hosts[src], hosts[dst]) for src, dst in permutations(range(num_ranks), 2)}
+    for rank, host in enumerate(hosts if topology.multicast != "unicast" else ()):
+        routes[rank, num_ranks] = topology.relay_route(host, True)
+        routes[num_ranks, rank] = topology.relay_route(host, False)
+    for route in routes.values():
+        if len(set(route)) < len(route):
+            twice = topology.links[max(route, key=route.count)].name
+            raise ScenarioError(
+                f"topology: expected routes that cross a link once; got {twice} twice: use --emulate user"
+            )
+    return routes
+
+
+def routing(topology: Topology, routes: Routes) -> Iterator[str]:
+    """Yield the `ip` commands that send packets along their routes; the main table then delivers them."""
+    tables: dict[tuple[int, str], int] = {}
+    for (src, dst), route in routes.items():
+        hops = [(f"in{link}", f"out{link}") for link in route] + [(_DELAY, _DELAY)] * (topology.latency(route) > 0)
+        came_by = f"rank{src}"
+        for entrance, exit_ in hops:
+            if (src, came_by) not in tables:
+                tables[src, came_by] = _FIRST_TABLE + len(tables)
+                yield f"rule add priority 1 from {address_of(src)} iif {came_by} table {tables[src, came_by]}"
+            yield f"route add {address_of(dst)} dev {entrance} table {tables[src, came_by]}"
+            came_by = exit_
+
+
+def queue(bandwidth: float) -> str:
+    """Return the queueing discipline of a link, as `tc` takes it."""
+    if bandwidth in {0, math.inf}:
+        return f"bfifo limit {QUEUE_NBYTES if bandwidth else 0}"
+    burst = round(MTU + 2 * FRAME + BURST * bandwidth / 8)
+    return f"tbf rate {max(8, round(bandwidth))}bit burst {burst} limit {QUEUE_NBYTES}"
+
+
+def _cable(name: str, peer: str) -> str:
+    return f"link add {name} {_DEVICE} type veth peer name {peer} {_DEVICE}"
+
+
+class KernelLinks:
+    """The namespaces and links of one run.
+
+    Args:
+        topology: the network.
+        num_ranks: how many ranks there are.
+        closing: the exit stack that tears everything down.
+        on_late: called if packets are late.
+
+    Attributes:
+        router: the namespace in which the coordinator listens.
+    """
+
+    def __init__(
+        self, topology: Topology, num_ranks: int, closing: contextlib.ExitStack, on_late: Callable[[str], None]
+    ) -> None:
+        routes = routes_of(topology, num_ranks)
+        self.router, *self._homes = (
+            closing.enter_context(contextlib.closing(Namespace())) for _ in range(num_ranks + 2)
+        )
+        self._bandwidths = {link: math.inf for route in routes.values() for link in route}
+        self.router.set("ipv4/ip_forward", 1)
+        for name in ("all/rp_filter", "default/rp_filter", "all/send_redirects", "default/send_redirects"):
+            self.router.set(f"ipv4/conf/{name}", 0)
+        latencies = {(address_of(src), address_of(dst)): topology.latency(way) for (src, dst), way in routes.items()}
+        loop = asyncio.get_running_loop()
+
+        def pass_on(text: str) -> None:
+            loop.call_soon_threadsafe(on_late, text)
+
+        with self.router.entered():
+            line = closing.enter_context(contextlib.closing(DelayLine(_DELAY, latencies, pass_on)))
+        self.router.run("ip", [*self._devices(), *routing(topology, routes)])
+        for number, home in enumerate(self._homes):
+            own = f"address add {address_of(number)} dev eth0"
+            home.run("ip", ["link set lo up", "link set eth0 arp off up", own, "route add default dev eth0"])
+        self.set_bandwidths([link.bandwidth for link in topology.links])
+        line.start()
+
+    def _devices(self) -> Iterator[str]:
+        yield "link set lo up"
+        yield f"address add {COORDINATOR} dev lo"
+        yield f"link set {_DELAY} mtu {MTU} txqueuelen 10000 up"
+        for link in self._bandwidths:
+            yield _cable(f"in{link}", f"out{link}")
+            yield from (f"link set {end}{link} arp off up" for end in ("in", "out"))
+        for number, home in enumerate(self._homes):
+            yield f"{_cable(f'rank{number}', 'eth0')} netns {home.path}"
+            yield f"link set rank{number} arp off up"
+            yield f"route add {address_of(number)} dev rank{number}"
+
+    def variables(self, number: int) -> dict[str, str]:
+        """Return the environment variables that put a process into its namespace."""
+        return {NAMESPACE_VARIABLE: self._homes[number].path}
+
+    def set_bandwidths(self, bandwidths: Sequence[float]) -> None:
+        """Set each link's bandwidth [bit/s]; a link with bandwidth 0 drops all packets."""
+        changed = {link: bandwidths[link] for link, before in self._bandwidths.items() if bandwidths[link] != before}
+        if changed:
+            self._bandwidths |= changed
+            self.router.run("tc", (f"qdisc replace dev in{link} root {queue(rate)}" for link, rate in changed.items()))

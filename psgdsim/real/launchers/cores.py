@@ -1,0 +1,62 @@
+"""CPU affinity of ranks: two ranks whose threads compete for a core both slow down."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from psgdsim.real import fingerprint
+from psgdsim.real.launchers import launch
+
+_QUOTA_FILES: Final = (
+    ("/sys/fs/cgroup/cpu.max",),
+    ("/sys/fs/cgroup/cpu/cpu.cfs_quota_us", "/sys/fs/cgroup/cpu/cpu.cfs_period_us"),
+)
+"""A container's CPU time and the period in which it gets it, in either version of control groups."""
+
+
+def num_cores() -> int:
+    """Return how many cores this process may use, by its affinity, its container's quota and its Slurm job."""
+    limits = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
+    with contextlib.suppress(ValueError):
+        limits.append(int(os.environ.get("SLURM_CPUS_ON_NODE", "")))
+    for files in _QUOTA_FILES:
+        with contextlib.suppress(OSError, ValueError):  # no container, or `max`
+            quota, period = " ".join(Path(file).read_text(encoding="ascii") for file in files).split()
+            limits.append(math.ceil(int(quota) / int(period)))
+    return min(limit for limit in limits if limit > 0)
+
+
+def share_of(cores: Sequence[int], place: int, num: int) -> Sequence[int]:
+    """Return one rank's share of the cores; all cores if they cannot be divided evenly.
+
+    Args:
+        cores: those of the machine.
+        place: the rank's place among those on the machine, from 0.
+        num: how many they are.
+
+    Example:
+        >>> share_of([0, 1, 2, 3, 4], 1, 2), share_of([0, 1], 3, 4), share_of([0, 1], 0, 3)
+        ([2, 3, 4], [1], [0, 1])
+    """
+    if num <= len(cores):
+        return cores[place * len(cores) // num : (place + 1) * len(cores) // num]
+    return cores if num % len(cores) else [cores[place % len(cores)]]
+
+
+def keep_to_share(place: int, num: int) -> None:
+    """Pin all threads of this process to its share of the cores (see `share_of`), if jax computes on the CPU."""
+    # Compiled code depends on the cores that jax sees at start-up, which is here at the latest; a simulation sees all.
+    if num < 2 or not hasattr(os, "sched_setaffinity") or not fingerprint.is_on_host():
+        return
+    cores = sorted(os.sched_getaffinity(0))
+    if launch.LAUNCHER_VARIABLE in os.environ and len(cores) != os.cpu_count():  # pinned by the launcher
+        return
+    mine = share_of(cores, place, num)
+    for thread in Path("/proc/self/task").iterdir():
+        with contextlib.suppress(OSError):  # it has ended
+            os.sched_setaffinity(int(thread.name), mine)

@@ -1,0 +1,171 @@
+"""The environment of every process that computes: its GPU, its share of the memory, and deterministic kernels.
+
+jax reads all of it once, when it starts its backends.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from importlib import metadata
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.base.errors import PsgdsimError, nearest
+
+if TYPE_CHECKING:
+    from psgdsim.scenario import Scenario
+
+MEMORY_SHARE: Final = 0.9
+"""The part of a GPU's memory that its processes may take together."""
+
+DEVICE_VARIABLE: Final = "PSGDSIM_DEVICE"
+"""Names the environment variable with the GPU that a rank must compute on; empty if the CPU is no error."""
+
+SAME_KERNELS: Final = "--xla_gpu_autotune_level=0"
+"""Without it, each process times several kernels and takes the fastest, so that two processes may round differently."""
+
+SAME_ORDER: Final = "--xla_gpu_exclude_nondeterministic_ops=true"
+"""Without it, some kernels add in another order each time."""
+
+_SHARE_VARIABLES: Final = ("XLA_CLIENT_MEM_FRACTION", "XLA_PYTHON_CLIENT_MEM_FRACTION")
+"""The current name and the deprecated one; jaxlib turns CUDA off if both are set."""
+
+_GPU_FILE: Final = re.compile(r"nvidia\d+")
+_GPU_NAME: Final = re.compile(r"\d+|(?:GPU|MIG)-.+")
+_SMI_TIMEOUT: Final = 20
+
+
+def environments(devices: Sequence[str] | None, num_processes: int, flags: Sequence[str] = ()) -> list[dict[str, str]]:
+    """Return the variables to add to the environment of each process of this machine; the user's own values stay.
+
+    Args:
+        devices: the devices to use, in turn: `cpu`, `cuda:0`, ...; empty for all GPUs; None if a launcher or the user
+            has chosen each process's device.
+        num_processes: how many processes compute on this machine.
+        flags: XLA flags for processes on a GPU (see `kernel_flags`).
+
+    Raises:
+        PsgdsimError: a GPU that is asked for does not exist.
+    """
+    there = gpus()
+    common = _common(flags if there else ())
+    names = [None if device == "cpu" else _find(device, there) for device in devices or ()]
+    found: Sequence[str | None] = names or there
+    if devices is None or not found:
+        return [dict(common) for _ in range(num_processes)]
+    chosen = [found[i % len(found)] for i in range(num_processes)]
+    num_sharing = Counter(chosen)
+    is_required = bool(devices) or "CUDA_VISIBLE_DEVICES" in os.environ or has_cuda()
+    return [common | _device(name, num_sharing[name], is_required=is_required) for name in chosen]
+
+
+def _common(flags: Sequence[str]) -> dict[str, str]:
+    given, platforms = os.environ.get("XLA_FLAGS", ""), os.environ.get("JAX_PLATFORMS", "")
+    variables = {"XLA_PYTHON_CLIENT_PREALLOCATE": os.environ.get("XLA_PYTHON_CLIENT_PREALLOCATE", "false")}
+    missing = [flag for flag in flags if flag.partition("=")[0] not in given]
+    if missing and (given.strip() or "--").startswith("--"):  # anything else is the name of a file of flags
+        variables["XLA_FLAGS"] = " ".join([given, *missing]).strip()
+    if platforms and "cpu" not in platforms.split(","):  # streamed data reaches a GPU through callbacks on the CPU
+        variables["JAX_PLATFORMS"] = f"{platforms},cpu"
+    return variables
+
+
+def _find(device: str, there: Sequence[str]) -> str:
+    """Return CUDA's name of `cuda:N`: the visible GPU with that number, or else the N-th visible one."""
+    number = device.partition(":")[2]
+    if number in there:
+        return number
+    if int(number) < len(there):
+        return there[int(number)]
+    valid = [f"cuda:{name if name.isdecimal() else i}" for i, name in enumerate(there)]
+    raise PsgdsimError(f"no {device} there ({nearest(device, valid)}); see devices in the hosts file")
+
+
+def _device(gpu: str | None, num_sharing: int, *, is_required: bool) -> dict[str, str]:
+    if gpu is None:  # jax's CUDA plugin is loaded anyway, and its version check prints an error if it sees no GPU
+        return {"JAX_PLATFORMS": "cpu", "CUDA_VISIBLE_DEVICES": "", "JAX_SKIP_CUDA_CONSTRAINTS_CHECK": "1"}
+    variables = {"CUDA_VISIBLE_DEVICES": gpu, DEVICE_VARIABLE: f"cuda:{gpu}" if is_required else ""}
+    if num_sharing > 1 and not any(os.environ.get(name) for name in _SHARE_VARIABLES):
+        variables[_SHARE_VARIABLES[0]] = f"{MEMORY_SHARE / num_sharing:.3f}"
+    return variables
+
+
+def kernel_flags(scenario: Scenario, *, is_real: bool) -> list[str]:
+    """Return the XLA flags that give a scenario equal bits on GPUs, where it needs them."""
+    strategy, real = scenario.strategy.build(), scenario.real
+    if strategy.is_bitwise or (is_real and (real.replicas == "exact" or real.record is not None)):
+        return [SAME_KERNELS, SAME_ORDER]
+    # Replicas only need the same update. SAME_ORDER is not added: XLA then refuses some gradients, such as pooling's.
+    return [SAME_KERNELS] if is_real and len(strategy.replicas(scenario.world_size)) > 1 else []
+
+
+def prepare(scenario: Scenario, *, is_real: bool) -> None:
+    """Set up this process for a scenario; it has no effect once jax has computed."""
+    apply(environments(None, 1, kernel_flags(scenario, is_real=is_real))[0])
+
+
+def apply(variables: Mapping[str, str | None]) -> None:
+    """Change the environment of this process, in which jax may have been imported already; None removes a variable."""
+    for name, value in variables.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
+    jax: Any = sys.modules.get("jax")
+    if jax is not None and "JAX_PLATFORMS" in variables:  # jax reads this one when it is imported
+        jax.config.update("jax_platforms", variables["JAX_PLATFORMS"])
+
+
+def check(backend: str) -> None:
+    """Raise `PsgdsimError` if this process was given a GPU and jax computes on the CPU.
+
+    Args:
+        backend: jax's default backend.
+    """
+    device = os.environ.get(DEVICE_VARIABLE)
+    if device is None and "CUDA_VISIBLE_DEVICES" in os.environ:
+        device = next((f"cuda:{name}" for name in gpus()), None)
+    if device and backend == "cpu":
+        advice = "see jax's error in the rank's output" if has_cuda() else "install jax with CUDA, jax[cuda12]"
+        raise PsgdsimError(
+            f"jax cannot use {device} here and takes the cpu: {advice}; to compute on the CPU, set JAX_PLATFORMS=cpu"
+        )
+
+
+def has_cuda() -> bool:
+    """Return whether jax's CUDA plugin is installed."""
+    names = (str(found.name).lower().replace("_", "-") for found in metadata.distributions())
+    return any(name.startswith("jax-cuda") for name in names)
+
+
+def gpus() -> list[str]:
+    """Return CUDA's names of the GPUs that this process may use, without starting any."""
+    platforms = os.environ.get("JAX_PLATFORMS") or os.environ.get("JAX_PLATFORM_NAME") or "cuda"
+    if platforms.split(",")[0].strip().lower() not in ("cuda", "gpu", "rocm"):
+        return []
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES")
+    if visible is not None:  # CUDA stops at the first invalid name, such as -1 or Slurm's NoDevFiles
+        return list(itertools.takewhile(_GPU_NAME.fullmatch, map(str.strip, visible.split(","))))
+    # CUDA numbers the GPUs that it can open from 0; in a container the files keep the host's numbers.
+    files = [path for path in Path("/dev").glob("nvidia*") if _GPU_FILE.fullmatch(path.name)]
+    num = sum(os.access(path, os.R_OK | os.W_OK) for path in files) if files else _ask_driver()
+    return [str(number) for number in range(num)]
+
+
+def _ask_driver() -> int:
+    """Count the GPUs of a system without device files, such as WSL2."""
+    program = shutil.which("nvidia-smi")
+    if program is None:
+        return 0
+    try:
+        listed = subprocess.run([program, "-L"], capture_output=True, check=True, timeout=_SMI_TIMEOUT)  # noqa: S603
+    except (OSError, subprocess.SubprocessError):
+        return 0
+    return sum(line.startswith(b"GPU ") for line in listed.stdout.splitlines())

@@ -1,0 +1,254 @@
+"""Ranks started by mpirun, srun or torchrun: the environment gives this task's rank and the rendezvous address.
+
+The first task is the coordinator and runs its rank as a child process; the others are ranks. They rendezvous like
+manually started workers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import socket
+import struct
+import sys
+import zlib
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.real.launchers import launch
+from psgdsim.real.launchers.ssh import is_here
+
+CONNECT_TIMEOUT: Final = 600.0
+"""How long a task waits for the first one, which reads the data before it listens [s]."""
+
+_FIRST_PORT, _NUM_PORTS = 10_000, 20_000
+"""Between the ports of well-known services and those that systems give out."""
+
+_MPI_VARIABLES: Final = (
+    ("OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "OMPI_COMM_WORLD_LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_SIZE"),
+    ("MV2_COMM_WORLD_RANK", "MV2_COMM_WORLD_SIZE", "MV2_COMM_WORLD_LOCAL_RANK", "MV2_COMM_WORLD_LOCAL_SIZE"),
+    ("PMI_RANK", "PMI_SIZE", "MPI_LOCALRANKID", "MPI_LOCALNRANKS"),
+    ("PMI_RANK", "PMI_SIZE", "PMI_LOCAL_RANK", "PMI_LOCAL_SIZE"),
+)
+"""Rank, size, local rank and local size: of Open MPI, MVAPICH, Hydra (MPICH, Intel MPI) and Cray's PALS."""
+
+_MPI_JOBS: Final = ("OMPI_MCA_ess_base_jobid", "PMIX_NAMESPACE", "MPIRUN_ID", "I_MPI_HYDRA_UUID", "PALS_APID")
+_SCHEDULER_JOBS: Final = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", "JOB_ID")
+
+_FIRST_SPECIAL_STEP: Final = 0xFFFFFFF0
+"""Slurm numbers the steps of batch scripts and of salloc's shell from here on."""
+
+
+@dataclass(frozen=True)
+class Group:
+    """The tasks of one step, and which of them this process is.
+
+    Attributes:
+        launcher: what has started them.
+        rank: the number of this one.
+        size: how many there are.
+        local_rank: the number of this one on its machine.
+        local_size: how many there are on its machine.
+        host: where the first one is.
+        port: where it listens.
+    """
+
+    launcher: str
+    rank: int
+    size: int
+    local_rank: int
+    local_size: int
+    host: str
+    port: int
+
+    @property
+    def is_local(self) -> bool:
+        """Whether all are on one machine."""
+        return self.local_size == self.size
+
+    def settings(self, num_ranks: int) -> list[str]:
+        """Return what the scenario says of real mode in such a group.
+
+        Args:
+            num_ranks: how many ranks it has.
+
+        Raises:
+            ScenarioError: there is another number of tasks, or the first is not where the others look for it.
+        """
+        if num_ranks != self.size:
+            raise ScenarioError(
+                f"{self.launcher} has started {self.size} processes; the scenario has {num_ranks} ranks, servers "
+                f"included: start {num_ranks}, or change world_size"
+            )
+        if not self.is_local and _is_elsewhere(self.host):
+            raise ScenarioError(
+                f"rank 0 is not on {self.host}: set MASTER_ADDR to the name of its machine, for all ranks"
+            )
+        host = "127.0.0.1" if self.is_local else "0.0.0.0"  # noqa: S104 - which asks for a token
+        return ["real.processes=manual", f"real.host={host}", f"real.port={self.port}"]
+
+
+def _is_elsewhere(host: str) -> bool:
+    """Return whether a name is known to be another machine's; a pod's own name may not be known yet."""
+    if is_here(host) or host.partition(".")[0] == socket.gethostname():
+        return False
+    try:
+        socket.getaddrinfo(host, 0)
+    except (OSError, UnicodeError):
+        sys.stderr.write(f"the name {host} is not known yet; the other ranks wait for it for {CONNECT_TIMEOUT:g} s\n")
+        return False
+    return True
+
+
+def find_group(variables: Mapping[str, str]) -> Group | None:
+    """Return the group that the environment describes; None unless this is one of several tasks of one step.
+
+    The shell of a batch script has variables of Slurm, too, but is a task of its own.
+
+    Raises:
+        ScenarioError: a variable is not valid, or the tasks cannot know where the first one is.
+    """
+    # A launcher may itself be started by another one, whose variables its tasks inherit: the innermost comes first.
+    inner = [_read_torchrun] if "TORCHELASTIC_RUN_ID" in variables else []
+    readers = [*inner, _read_mpirun, _read_torchrun, _read_srun, _read_pmi]
+    group = next(filter(None, (read(variables) for read in readers)), None)
+    if group is None or group.size < 2:
+        return None
+    if group.is_local:
+        return replace(group, host="127.0.0.1")  # the first then listens nowhere else
+    if not group.host:
+        raise ScenarioError(
+            f"{group.launcher} does not say where rank 0 is: set MASTER_ADDR to the name of its machine, for all ranks"
+        )
+    return group
+
+
+def _number(variables: Mapping[str, str], name: str, default: int, valid: range = range(2**31)) -> int:
+    text = variables.get(name, str(default))
+    if not text.isdecimal() or int(text) not in valid:
+        raise ScenarioError(f"{name} in the environment: expected a number of {valid[0]} to {valid[-1]}; got {text!r}")
+    return int(text)
+
+
+def _read_mpirun(variables: Mapping[str, str]) -> Group | None:
+    names = next((names for names in _MPI_VARIABLES if {*names[:3]} <= variables.keys()), None)
+    return None if names is None else _mpi_group(variables, names)
+
+
+def _read_pmi(variables: Mapping[str, str]) -> Group | None:
+    """Read a launcher that only gives rank and size; srun sets these variables too, and says more."""
+    names = _MPI_VARIABLES[-1]
+    return _mpi_group(variables, names) if {*names[:2]} <= variables.keys() else None
+
+
+def _mpi_group(variables: Mapping[str, str], names: tuple[str, ...]) -> Group:
+    rank, size, local_rank, local_size = (
+        _number(variables, name, default) for name, default in zip(names, (0, 1, 0, 1), strict=True)
+    )
+    caller = re.search(r"tcp://([\d.]+)", variables.get("OMPI_MCA_orte_hnp_uri", ""))  # up to Open MPI 4
+    caller = caller or re.fullmatch(r"(?:prterun|mpirun|mpiexec)-(.+)-\d+@\d+", variables.get("PMIX_NAMESPACE", ""))
+    first = caller[1] if caller else first_node(variables.get("SLURM_JOB_NODELIST", ""))
+    job = next((variables[name] for name in _MPI_JOBS if name in variables), None)
+    if job is None:
+        job = " ".join(variables.get(name, "") for name in _SCHEDULER_JOBS)
+        job += _hydra_proxy(variables) if local_size == size else ""
+    return Group(
+        "mpirun", rank, size, local_rank, local_size, variables.get("MASTER_ADDR", first), _port(variables, job)
+    )
+
+
+def _hydra_proxy(variables: Mapping[str, str]) -> str:
+    """Identify the process that has started the tasks of this machine: Hydra gives its jobs no name."""
+    with (
+        contextlib.suppress(AttributeError, KeyError, OSError, ValueError),  # only Linux says who made a socket
+        socket.fromfd(int(variables["PMI_FD"]), socket.AF_UNIX, socket.SOCK_STREAM) as sock,
+    ):
+        return str(struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0])
+    return variables.get("PMI_PORT", "")
+
+
+def _read_torchrun(variables: Mapping[str, str]) -> Group | None:
+    """Read torch's variables, which scripts and Kubernetes operators set too; an indexed job has its own for RANK."""
+    name = next((name for name in ("RANK", "JOB_COMPLETION_INDEX") if name in variables), None)
+    if name is None or not {"WORLD_SIZE", "MASTER_ADDR"} <= variables.keys():
+        return None
+    rank, size, first = _number(variables, name, 0), _number(variables, "WORLD_SIZE", 1), variables["MASTER_ADDR"]
+    step = _read_srun(variables)
+    place = (step.local_rank, step.local_size) if step is not None and step.size == size else (0, 1)
+    local_rank, local_size = (
+        _number(variables, "LOCAL_RANK", place[0]),
+        _number(variables, "LOCAL_WORLD_SIZE", place[1]),
+    )
+    port = _port(variables, first) if step is None else step.port
+    if variables.get("TORCHELASTIC_USE_AGENT_STORE") == "True":  # torchrun holds that port, and another job the next
+        lowest = variables.get(launch.PORTS_VARIABLE, "").partition("..")[0]
+        port = int(lowest) if lowest.isdecimal() and int(lowest) != port else _port({}, f"torchrun {port}")
+    return Group("torchrun", rank, size, local_rank, local_size, first, port)
+
+
+def _is_slurm_shell(variables: Mapping[str, str]) -> bool:
+    """Return whether this process was typed into the shell of `srun --pty`, whose other tasks run nothing.
+
+    The tasks of an srun that is typed there inherit the shell's variables, but have no terminal.
+    """
+    if _number(variables, "SLURM_STEP_ID", 0, range(2**32)) >= _FIRST_SPECIAL_STEP:
+        return True
+    task = variables.get("SLURM_TASK_PID", "")
+    if "SLURM_PTY_PORT" not in variables or variables["SLURM_PROCID"] != "0" or task == str(os.getpid()):
+        return False
+    try:
+        return str(Path(f"/proc/{task}/fd/0").readlink()).startswith("/dev/pts/")
+    except OSError:
+        return True
+
+
+def _read_srun(variables: Mapping[str, str]) -> Group | None:
+    if not {"SLURM_PROCID", "SLURM_STEP_NUM_TASKS"} <= variables.keys():
+        return None
+    if _is_slurm_shell(variables):
+        return Group("srun", 0, 1, 0, 1, "", _port(variables, ""))
+    rank, size, local_rank, num_nodes = (
+        _number(variables, name, default)
+        for name, default in (
+            ("SLURM_PROCID", 0),
+            ("SLURM_STEP_NUM_TASKS", 1),
+            ("SLURM_LOCALID", 0),
+            ("SLURM_STEP_NUM_NODES", 1),
+        )
+    )
+    first = variables.get("MASTER_ADDR", first_node(variables.get("SLURM_STEP_NODELIST", "")))
+    port = _port(variables, f"{variables.get('SLURM_JOB_ID')}.{variables.get('SLURM_STEP_ID')}")
+    counts = tasks_per_node(variables.get("SLURM_STEP_TASKS_PER_NODE", ""))
+    node = _number(variables, "SLURM_NODEID", 0)
+    local_size = counts[node] if node < len(counts) else -(-size // num_nodes)
+    return Group("srun", rank, size, local_rank, local_size, first, port)
+
+
+def tasks_per_node(counts: str) -> list[int]:
+    """Return the number of tasks on each machine, given as Slurm writes it.
+
+    Example:
+        >>> tasks_per_node("4,2(x2)")
+        [4, 2, 2]
+    """
+    return [int(count) for count, times in re.findall(r"(\d+)(?:\(x(\d+)\))?", counts) for _ in range(int(times or 1))]
+
+
+def _port(variables: Mapping[str, str], job: str) -> int:
+    """Return where the first task listens: where it is told to, or else on a port that follows from the job's name."""
+    return _number(variables, "MASTER_PORT", _FIRST_PORT + zlib.crc32(job.encode()) % _NUM_PORTS, range(1, 2**16))
+
+
+def first_node(names: str) -> str:
+    """Return the first machine of a list as Slurm writes it.
+
+    Example:
+        >>> first_node("node[07-09,12],gpu1"), first_node("gpu1,gpu2")
+        ('node07', 'gpu1')
+    """
+    found = re.match(r"([^,\[]*)(?:\[(\d+)[^\]]*\]([^,]*))?", names)
+    return "".join(part or "" for part in found.groups()) if found else ""

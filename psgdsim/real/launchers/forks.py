@@ -1,0 +1,209 @@
+"""The client side of `forkserver`: forked processes as the coordinator sees them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.processes import start_module
+from psgdsim.real.launchers import forkserver
+
+MAX_REPLY_NBYTES: Final = 2**12
+
+
+_kept: ForkServer | None = None
+
+
+class ForkServer:
+    """A handle to a running fork server.
+
+    Args:
+        environment: the fork server's environment.
+
+    Attributes:
+        channel: the socket to it.
+        process: the process.
+        is_taken: locked while it serves a run.
+    """
+
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        self.environment, self.folder = dict(environment), Path.cwd()
+        self.is_taken = threading.Lock()
+        self.channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.channel.setblocking(False)
+        with theirs:
+            self.process = start_module(
+                forkserver.__name__,
+                theirs.fileno(),
+                stdin=subprocess.DEVNULL,
+                stdout=2,
+                pass_fds=[theirs.fileno()],
+                env=self.environment,
+            )
+
+    def take(self, environment: Mapping[str, str]) -> bool:
+        """Reserve it for a run unless it has ended, serves another one, or finds other modules than the run does."""
+        changes = _changes(self.environment, environment)  # jax and Python have read theirs already
+        is_fit = self.folder == Path.cwd() and not any(name.startswith(("PYTHONPATH", "JAX_")) for name in changes)
+        return is_fit and self.process.poll() is None and self.is_taken.acquire(blocking=False)
+
+    def end(self) -> None:
+        """End it, and with it all that it forked."""
+        self.channel.close()
+        self.process.kill()
+        self.process.wait()
+
+
+class Fork:
+    """A forked process, with the needed subset of the interface of an `asyncio` process.
+
+    Args:
+        pid: its process id.
+        stdout: what it prints.
+        send_signal: sends it a signal.
+
+    Attributes:
+        returncode: its exit code once it has ended, negative if that was by a signal.
+        reason: why it has ended, if more is known than the exit code.
+    """
+
+    def __init__(self, pid: int, stdout: asyncio.StreamReader, send_signal: Callable[[int], None]) -> None:
+        self.pid, self.stdout, self.send_signal = pid, stdout, send_signal
+        self.returncode: int | None = None
+        self.reason = ""
+        self._has_ended = asyncio.Event()
+
+    def end(self, exit_code: int, reason: str = "") -> None:
+        """Record that it has ended."""
+        self.returncode, self.reason = exit_code, reason
+        self._has_ended.set()
+
+    async def wait(self) -> int | None:
+        """Wait until it has ended; return its exit code."""
+        await self._has_ended.wait()
+        return self.returncode
+
+
+class Forks:
+    """The forked processes of one run, from its own fork server or from the shared one.
+
+    Args:
+        environment: the fork server's environment, if the run starts its own.
+    """
+
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        self._server = _kept if _kept is not None and _kept.take(environment) else ForkServer(environment)
+        self._running: dict[int, Fork] = {}
+        self._output = asyncio.StreamReader()
+        self._begun: asyncio.Future[Fork] | None = None
+        self._is_lost = False
+        self._loop = asyncio.get_running_loop()
+        self._loop.add_reader(self._server.channel, self._receive)
+
+    async def start(self, arguments: Sequence[str], environment: Mapping[str, str]) -> Fork:
+        """Fork a process; the next may be asked for when this returns.
+
+        Args:
+            arguments: of the interpreter that it is to be.
+            environment: its own.
+
+        Raises:
+            PsgdsimError: that was not possible.
+        """
+        self._begun, self._output = self._loop.create_future(), asyncio.StreamReader()
+        request = forkserver.Fork(list(arguments), _changes(self._server.environment, environment))
+        output, theirs = os.pipe()
+        try:
+            protocol = asyncio.StreamReaderProtocol(self._output)
+            await self._loop.connect_read_pipe(lambda: protocol, os.fdopen(output, "rb", buffering=0))
+            self._ask(request, theirs)
+        finally:
+            os.close(theirs)
+        if self._is_lost:
+            self._lose_server()
+        return await self._begun
+
+    def close(self) -> None:
+        """Release the fork server; end it unless it is shared and fit for another run."""
+        self._loop.remove_reader(self._server.channel)
+        is_clean = not self._running and (self._begun is None or self._begun.done())
+        if self._server is _kept and is_clean:
+            self._server.is_taken.release()
+        else:
+            self._server.end()
+
+    def _ask(self, request: forkserver.Fork | forkserver.Signal, *files: int) -> None:
+        with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # it is gone; `_receive` sees that too
+            socket.send_fds(self._server.channel, [msgspec.msgpack.encode(request)], files)
+
+    def _receive(self) -> None:
+        try:
+            message = self._server.channel.recv(MAX_REPLY_NBYTES)
+        except BlockingIOError:
+            return
+        except ConnectionResetError:
+            message = b""
+        if not message:
+            self._lose_server()
+            return
+        reply = msgspec.msgpack.decode(message, type=forkserver.Reply)
+        if isinstance(reply, forkserver.Ended):
+            if reply.pid in self._running:
+                self._running.pop(reply.pid).end(reply.exit_code)
+            else:  # killed before it could say that it had begun
+                self._refuse(f"it ended with exit code {reply.exit_code}")
+        elif isinstance(reply, forkserver.Failed):
+            self._refuse(reply.reason)
+        elif self._begun is not None and not self._begun.done():
+            fork = Fork(reply.pid, self._output, lambda signum: self._ask(forkserver.Signal(reply.pid, signum)))
+            self._running[reply.pid] = fork
+            self._begun.set_result(fork)
+
+    def _refuse(self, reason: str) -> None:
+        if self._begun is not None and not self._begun.done():
+            self._begun.set_exception(PsgdsimError(f"a process could not be started: {reason}"))
+
+    def _lose_server(self) -> None:
+        """Record that the fork server is gone; its forked processes end with it."""
+        self._is_lost = True
+        self._loop.remove_reader(self._server.channel)
+        self._refuse("the process that it was to be a copy of has ended")
+        for fork in self._running.values():
+            fork.end(-signal.SIGKILL)
+        self._running.clear()
+
+
+def _changes(base: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str | None]:
+    changes: dict[str, str | None] = {name: None for name in base if name not in environment}
+    return changes | {name: value for name, value in environment.items() if base.get(name) != value}
+
+
+@contextlib.contextmanager
+def kept(environment: Mapping[str, str]) -> Iterator[None]:
+    """Keep one fork server for all runs in the block, instead of one per run."""
+    global _kept  # noqa: PLW0603 - of a process there is one, and so of what it keeps
+    _kept, before = ForkServer(environment), _kept
+    try:
+        yield
+    finally:
+        _kept.end()
+        _kept = before
+
+
+def is_one_kept(environment: Mapping[str, str]) -> bool:
+    """Whether a shared fork server is available for the next run."""
+    if _kept is None or not _kept.take(environment):
+        return False
+    _kept.is_taken.release()
+    return True

@@ -1,0 +1,239 @@
+"""Start the run's local processes, collect their output, and ensure that none outlives the run.
+
+`ssh.py` does the same elsewhere, for a file of hosts; `invitation` says how to start them by hand.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+import sys
+from asyncio.subprocess import PIPE, STDOUT, Process
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import Final
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.processes import child_environment
+from psgdsim.real.launchers.forks import Fork, Forks, is_one_kept, kept
+from psgdsim.real.net.tcp import format_address, is_unspecified
+
+TOKEN_VARIABLE: Final = "PSGDSIM_TOKEN"  # noqa: S105 - the name of the variable, not a token
+
+RANK_VARIABLE: Final = "PSGDSIM_RANK"
+"""Names the environment variable with the rank that a process asks for; the relay has the number after the last."""
+
+PORTS_VARIABLE: Final = "PSGDSIM_PORTS"
+"""Names the environment variable with the ports that a process of a run on several machines may listen on."""
+
+LAUNCHER_VARIABLE: Final = "PSGDSIM_LAUNCHER"
+"""Names the environment variable that a rank has if mpirun, srun or torchrun has started it."""
+
+RESTART_VARIABLE: Final = "PSGDSIM_RESTART"
+"""Names the environment variable that lets `run` continue an unfinished run in its folder, as in a requeued job."""
+
+JOIN_TIMEOUT: Final = 60.0
+"""How long to wait for the next local process to join [s]."""
+
+STOP_TIMEOUT: Final = 3.0
+"""How long a process may take to end once it is asked to [s]."""
+
+_MAX_LINE = 4096
+_OUTPUT_TIMEOUT = 1.0
+
+
+class Child:
+    """A process that this one started.
+
+    Args:
+        number: its rank, or the number after the last for the relay.
+        name: its name in messages, such as `"rank 3"`.
+        process: the process.
+        on_output: receives each line that it prints.
+        on_exit: called when it has ended.
+    """
+
+    def __init__(self, number: int, name: str, process: Process | Fork, on_output: OnOutput, on_exit: OnExit) -> None:
+        self.number, self.name, self.pid = number, name, process.pid
+        self._process, self._on_output = process, on_output
+        self._last_line = ""
+        self._watch = asyncio.create_task(self._run(on_exit))
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it has not ended yet."""
+        return self._process.returncode is None
+
+    @property
+    def fate(self) -> str:
+        """How it ended."""
+        if isinstance(self._process, Fork) and self._process.reason:
+            return self._process.reason
+        code = self._process.returncode or 0
+        if code >= 0:
+            last = f": {self._last_line}" if self._last_line else ""
+            return f"its process ended with exit code {code}{last}"
+        try:
+            name = f" ({signal.Signals(-code).name})"
+        except ValueError:
+            name = ""
+        return f"its process was killed by signal {-code}{name}"
+
+    @property
+    def exit_code(self) -> int:
+        """Its exit code; negative if it was killed by a signal."""
+        return self._process.returncode or 0
+
+    async def _run(self, on_exit: OnExit) -> None:
+        output = asyncio.create_task(self._read_output())
+        await self._process.wait()
+        await asyncio.wait({output}, timeout=_OUTPUT_TIMEOUT)
+        on_exit(self)
+        await output
+
+    async def _read_output(self) -> None:
+        stream = self._process.stdout
+        rest = b""
+        while stream is not None and (data := await stream.read(2**16)):
+            *lines, rest = (rest + data).split(b"\n")
+            for line in lines:
+                self._write_line(line)
+            if len(rest) > _MAX_LINE:
+                self._write_line(rest)
+                rest = b""
+        if rest:
+            self._write_line(rest)
+
+    def _write_line(self, line: bytes) -> None:
+        text = line[:_MAX_LINE].decode(errors="replace").rstrip()
+        text = "".join(letter if letter.isprintable() else " " for letter in text)
+        self._last_line = text.strip() or self._last_line
+        self._on_output(self, text)
+
+    def send_signal(self, signum: int) -> None:
+        """Send it a signal unless it has ended."""
+        if self.is_running:
+            try:
+                self._process.send_signal(signum)
+            except ProcessLookupError:
+                return  # it ended at this moment
+
+    async def wait(self) -> None:
+        """Wait until it has ended and all it printed is in the log."""
+        await asyncio.wait({self._watch})
+
+
+OnOutput = Callable[[Child, str], None]
+"""Takes a line that a process has printed."""
+
+OnExit = Callable[[Child], None]
+
+
+class Launcher:
+    """Starts the processes of one run, each to end when this process does.
+
+    Programs of this interpreter are forked from a fork server (see `forkserver`) on Linux, where forking is safe; all
+    others are spawned.
+
+    Args:
+        token: passed on in the environment, never on the command line.
+        on_output: receives each line that they print.
+        on_exit: called with each process when it has ended.
+    """
+
+    def __init__(self, token: str, on_output: OnOutput, on_exit: OnExit) -> None:
+        self._token, self._on_output, self._on_exit = token, on_output, on_exit
+        self._forks: Forks | None = None
+
+    async def start(
+        self, number: int, name: str, command: Sequence[str], variables: Mapping[str, str] | None = None
+    ) -> Child:
+        """Start a process; the next may be started when this returns.
+
+        Args:
+            number: the rank that it is to ask for.
+            name: its name in messages.
+            command: the program and its arguments.
+            variables: environment variables in addition to those of this process.
+
+        Raises:
+            PsgdsimError: it could not be forked.
+        """
+        own = {TOKEN_VARIABLE: self._token, RANK_VARIABLE: str(number)}
+        found = child_environment({**(variables or {}), **own})
+        process: Process | Fork
+        if _is_to_be_forked(command):
+            self._forks = self._forks or Forks(child_environment())
+            process = await self._forks.start(command[1:], found)
+        else:
+            process = await asyncio.create_subprocess_exec(
+                *command, stdin=asyncio.subprocess.DEVNULL, stdout=PIPE, stderr=STDOUT, env=found
+            )
+        return Child(number, name, process, self._on_output, self._on_exit)
+
+    def close(self) -> None:
+        """Start no more; all have ended."""
+        if self._forks is not None:
+            self._forks.close()
+
+
+def check_system() -> None:
+    """Raise `ScenarioError` on a system that lacks the signals and sockets of real mode."""
+    if sys.platform == "win32" or not hasattr(signal, "SIGKILL"):
+        raise ScenarioError("real mode needs Linux or macOS; on Windows, use WSL2 or --mode sim")
+
+
+def kept_template() -> AbstractContextManager[None]:
+    """Share one fork server, and thus its imports, among all runs in the block.
+
+    Example:
+        >>> from psgdsim.real import launch
+        >>> with launch.kept_template():
+        ...     pass  # several runs in real mode
+    """
+    return kept(child_environment()) if sys.platform == "linux" else nullcontext()
+
+
+def some_template() -> AbstractContextManager[None]:
+    """Keep a fork server for all runs in the block, unless a caller already does."""
+    return nullcontext() if is_one_kept(child_environment()) else kept_template()
+
+
+def _is_to_be_forked(command: Sequence[str]) -> bool:
+    is_plain = len(command) > 1 and command[0] == sys.executable and (command[1] == "-m" or command[1][:1] != "-")
+    return is_plain and sys.platform == "linux"
+
+
+def asked_rank() -> int | None:
+    """Return the rank that this process is to ask for, if it is told so."""
+    text = os.environ.get(RANK_VARIABLE, "")
+    return int(text) if text.isdecimal() else None
+
+
+async def stop(children: Iterable[Child], *, patience: float = STOP_TIMEOUT, grace: float = STOP_TIMEOUT) -> None:
+    """End processes: SIGTERM after `patience`, SIGKILL after `grace` more [s]; returns when all have ended."""
+    running = list(children)
+    for signum in (None, signal.SIGTERM, signal.SIGKILL):
+        for child in running:
+            if signum is not None:
+                child.send_signal(signum)
+        waits = [asyncio.create_task(child.wait()) for child in running if child.is_running]
+        if waits:
+            timeout = {None: patience, signal.SIGTERM: grace}.get(signum)
+            _, pending = await asyncio.wait(waits, timeout=timeout)
+            for task in pending:
+                task.cancel()
+    for child in running:
+        await child.wait()
+
+
+def invitation(world_size: int, host: str, port: int, num_servers: int = 0) -> str:
+    """Return instructions for joining; a wildcard address is replaced by this machine's name."""
+    host = socket.gethostname() if is_unspecified(host) else host
+    as_client = f"psgdsim client --ip {host} --port {port}"
+    who = f"{world_size} workers"
+    if num_servers:
+        who += f" and {num_servers} server{'s' if num_servers > 1 else ''}, the last to join"
+    return f"waiting for {who}: {as_client}, or psgdsim worker --connect {format_address(host, port)}"

@@ -1,0 +1,87 @@
+"""Make a process that the coordinator started exit when the coordinator does."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import os
+import signal
+import sys
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from typing import Final
+
+from psgdsim.base.processes import PARENT_VARIABLE
+
+LAST_WILL_TIMEOUT: Final = 60
+"""How long a terminating process may take to save its state [s]."""
+
+_PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
+
+
+def end_with_parent() -> bool:
+    """Make this process exit with its parent, if that is a local coordinator or its fork server.
+
+    Ctrl-C is the coordinator's to handle: it reaches all processes of the terminal, and the coordinator ends the
+    others in order.
+
+    Returns:
+        Whether one of them did.
+    """
+    parent = os.environ.pop(PARENT_VARIABLE, None)
+    if parent is None:
+        return False
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    if sys.platform == "linux":
+        ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    if os.getppid() != int(parent):
+        sys.exit(1)
+    return True
+
+
+@contextlib.asynccontextmanager
+async def last_will(save: Callable[[], None]) -> AsyncIterator[None]:
+    """Call a function if a block is cut short: by an exception, by SIGTERM, or by the end of this process's parent."""
+    is_saving = is_ending = False
+
+    @contextlib.contextmanager
+    def saving() -> Iterator[None]:
+        nonlocal is_saving
+        is_saving = True
+        try:
+            yield
+        finally:
+            is_saving = False
+            if is_ending:
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+                signal.raise_signal(signal.SIGTERM)
+
+    def end(*_: object) -> None:
+        nonlocal is_ending
+        is_ending = True
+        signal.alarm(LAST_WILL_TIMEOUT)  # a disk that hangs must not keep the process
+        if not is_saving:
+            with saving():
+                save()
+
+    with contextlib.ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+            stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, end))
+            stack.callback(_end_by, signal.SIGKILL)
+            _end_by(signal.SIGTERM)
+        try:
+            yield
+        except (Exception, asyncio.CancelledError):
+            with saving():
+                await asyncio.to_thread(save)  # heartbeats continue meanwhile
+            raise
+
+
+def _end_by(signum: int) -> None:
+    """Change the signal that this process gets when its parent ends, if it gets any."""
+    if sys.platform == "linux":
+        prctl, before = ctypes.CDLL(None).prctl, ctypes.c_int()
+        prctl(_PR_GET_PDEATHSIG, ctypes.byref(before), 0, 0, 0)
+        if before.value:
+            prctl(_PR_SET_PDEATHSIG, signum, 0, 0, 0)

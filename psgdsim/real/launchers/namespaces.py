@@ -1,0 +1,97 @@
+"""Network namespaces without names: they end with the processes of the run, however those end."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from psgdsim.base.errors import PsgdsimError
+
+NAMESPACE_VARIABLE: Final = "PSGDSIM_NAMESPACE"
+"""Names the environment variable with the file of the namespace that a process is to live in."""
+
+TUN: Final = Path("/dev/net/tun")
+
+_CLONE_NEWNET = 0x40000000
+_OWN = "/proc/thread-self/ns/net"
+
+
+def _call(function: str, *arguments: int) -> None:
+    """Call the C library; `os` has these functions only from Python 3.12 on."""
+    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def enter(path: str) -> None:
+    """Move this thread, and those that it starts, into a namespace."""
+    with Path(path).open("rb") as file:
+        _call("setns", file.fileno(), _CLONE_NEWNET)
+
+
+@contextlib.contextmanager
+def _coming_back() -> Iterator[None]:
+    with Path(_OWN).open("rb") as home:
+        _call("setns", home.fileno(), _CLONE_NEWNET)  # check that the thread can return before it leaves
+        try:
+            yield
+        finally:
+            _call("setns", home.fileno(), _CLONE_NEWNET)
+
+
+class Namespace:
+    """A new network namespace, which nothing connects to the machine's own; `path` is how other processes find it."""
+
+    def __init__(self) -> None:
+        with _coming_back():
+            _call("unshare", _CLONE_NEWNET)
+            self._file = os.open(_OWN, os.O_RDONLY)
+        self.path = f"/proc/{os.getpid()}/fd/{self._file}"
+
+    @contextlib.contextmanager
+    def entered(self) -> Iterator[None]:
+        """Be in it for the length of a block; sockets and devices that are made meanwhile stay there."""
+        with _coming_back():
+            enter(self.path)
+            yield
+
+    def set(self, name: str, value: int) -> None:
+        """Change one of its settings, such as `ipv4/ip_forward`."""
+        with self.entered():
+            Path("/proc/sys/net", name).write_text(str(value), encoding="ascii")
+
+    def run(self, program: str, commands: Iterable[str]) -> None:
+        """Give commands to `ip` or `tc` in it.
+
+        Raises:
+            PsgdsimError: one has failed.
+        """
+        text = "".join(f"{command}\n" for command in commands)
+        with self.entered():
+            ended = subprocess.run([program, "-batch", "-"], input=text, capture_output=True, text=True, check=False)  # noqa: S603
+        if ended.returncode:
+            raise PsgdsimError(f"real.emulate: {program} says: {' '.join(ended.stderr.split())}: use --emulate user")
+
+    def close(self) -> None:
+        """Let it end with the last process in it."""
+        os.close(self._file)
+
+
+def missing() -> str:
+    """Return what this machine lacks to make namespaces and links; empty if nothing."""
+    if not sys.platform.startswith("linux"):
+        return "Linux"
+    if not (shutil.which("ip") and shutil.which("tc")):
+        return "the programs ip and tc (iproute2)"
+    try:
+        with contextlib.closing(Namespace()) as namespace:
+            namespace.set("ipv4/ip_forward", 1)
+    except OSError as error:
+        return f"root, to make network namespaces ({error.strerror})"
+    return "" if os.access(TUN, os.W_OK) else f"the device {TUN}"

@@ -1,0 +1,377 @@
+"""The machines of a hosts file: ssh starts an `agent` on each, which starts the ranks there.
+
+Secrets, above all the token, are passed through standard input, because every user of a machine can see arguments.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+import secrets
+import signal
+import socket
+import sys
+from asyncio.subprocess import DEVNULL, PIPE, Process
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from shlex import quote
+from typing import Any, Final
+
+import msgspec
+
+from psgdsim._version import __version__
+from psgdsim.base.log import logger
+from psgdsim.real.launchers import agent, launch, ray_cluster
+from psgdsim.real.launchers.forks import Fork
+from psgdsim.real.launchers.launch import PORTS_VARIABLE, TOKEN_VARIABLE
+from psgdsim.real.net.connection import cancel
+from psgdsim.scenario.hosts import SSH_PORT, Host
+
+SSH: Final = ("ssh", "-T", "-o", "BatchMode=yes")
+"""The user's own ssh, which must not prompt: several run at once, possibly unattended."""
+
+TUNNEL_TIMEOUT: Final = 30.0
+"""How long ssh may take to open a tunnel to the coordinator [s]."""
+
+_FIRST_TUNNEL, _NUM_TUNNELS = 20_000, 10_000
+
+SSH_FAILED: Final = 255
+"""The exit code of ssh where it failed itself."""
+
+CONNECT_TIMEOUT: Final = 20
+"""How long a machine may take to answer [s]."""
+
+LOGIN_PAUSES: Final = (1, 2, 4, 4, 8, 8, 8, 8)
+"""The mean pause before each further attempt at a login that was dropped [s]."""
+
+_DROPPED: Final = re.compile(r"exchange_identification|banner exchange: Connection|Connection (?:closed|reset) by")
+_HOPELESS: Final = re.compile(r"open failed|Permission denied|Could not resolve|verification failed")
+
+
+class Machine:
+    """One machine, and the ranks that are started there.
+
+    Args:
+        host: its entry in the hosts file.
+        is_here: whether it is this machine.
+        numbers: the ranks.
+        residents: all ranks that live there.
+        arguments: of the Python interpreter that each becomes; the coordinator's address is appended.
+        token: the shared secret of the run.
+        ports: where the processes of the run may listen, if that is a range.
+        address: returns where the coordinator is found from there; given the address that ssh comes from, or nothing.
+        is_again: whether these ranks have been started there before.
+
+    Attributes:
+        forks: the ranks, by number; they begin when the machine is reached.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        numbers: Sequence[int],
+        residents: Sequence[int],
+        arguments: Sequence[str],
+        *,
+        is_here: bool,
+        token: str,
+        ports: range,
+        address: Callable[[str], str],
+        is_again: bool = False,
+    ) -> None:
+        self._room = 0 if is_again else len(numbers)
+        self._is_here, self._residents = is_here, list(residents)
+        self._host, self._arguments, self._address = host, arguments, address
+        self._head = {
+            **host.environment,
+            TOKEN_VARIABLE: token,
+            PORTS_VARIABLE: f"{ports[0]}..{ports[-1]}" * (len(ports) > 1),
+        }
+        self.forks = {number: Fork(0, asyncio.StreamReader(), partial(self._send_signal, number)) for number in numbers}
+        self._process: Process | None = None
+        self._tunnel: Process | None = None
+        self._opening: asyncio.Task[None] | None = None
+        self._last_words = self._complaints = ""
+        self._is_closing = False
+        self._python = ""
+        self._task = asyncio.create_task(self._lead())
+
+    async def close(self) -> None:
+        """Disconnect from the machine, which ends the processes started there."""
+        self._is_closing = True
+        if self._process is not None and self._process.stdin is not None:
+            self._process.stdin.close()
+        await asyncio.wait({self._task}, timeout=launch.STOP_TIMEOUT)
+        await cancel(self._task, *([self._opening] if self._opening is not None else []))
+        for process in (self._process, self._tunnel):
+            if process is not None:
+                await let_go(process, timeout=0.0)
+
+    async def _lead(self) -> None:
+        """Connect to the machine and handle its reports until it is gone."""
+        try:
+            code = await self._attend()
+            for pause in login_pauses():
+                if self._python or self._is_closing or not is_dropped(code, self._complaints):
+                    break
+                logger.info(f"[{self._host.name}] the login was dropped; trying again in {pause:.0f} s")
+                await asyncio.sleep(pause)
+                if not self._is_closing:
+                    code = await self._attend()
+        except OSError as error:
+            self._lose(f"ssh cannot be started here: {error.strerror}; install the package openssh-client")
+        else:
+            self._lose(self._explain(code))
+
+    async def _attend(self) -> int:
+        """Log in once, and return the exit code when the connection has ended."""
+        self._complaints = ""
+        self._process = process = await log_in(
+            self._host, agent.__name__, self._head, is_here=self._is_here, room=self._room
+        )
+        assert process.stdout is not None
+        complaining = asyncio.create_task(self._hear_complaints(process))
+        try:
+            while line := await process.stdout.readline():
+                self._hear(line)
+            code = await process.wait()
+            await complaining
+        finally:
+            await cancel(complaining)
+        return code
+
+    async def _hear_complaints(self, process: Process) -> None:
+        assert process.stderr is not None
+        while line := await process.stderr.readline():
+            if not self._python:
+                self._complaints += line.decode(errors="replace")
+            self._log_line(line)
+
+    def _log_line(self, line: bytes) -> None:
+        text = "".join(letter if letter.isprintable() else " " for letter in line.decode(errors="replace")).strip()
+        if text:
+            self._last_words = text
+            logger.info(f"[{self._host.name}] {text}")
+
+    def _hear(self, line: bytes) -> None:
+        try:
+            report = msgspec.json.decode(line, type=agent.Report)
+        except msgspec.MsgspecError:
+            self._log_line(line)  # what the login shell prints
+            return
+        if isinstance(report, agent.Here):
+            self._begin(report)
+        elif isinstance(report, agent.Unreached):
+            if self._opening is None and not self._is_here and self._host.ray_node is None:
+                self._opening = asyncio.create_task(self._go_through_ssh(report.cause))
+            else:
+                self._lose(f"it cannot reach the coordinator: {report.cause}")
+        elif isinstance(report, agent.Printed):
+            self.forks[report.number].stdout.feed_data(f"{report.text}\n".encode())
+        else:
+            self._end(report.number, report.exit_code, report.reason)
+
+    def _begin(self, here: agent.Here) -> None:
+        """Start the pending ranks, unless the machine has another version."""
+        self._python = here.python
+        if here.version != __version__:
+            versions = f"{here.python} there has psgdsim {here.version}, this machine {__version__}"
+            self._lose(f"{versions}: install the same on both")
+            return
+        self._start(self._address(here.caller), timeout=0.0)
+
+    def _start(self, address: str, timeout: float) -> None:
+        devices = list(self._host.devices)
+        self._order(agent.Start(list(self.forks), self._residents, list(self._arguments), address, timeout, devices))
+
+    async def _go_through_ssh(self, cause: str) -> None:
+        """Open a port on the machine that leads to the coordinator, which cannot be reached otherwise."""
+        logger.info(f"[{self._host.name}] {cause}; its ranks connect through ssh")
+        port = _FIRST_TUNNEL + secrets.randbelow(_NUM_TUNNELS)
+        way = ["-o", "ExitOnForwardFailure=yes", "-R", f"127.0.0.1:{port}:{self._address('')}"]
+        self._start(f"127.0.0.1:{port}", TUNNEL_TIMEOUT)
+        for pause in login_pauses():
+            self._tunnel = tunnel = await asyncio.create_subprocess_exec(
+                *(*SSH, *way, *_destination(self._host), "exec cat"),  # ends with its standard input
+                stdin=PIPE,
+                stdout=DEVNULL,
+                stderr=PIPE,
+                start_new_session=True,
+            )
+            assert tunnel.stderr is not None
+            said = await tunnel.stderr.read()
+            if not is_dropped(await tunnel.wait(), said.decode(errors="replace")):
+                return
+            await asyncio.sleep(pause)
+
+    def _send_signal(self, number: int, signum: int) -> None:
+        if self._python:
+            self._order(agent.Signal(number, signum))
+        if signum == signal.SIGKILL:
+            asyncio.get_running_loop().call_later(launch.STOP_TIMEOUT, self._give_up, number)
+
+    def _give_up(self, number: int) -> None:
+        """Disconnect if a rank of the machine still appears to be running: the connection is broken."""
+        if self.forks[number].returncode is None and self._process is not None and self._process.returncode is None:
+            self._process.kill()
+
+    def _order(self, order: agent.Order) -> None:
+        if self._process is not None and self._process.stdin is not None:
+            self._process.stdin.write(msgspec.json.encode(order) + b"\n")
+
+    def _end(self, number: int, exit_code: int, reason: str) -> None:
+        fork = self.forks[number]
+        if fork.returncode is None:
+            fork.stdout.feed_eof()
+            fork.end(exit_code, reason)
+
+    def _lose(self, reason: str) -> None:
+        """Mark the machine and all its processes as gone."""
+        for number in self.forks:
+            self._end(number, 1, reason)
+
+    def _explain(self, code: int) -> str:
+        """Return why the machine is gone, and what to do."""
+        address, said = self._host.address, self._last_words.removeprefix("ssh: ") or f"exit code {code}"
+        if code == SSH_FAILED and self._python:
+            return f"the connection of ssh to {address} has ended: {said}"
+        if code == SSH_FAILED and is_dropped(code, self._complaints):
+            return f"ssh {address}: {said}; every login was dropped: raise MaxStartups of its sshd, or of the gateway's"
+        if code == SSH_FAILED:
+            return f"ssh {address}: {said}; `{login_test(self._host)}` has to work without a password or a question"
+        if "No module named" in said:
+            python, advice = said.partition(":")[0], "name the Python that has it in the hosts file"
+            return f"{python} there has no psgdsim {__version__}; install it, or {advice}"
+        return f"the process that starts its ranks has ended: {said}" if self._python else said
+
+
+def is_dropped(exit_code: int, complaints: str) -> bool:
+    """Return whether ssh ended as it does when sshd drops a login because too many have begun (`MaxStartups`)."""
+    return exit_code == SSH_FAILED and bool(_DROPPED.search(complaints)) and not _HOPELESS.search(complaints)
+
+
+def login_pauses() -> Iterator[float]:
+    """Yield the pauses between attempts; they are random, so that dropped logins do not come back together [s]."""
+    return (pause * random.SystemRandom().uniform(0.5, 1.5) for pause in LOGIN_PAUSES)
+
+
+def login_test(host: Host) -> str:
+    """Return the command with which a user can try the login."""
+    return " ".join(["ssh", *_destination(host), "true"])
+
+
+async def log_in(
+    host: Host,
+    module: str,
+    variables: Mapping[str, str],
+    *,
+    is_here: bool,
+    timeout: int = CONNECT_TIMEOUT,
+    room: int = 0,
+) -> Process:
+    """Start a module's process on a machine.
+
+    Args:
+        host: the machine, and what is known of it.
+        module: what to run there; it has the standard streams for itself.
+        variables: its environment variables.
+        is_here: whether it is this machine.
+        timeout: how long the machine may take to answer [s].
+        room: for how many ranks a node of Ray is to keep cores and GPUs.
+
+    Raises:
+        OSError: there is no ssh.
+    """
+    script = _script(host, module)
+    ssh = [*SSH, "-o", f"ConnectTimeout={timeout}", *_destination(host), f"exec sh -c {quote(script)}"]
+    command = ["sh", "-c", script] if is_here else ssh
+    if host.ray_node is not None:
+        command = ray_cluster.command(host.ray_node, room, script)
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=PIPE, stdout=PIPE, stderr=PIPE, limit=agent.MAX_LINE_NBYTES, start_new_session=True
+    )
+    assert process.stdin is not None
+    process.stdin.write("".join(f"{name}={value}\n" for name, value in variables.items()).encode() + b"\n")
+    return process
+
+
+async def let_go(process: Process, *, timeout: float = launch.STOP_TIMEOUT) -> None:
+    """End a process that ends with its standard input, and read its streams to their end.
+
+    A stream that outlives its event loop complains on standard error.
+
+    Args:
+        process: a process started with a pipe to its standard input; its output is no longer read.
+        timeout: how long it may take before it is killed [s].
+    """
+    try:
+        async with asyncio.timeout(timeout):
+            await process.communicate(b"")
+    except TimeoutError:
+        with suppress(ProcessLookupError):
+            process.kill()
+        with suppress(TimeoutError):  # a process that it started may hold them
+            async with asyncio.timeout(launch.STOP_TIMEOUT):
+                await process.communicate()
+
+
+def _destination(host: Host) -> list[str]:
+    """Return the arguments that name a machine to ssh; it takes IPv6 addresses without brackets."""
+    port = [] if host.port is None else ["-p", str(host.port)]
+    return [*port, host.address.replace("[", "").replace("]", "")]
+
+
+def _script(host: Host, module: str) -> str:
+    """Return the shell script that reads variables from standard input, and becomes a module's process."""
+    here = str(Path.cwd())
+    folder = f"cd {quote(here)} 2>/dev/null || cd"
+    if host.workdir is not None:
+        no_folder = _fail(f"no folder {host.workdir} there; see workdir in the hosts file")
+        folder = f"cd {_path(host.workdir)} 2>/dev/null || {no_folder}"
+    pythons = [sys.executable, "python3"] if host.python is None else [host.python]
+    missing = f"no Python at {' nor '.join(pythons)} there; see python in the hosts file"
+    return (
+        "echo; "  # the login shell may have printed something without ending the line
+        'while IFS= read -r line && [ -n "$line" ]; do export "$line"; done; '
+        f"{folder}; for python in {' '.join(map(_path, pythons))}; do "
+        f'command -v "$python" >/dev/null && exec "$python" -m {module}; done; '
+        f"{_fail(missing)}"
+    )
+
+
+def _path(path: str) -> str:
+    """Quote a path for the shell of another machine, which expands a leading `~` or `~user`."""
+    home, slash, rest = path.partition("/")
+    return f"{home}{slash}{quote(rest) if rest else ''}" if re.fullmatch(r"~[\w.-]*", home) else quote(path)
+
+
+def _fail(message: str) -> str:
+    return f"{{ echo {quote(message)} >&2; exit 1; }}"
+
+
+def is_this_machine(host: Host) -> bool:
+    """Return whether a host needs no login; another ssh port of this machine leads to a container or a tunnel."""
+    return host.port in (None, SSH_PORT) and is_here(host.address)
+
+
+def is_here(address: str) -> bool:
+    """Whether an address belongs to this machine, so that no login is needed."""
+    if address in ("localhost", socket.gethostname()):
+        return True
+    try:
+        found = socket.getaddrinfo(address.strip("[]"), 0, type=socket.SOCK_DGRAM)
+    except (OSError, UnicodeError):  # no such name: ssh may know what it means
+        return False
+    return any(_can_bind(family, place) for family, _, _, _, place in found)
+
+
+def _can_bind(family: int, place: Any) -> bool:
+    with socket.socket(family, socket.SOCK_DGRAM) as sock:
+        try:
+            sock.bind(place)
+        except OSError:
+            return False
+    return True

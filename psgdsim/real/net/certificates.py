@@ -1,0 +1,107 @@
+"""Make an authority, and certificates of it for machines; the one module that needs `cryptography`."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.real.net.tls import FILES
+
+AUTHORITY_DAYS: Final = 7300
+
+_AUTHORITY_FILES: Final = ("ca.pem", "ca.key")
+_NAME: Final = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
+
+
+class _Identity(NamedTuple):
+    """A certificate and its key."""
+
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey
+
+    def as_pem(self) -> tuple[bytes, bytes]:
+        """Return the content of their files."""
+        pem = serialization.Encoding.PEM
+        key = self.key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+        return self.certificate.public_bytes(pem), key
+
+
+def make_certificates(folder: Path, names: Sequence[str], days: int) -> list[Path]:
+    """Make a folder with a certificate for each name, which only this user can read; return these folders.
+
+    Args:
+        folder: holds them, and the authority; one that is there already is used again.
+        names: of machines.
+        days: how long the certificates are valid.
+
+    Raises:
+        PsgdsimError: a name is not valid or has a certificate already, or the folder cannot be used.
+    """
+    places = [folder / name for name in dict.fromkeys(names)]
+    try:
+        for name in names:
+            _check_name(folder, name)
+        authority = _authority(folder)
+        for place in places:
+            _write(place, FILES, (authority.as_pem()[0], *_issue(place.name, days, authority).as_pem()))
+    except OSError as error:
+        raise PsgdsimError(f"{error.filename or folder}: {error.strerror}") from None
+    return places
+
+
+def _check_name(folder: Path, name: str) -> None:
+    if not _NAME.fullmatch(name) or name in _AUTHORITY_FILES:
+        raise PsgdsimError(f"expected the name of a machine, such as node1, of at most 64 letters; got {name!r}")
+    if (folder / name).exists():
+        raise PsgdsimError(f"{folder / name} is there already; to renew its certificate, remove it first")
+
+
+def _authority(folder: Path) -> _Identity:
+    """Return the authority of a folder; a new one if it has none."""
+    public, private = (folder / name for name in _AUTHORITY_FILES)
+    if not public.exists() and not private.exists():
+        _write(folder, _AUTHORITY_FILES, _issue(f"psgdsim {secrets.token_hex(4)}", AUTHORITY_DAYS, None).as_pem())
+    unusable = PsgdsimError(f"{folder}: expected {public.name} and {private.name} as `psgdsim certs` has made them")
+    try:
+        certificate = x509.load_pem_x509_certificate(public.read_bytes())
+        key = serialization.load_pem_private_key(private.read_bytes(), None)
+    except (ValueError, TypeError, FileNotFoundError):
+        raise unusable from None
+    if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
+        raise unusable
+    return _Identity(certificate, key)
+
+
+def _issue(name: str, days: int, authority: _Identity | None) -> _Identity:
+    """Return a new identity that an authority has signed; without one, a new authority."""
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+    issuer, signer = (subject, key) if authority is None else (authority.certificate.subject, authority.key)
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - timedelta(days=1))  # another machine's clock may be behind
+        .not_valid_after(now + timedelta(days=days))
+        .add_extension(x509.BasicConstraints(ca=authority is None, path_length=None), critical=True)
+        .sign(signer, hashes.SHA256())
+    )
+    return _Identity(certificate, key)
+
+
+def _write(folder: Path, names: Sequence[str], contents: Sequence[bytes]) -> None:
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for name, content in zip(names, contents, strict=True):
+        (folder / name).touch(mode=0o600, exist_ok=False)
+        (folder / name).write_bytes(content)

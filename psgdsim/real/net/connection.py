@@ -1,0 +1,316 @@
+"""One TCP connection: bytes in and bytes out, counted at the socket."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from typing import Any, Literal
+
+from psgdsim.real.net.record_mac import RECORD_NBYTES, BrokenSeal, Seal
+
+Buffer = bytes | bytearray | memoryview
+
+Parts = Iterable[Buffer] | asyncio.Future[list[Buffer]]
+"""The data to write, or a future of it."""
+
+Account = Literal["data", "warm-up", "control"]
+"""The account for sent bytes: a program's messages, those of its warm-up, or anything else."""
+
+_COALESCE_NBYTES = 2**16
+_CHUNK_NBYTES = 2**20
+_MAX_PARTS = 64
+"""The maximum number of buffers passed to the operating system in one call."""
+
+
+class ConnectionEnded(ConnectionError):
+    """The other side has closed the connection, or is gone."""
+
+
+class NotAuthentic(ConnectionEnded):
+    """The connection has ended because its seal is broken."""
+
+
+def coalesce(parts: Iterable[Buffer]) -> Iterator[Buffer]:
+    """Merge adjacent small buffers; large ones pass uncopied."""
+    small = bytearray()
+    for part in parts:
+        if len(part) > _COALESCE_NBYTES:
+            if small:
+                yield small
+                small = bytearray()
+            yield part
+        elif len(small) + len(part) > _COALESCE_NBYTES:
+            yield small
+            small = bytearray(part)
+        else:
+            small += part
+    if small:
+        yield small
+
+
+class Write:
+    """A write in a connection's queue.
+
+    Args:
+        run: writes the remaining data when its turn comes; None if all is written.
+        has_begun: whether a part of it is written.
+
+    Attributes:
+        task: carries that out.
+        has_begun: whether it was its turn.
+    """
+
+    def __init__(self, run: Callable[[Write], Coroutine[Any, Any, None]] | None, *, has_begun: bool) -> None:
+        self.has_begun = has_begun
+        self.task = None if run is None else asyncio.create_task(run(self))
+
+    async def wait(self) -> None:
+        """Wait until the data is sent; a write that is cancelled before it starts is never sent.
+
+        Raises:
+            ConnectionEnded: the connection ended.
+        """
+        if self.task is None:
+            await asyncio.sleep(0)  # yield, so that a task that only sends does not starve the event loop
+            return
+        try:
+            await asyncio.shield(self.task)
+        except asyncio.CancelledError:
+            if not self.has_begun:
+                self.task.cancel()
+            raise
+
+
+class Connection:
+    """One authenticated TCP connection.
+
+    Args:
+        sock: a connected, non-blocking socket.
+
+    Attributes:
+        sent: bytes given to the socket, by account; what a seal adds to them is `control`.
+        seal: protects all that is written and read once it is set.
+    """
+
+    def __init__(self, sock: socket.socket) -> None:
+        self.sent: Counter[Account] = Counter()
+        self.seal: Seal | None = None
+        self._unwrapped = memoryview(b"")
+        self._received = self._heard = 0
+        self._silence = 0.0
+        self._cause = ""
+        self._sock = sock
+        self._loop = asyncio.get_running_loop()
+        self._lock = asyncio.Lock()
+        self._writes: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+        if sock.family in (socket.AF_INET, socket.AF_INET6):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+    @property
+    def local_host(self) -> str:
+        """This side's address."""
+        return _host(self._sock.getsockname())
+
+    @property
+    def remote(self) -> tuple[str, int]:
+        """The other side's host and port."""
+        address = self._sock.getpeername()
+        return _host(address), int(address[1])
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no write is in progress or queued."""
+        return not self._writes
+
+    def silence(self, passed: float) -> float:
+        """Return the time since data last arrived [s].
+
+        Only the time passed in counts: while this process was suspended, it could not receive anything.
+
+        Args:
+            passed: seconds since the last call.
+        """
+        self._silence = self._silence + passed if self._received == self._heard else 0.0
+        self._heard = self._received
+        return self._silence
+
+    async def read(self, count: int) -> bytearray:
+        """Read exactly `count` bytes.
+
+        Raises:
+            ConnectionEnded: the connection ended before.
+        """
+        data = bytearray(count)
+        await self.fill(memoryview(data))
+        return data
+
+    async def fill(self, view: memoryview) -> None:
+        """Read exactly as many bytes as there is room for.
+
+        Raises:
+            ConnectionEnded: the connection ended before.
+        """
+        since_yield = 0
+        while view:
+            received = await self.read_into(view[:_CHUNK_NBYTES])
+            view = view[received:]
+            since_yield += received
+            if since_yield >= _CHUNK_NBYTES:  # a fast sender must not starve the event loop
+                since_yield = 0
+                await asyncio.sleep(0)
+
+    async def read_into(self, view: memoryview) -> int:
+        """Wait for data and read what is available; return the number of bytes.
+
+        Raises:
+            ConnectionEnded: the connection ended before.
+        """
+        if self.seal is not None:
+            return await self._read_sealed(self.seal, view)
+        try:
+            received = await self._loop.sock_recv_into(self._sock, view)
+        except OSError as error:
+            raise self._ended(error) from None
+        if received == 0:
+            raise self._ended()
+        self._received += received
+        return received
+
+    async def _read_sealed(self, seal: Seal, view: memoryview) -> int:
+        try:
+            self._unwrapped = self._unwrapped or memoryview(seal.unwrap(b""))  # what came with the handshake
+            while not self._unwrapped:
+                self._unwrapped = memoryview(seal.unwrap(await self._receive()))
+        except BrokenSeal as error:
+            self.abort(str(error))
+            raise NotAuthentic(str(error)) from None
+        count = min(len(view), len(self._unwrapped))
+        view[:count], self._unwrapped = self._unwrapped[:count], self._unwrapped[count:]
+        return count
+
+    async def _receive(self) -> bytes:
+        try:
+            received = await self._loop.sock_recv(self._sock, RECORD_NBYTES)
+        except OSError as error:
+            raise self._ended(error) from None
+        if not received:
+            raise self._ended()
+        self._received += len(received)
+        return received
+
+    async def write(self, parts: Parts, account: Account) -> None:
+        """Write all parts, in call order; a write that has started completes even if its caller is cancelled.
+
+        Raises:
+            ConnectionEnded: the connection ended.
+        """
+        await self.start_write(parts, account).wait()
+
+    def start_write(self, parts: Parts, account: Account) -> Write:
+        """Queue all parts after earlier writes; their position is reserved when this returns.
+
+        Args:
+            parts: the data to write; a future reserves the position of data that is not ready yet.
+            account: the account under which to count it.
+        """
+        before, rest = self.sent[account], parts
+        if not isinstance(parts, asyncio.Future) and self.is_idle and not self._is_closed and self.seal is None:
+            rest = self._write_now(parts, account)
+            if not rest:
+                return Write(None, has_begun=True)
+        write = Write(lambda write: self._write(rest, account, write), has_begun=self.sent[account] > before)
+        if write.task is not None:
+            self._writes.add(write.task)
+            write.task.add_done_callback(self._end_write)
+        return write
+
+    def _write_now(self, parts: Iterable[Buffer], account: Account) -> list[Buffer]:
+        """Write what the operating system takes at once; return the rest."""
+        rest = list(coalesce(parts))
+        while rest:
+            try:
+                count = self._sock.sendmsg(rest[:_MAX_PARTS])
+            except OSError:  # it takes no more for now, or the connection has ended, which the next try says
+                break
+            self.sent[account] += count
+            while rest and count >= len(rest[0]):
+                count -= len(rest.pop(0))
+            if count:
+                rest[0] = memoryview(rest[0])[count:]
+        return rest
+
+    async def _write(self, parts: Parts, account: Account, write: Write) -> None:
+        async with self._lock:  # tasks begin, and so come here, in the order in which they were made
+            if isinstance(parts, asyncio.Future):
+                ready: Iterable[Buffer] = await asyncio.shield(parts)  # it may be for several connections
+            else:
+                ready = parts
+            if self._is_closed:
+                raise self._ended()
+            write.has_begun = True
+            for part in coalesce(ready):
+                try:
+                    await self._send(part)
+                except OSError as error:
+                    raise self._ended(error) from None
+                self.sent[account] += len(part)
+
+    async def _send(self, part: Buffer) -> None:
+        if self.seal is None:
+            await self._loop.sock_sendall(self._sock, part)
+            return
+        for start in range(0, len(part), RECORD_NBYTES):
+            if start:
+                await asyncio.sleep(0)  # sealing takes time, in which nothing is read
+            data = memoryview(part)[start : start + RECORD_NBYTES]
+            record = self.seal.wrap(data)
+            await self._loop.sock_sendall(self._sock, record)
+            self.sent["control"] += len(record) - len(data)
+
+    def _end_write(self, task: asyncio.Task[None]) -> None:
+        self._writes.discard(task)
+        if not task.cancelled():
+            task.exception()  # a waiting caller has received the error; a cancelled one does not need it
+
+    async def flush(self) -> None:
+        """Wait until all queued data has been handed to the operating system."""
+        if self._writes:
+            await asyncio.wait(self._writes)
+
+    def _ended(self, error: OSError | None = None) -> ConnectionEnded:
+        reason = "" if error is None else error.strerror or str(error)
+        return ConnectionEnded(self._cause or reason or "its connection ended")
+
+    def abort(self, cause: str = "") -> None:
+        """Fail all operations in flight, as if the peer had closed the connection.
+
+        Args:
+            cause: the message for the errors instead of the default.
+        """
+        self._cause = self._cause or cause
+        with contextlib.suppress(OSError):
+            self._sock.shutdown(socket.SHUT_RDWR)
+
+    async def close(self) -> None:
+        """Close immediately, aborting writes in flight."""
+        self._is_closed = True
+        await cancel(*self._writes)
+        self._sock.close()
+
+
+def _host(address: tuple[Any, ...]) -> str:
+    """Return the host of a socket's address; IPv4 stays IPv4 on a socket that takes both versions."""
+    host = str(address[0]).removeprefix("::ffff:")
+    scope = address[3] if len(address) > 3 else 0
+    return f"{host}%{scope}" if scope else host
+
+
+async def cancel(*tasks: asyncio.Task[Any]) -> None:
+    """Cancel tasks and wait until they have ended."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

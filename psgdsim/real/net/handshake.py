@@ -1,0 +1,193 @@
+"""The first bytes of every connection: both sides prove that they know the secret before anything else.
+
+Pure state, no input or output. The side that accepted speaks first:
+
+    greeting   magic, version, nonce, protection                                  acceptor -> initiator
+    claim      magic, version, nonce, protection, role, rank, incarnation, proof  initiator -> acceptor
+    verdict    status, proof                                                      acceptor -> initiator
+
+A proof is the HMAC-SHA256, under the secret, of the side's name and of everything said before it: a recorded
+or reflected one proves nothing. An empty secret proves nothing either; that is only for loopback and TLS.
+
+The stronger of the two protections applies; the proofs cover both, which prevents a downgrade attack. TLS begins after
+the greeting, a token's seal after the verdict.
+"""
+
+from __future__ import annotations
+
+import enum
+import hmac
+import secrets
+import struct
+from dataclasses import dataclass
+from typing import Final
+
+from psgdsim.base.errors import ProtocolError
+from psgdsim.real.net.record_mac import TokenSeal
+
+PROTOCOL_VERSION: Final = 5
+"""The version of real mode's protocol, excluding payloads."""
+
+_MAGIC = b"PSGDSIM?"
+_NONCE_NBYTES = 31
+_GREETING = struct.Struct(f"<8sH{_NONCE_NBYTES}sB")
+_CLAIM = struct.Struct(f"<8sH{_NONCE_NBYTES}sBBIH32s")
+_VERDICT = struct.Struct("<B32s")
+
+GREETING_NBYTES: Final = _GREETING.size
+CLAIM_NBYTES: Final = _CLAIM.size
+VERDICT_NBYTES: Final = _VERDICT.size
+
+_ACCEPTED, _WRONG_SECRET, _WRONG_VERSION = range(3)
+
+
+class Role(enum.IntEnum):
+    """The role that the initiator claims."""
+
+    WORKER = 1
+    RELAY = 2
+    PEER = 3
+    PROXY = 4
+
+
+class Protection(enum.IntEnum):
+    """The protection that one side requests for all data after the handshake."""
+
+    NONE = 0
+    TOKEN = 1
+    TLS = 2
+
+
+@dataclass(frozen=True)
+class Claim:
+    """The initiator's identity, trusted once its proof is verified.
+
+    Attributes:
+        role: the role it claims.
+        rank: its rank if it is a peer, the number of a proxied connection, or 0 otherwise.
+        incarnation: 1 for the first process with this rank, and one more for each restart.
+    """
+
+    role: Role
+    rank: int = 0
+    incarnation: int = 1
+
+
+def _proof(secret: bytes, side: bytes, said: bytes) -> bytes:
+    return hmac.digest(secret, b"psgdsim " + side + b"\0" + said, "sha256")
+
+
+def _seal(protection: int, secret: bytes, said: bytes, sides: tuple[bytes, bytes]) -> TokenSeal | None:
+    """Return the seal of the first of two sides, if the token is to protect the connection."""
+    if protection != Protection.TOKEN:
+        return None
+    return TokenSeal(*(_proof(secret, b"key of the " + side, said) for side in sides))
+
+
+class Acceptor:
+    """The accepting side.
+
+    Args:
+        secret: the secret that the initiator must know.
+        protection: the weakest protection that this side accepts.
+
+    Attributes:
+        seal: of this side, once a claim is accepted and if the token is to protect the connection.
+    """
+
+    def __init__(self, secret: bytes, protection: Protection = Protection.NONE) -> None:
+        self._secret, self._protection = secret, protection
+        self.seal: TokenSeal | None = None
+        self.greeting = _GREETING.pack(_MAGIC, PROTOCOL_VERSION, secrets.token_bytes(_NONCE_NBYTES), protection)
+        """The first bytes to send."""
+
+    def check(self, data: bytes) -> tuple[Claim | None, bytes, str]:
+        """Verify a claim.
+
+        Args:
+            data: `CLAIM_NBYTES` bytes.
+
+        Returns:
+            The claim, or None if it is refused; the verdict to send (empty if the peer speaks another protocol); and
+            the reason for a refusal.
+        """
+        magic, version, _, protection, role, rank, incarnation, proof = _CLAIM.unpack(data)
+        if magic != _MAGIC:
+            return None, b"", "it does not speak psgdsim's protocol"
+        if version != PROTOCOL_VERSION:
+            verdict = _VERDICT.pack(_WRONG_VERSION, struct.pack("<H30x", PROTOCOL_VERSION))
+            return None, verdict, f"it speaks protocol version {version}, this side {PROTOCOL_VERSION}"
+        said = self.greeting + data[:-32]
+        if not hmac.compare_digest(proof, _proof(self._secret, b"initiator", said)):
+            return None, _VERDICT.pack(_WRONG_SECRET, b""), "wrong token"
+        if role not in set(Role):
+            return None, b"", f"unknown role {role}"
+        agreed = max(self._protection, min(protection, Protection.TOKEN))  # for TLS it is too late
+        self.seal = _seal(agreed, self._secret, said + proof, (b"acceptor", b"initiator"))
+        verdict = _VERDICT.pack(_ACCEPTED, _proof(self._secret, b"acceptor", said + proof))
+        return Claim(Role(role), rank, incarnation), verdict, ""
+
+
+class Initiator:
+    """The connecting side.
+
+    Args:
+        secret: the secret that the acceptor must also know.
+        claim: who this side is.
+        protection: the weakest protection that this side accepts.
+
+    Attributes:
+        seal: of this side, once it has finished and if the token is to protect the connection.
+    """
+
+    def __init__(self, secret: bytes, claim: Claim, protection: Protection = Protection.NONE) -> None:
+        self._secret, self._claim, self._protection = secret, claim, int(protection)
+        self.seal: TokenSeal | None = None
+        self._said = b""
+
+    def answer(self, greeting: bytes) -> bytes:
+        """Return the claim to send.
+
+        Raises:
+            ProtocolError: the acceptor speaks something else or another version, or the sides cannot trust each other.
+        """
+        magic, version, _, protection = _GREETING.unpack(greeting)
+        if magic != _MAGIC:
+            raise ProtocolError("what listens there does not speak psgdsim's protocol")
+        if version != PROTOCOL_VERSION:
+            raise ProtocolError(_version_mismatch(version))
+        self._agree(protection)
+        nonce = secrets.token_bytes(_NONCE_NBYTES)
+        role, rank, incarnation = self._claim.role, self._claim.rank, self._claim.incarnation
+        claim = _CLAIM.pack(_MAGIC, PROTOCOL_VERSION, nonce, self._protection, role, rank, incarnation, b"")[:-32]
+        proof = _proof(self._secret, b"initiator", greeting + claim)
+        self._said = greeting + claim + proof
+        return claim + proof
+
+    def _agree(self, theirs: int) -> None:
+        if theirs > Protection.TLS:
+            raise ProtocolError(f"it asks for an unknown protection, {theirs}")
+        if (theirs == Protection.TLS) != (self._protection == Protection.TLS):
+            who = "it asks" if theirs == Protection.TLS else "only this side asks"
+            raise ProtocolError(f"{who} for certificates: set PSGDSIM_CERTS on both sides, or on neither")
+        self._protection = max(self._protection, theirs)
+        if self._protection == Protection.TOKEN and not self._secret:
+            raise ProtocolError("no token, and it is another machine: set PSGDSIM_TOKEN to the same text on both sides")
+
+    def finish(self, verdict: bytes) -> None:
+        """Check the acceptor's verdict.
+
+        Raises:
+            ProtocolError: refused, or the acceptor does not know the secret.
+        """
+        status, proof = _VERDICT.unpack(verdict)
+        if status == _WRONG_VERSION:
+            raise ProtocolError(_version_mismatch(struct.unpack_from("<H", proof)[0]))
+        expected = _proof(self._secret, b"acceptor", self._said)
+        if status != _ACCEPTED or not hmac.compare_digest(proof, expected):
+            raise ProtocolError("wrong token: set PSGDSIM_TOKEN to the same text on both sides")
+        self.seal = _seal(self._protection, self._secret, self._said, (b"initiator", b"acceptor"))
+
+
+def _version_mismatch(theirs: int) -> str:
+    return f"it speaks protocol version {theirs}, this side {PROTOCOL_VERSION}: install the same psgdsim on both"

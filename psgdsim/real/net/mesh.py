@@ -1,0 +1,247 @@
+"""The data plane of one rank: a connection to every other rank, and one to the relay if there is one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, Protocol
+
+from psgdsim.base.errors import ProtocolError
+from psgdsim.base.xla import host_arrays
+from psgdsim.core import wire
+from psgdsim.real.net.connection import Account, Connection, ConnectionEnded, Parts, Write, cancel
+
+WARM_UP, TRAINING, ASIDE = 0, 1, 2
+"""The phases of frames; `ASIDE` frames do not belong to a program."""
+
+ACCOUNTS: tuple[Account, ...] = ("warm-up", "data", "control")
+"""The account under which each phase's frames are counted."""
+
+MAX_GROUPS: Final = 1024
+"""Multicast groups of one rank that the relay knows at the same time."""
+
+_IN_THREAD_NBYTES = 2**24
+"""Larger frames are checked in a thread, so that the loop stays free."""
+
+
+BEATS: Final = 8
+"""The number of heartbeats per timeout period."""
+
+
+async def keep_alive(
+    src: int, connections: Callable[[], Iterable[Connection]], timeout: float, *, is_heard: Callable[[], bool]
+) -> None:
+    """Send heartbeats over idle connections, and abort connections that receive none.
+
+    A partitioned machine does not close its connections, and TCP alone takes a quarter of an hour to notice.
+
+    Args:
+        src: the sender's rank.
+        connections: returns the current connections.
+        timeout: how long the other side may be silent [s].
+        is_heard: whether incoming data is being read.
+    """
+    beat = wire.pack_parts(None, src=src, kind=wire.ALIVE)
+    interval = timeout / BEATS
+    while True:
+        await asyncio.sleep(interval)
+        for connection in connections():
+            if is_heard() and connection.silence(interval) >= timeout:
+                connection.abort(f"it sent no heartbeat for {timeout:g} s (real.heartbeat_timeout)")
+            elif connection.is_idle:
+                connection.start_write(beat, "control")
+
+
+class Receiver(Protocol):
+    """The receiver of one phase's frames."""
+
+    def begin(self, header: wire.Header) -> None:
+        """Note that a frame's body is arriving."""
+
+    def end(self) -> None:
+        """Note that a frame's body has arrived, or that it never will."""
+
+    def deliver(self, header: wire.Header, payload: Any) -> None:
+        """Take a frame."""
+
+    def lose(self, peer: int, cause: str) -> None:
+        """Note that a peer is gone."""
+
+
+class Mesh:
+    """A rank's connections for frames.
+
+    Args:
+        rank: this rank.
+        num_ranks: the number of ranks.
+        max_frame: the largest frame to accept [byte].
+        timeout: how long another process may be silent [s].
+        absent: the ranks that are not there yet.
+
+    Attributes:
+        lost: the ranks that are gone, and why.
+    """
+
+    def __init__(self, rank: int, num_ranks: int, max_frame: int, timeout: float, absent: Iterable[int] = ()) -> None:
+        self.rank, self.num_ranks = rank, num_ranks
+        self.lost: dict[int, str] = dict.fromkeys(absent, "it is not back yet")
+        self._max_frame = max_frame
+        self._peers: dict[int, Connection] = {}
+        self._former: list[Connection] = []
+        self._readers: dict[int, list[asyncio.Task[None]]] = {}
+        self._relay: Connection | None = None
+        self._groups: dict[tuple[int, ...], int] = {}
+        self._receivers: dict[int, Receiver] = {}
+        self._is_reading = asyncio.Event()
+        beating = keep_alive(rank, self._connections, timeout, is_heard=self._is_reading.is_set)
+        self._tasks = [asyncio.create_task(beating)]
+
+    def take(self, peer: int, connection: Connection) -> None:
+        """Take the connection to a rank, or to the relay, whose number is the one after the last rank."""
+        if peer < self.num_ranks:
+            self._peers[peer] = connection
+            reading = asyncio.create_task(self._read(peer, connection))
+            self._tasks.append(reading)
+            self._readers.setdefault(peer, []).append(reading)
+        else:
+            self._relay = connection
+            self._tasks.append(asyncio.create_task(self._read(None, connection)))
+
+    def renew(self, peer: int) -> None:
+        """Stop reading from a rank's old process, which a new one has replaced."""
+        self._lose(peer, "another process has taken its place")
+        del self.lost[peer]
+        for reading in self._readers.pop(peer, []):
+            reading.cancel()
+        if peer in self._peers:
+            former = self._peers.pop(peer)
+            former.abort()
+            self._former.append(former)
+
+    def start_reading(self) -> None:
+        """Begin to take frames; before, they wait in the sockets."""
+        self._is_reading.set()
+
+    def attach(self, phase: int, receiver: Receiver | None) -> None:
+        """Route a phase's frames to a receiver; None drops them, including partly received ones."""
+        if receiver is None:
+            self._receivers.pop(phase, None)
+        else:
+            self._receivers[phase] = receiver
+            for peer, cause in self.lost.items():
+                receiver.lose(peer, cause)
+
+    def is_attached(self, receiver: Receiver) -> bool:
+        """Whether a receiver still gets frames."""
+        return receiver in self._receivers.values()
+
+    def sent(self, account: Account) -> int:
+        """Return the total written to all sockets under an account [byte]."""
+        return sum(connection.sent[account] for connection in [*self._connections(), *self._former])
+
+    def _connections(self) -> list[Connection]:
+        return [*self._peers.values(), *([self._relay] if self._relay is not None else [])]
+
+    def send(self, dst: int, frame: Parts, phase: int) -> Write:
+        """Queue a frame for one rank, behind all that was queued for it before.
+
+        Raises:
+            ConnectionEnded: that rank is gone.
+        """
+        if dst in self.lost:
+            raise ConnectionEnded(self.lost[dst])
+        return self._peers[dst].start_write(frame, ACCOUNTS[phase])
+
+    def group(self, dsts: Sequence[int]) -> int:
+        """Return the number of a multicast group; the relay is told before whatever is queued next.
+
+        When all numbers are in use, the least recently used group loses its number. Frames already queued for that
+        group precede the announcement.
+
+        Raises:
+            ConnectionEnded: there is no relay.
+        """
+        key = tuple(dsts)
+        number = self._groups.pop(key, 0)
+        if not number:
+            is_full = len(self._groups) == MAX_GROUPS
+            number = self._groups.pop(next(iter(self._groups))) if is_full else len(self._groups) + 1
+            frame = wire.pack_parts(list(key), src=self.rank, group=number, kind=wire.GROUP)
+            self._to_relay().start_write(frame, "control")
+        self._groups[key] = number
+        return number
+
+    def send_group(self, frame: Parts, phase: int) -> Write:
+        """Queue a frame that names a group for the relay.
+
+        Raises:
+            ConnectionEnded: the relay is gone.
+        """
+        return self._to_relay().start_write(frame, ACCOUNTS[phase])
+
+    def _to_relay(self) -> Connection:
+        if self._relay is None:
+            raise ConnectionEnded("this run has no relay")
+        return self._relay
+
+    async def _read(self, peer: int | None, connection: Connection) -> None:
+        """Take frames from a connection until it ends; the relay's (`peer` None) may come from any rank."""
+        await self._is_reading.wait()
+        try:
+            while True:
+                header = wire.parse_header(await connection.read(wire.HEADER_NBYTES), self._max_frame)
+                if header.kind == wire.ALIVE:
+                    await connection.read(header.rest_nbytes)
+                    continue
+                sources = range(self.num_ranks) if peer is None else (peer,)
+                if header.kind != wire.MESSAGE or header.src not in sources:
+                    raise ProtocolError(f"a frame of kind {header.kind} that says it is from rank {header.src}")
+                await self._take(header, connection)
+        except (ConnectionEnded, ProtocolError) as error:
+            if connection in self._connections():  # and none has taken its place
+                self._lose(peer, str(error))
+
+    async def _take(self, header: wire.Header, connection: Connection) -> None:
+        receiver = self._receivers.get(header.phase)
+        if receiver is not None:
+            receiver.begin(header)
+        try:
+            body = memoryview(host_arrays.empty(header.body_nbytes))
+            spec = await connection.read(header.spec_nbytes)
+            await connection.fill(body)
+        finally:
+            if receiver is not None and self._receivers.get(header.phase) is receiver:
+                receiver.end()
+        if header.nbytes > _IN_THREAD_NBYTES:
+            payload = await asyncio.to_thread(wire.unpack_parts, header, spec, body)
+        else:
+            payload = wire.unpack_parts(header, spec, body)
+        if receiver is not None and self._receivers.get(header.phase) is receiver:
+            receiver.deliver(header, payload)
+
+    def _lose(self, peer: int | None, cause: str) -> None:
+        everyone = [rank for rank in range(self.num_ranks) if rank != self.rank]
+        for rank in everyone if peer is None else [peer]:
+            if rank in self.lost:
+                continue
+            self.lost[rank] = cause if peer is not None else f"the relay is gone: {cause}"
+            for receiver in list(self._receivers.values()):
+                receiver.lose(rank, self.lost[rank])
+
+    def drop(self, peer: int, cause: str) -> None:
+        """Mark a peer as lost, even if its connection is still open."""
+        self._lose(peer, cause)
+        if peer in self._peers:
+            self._peers[peer].abort()
+
+    async def flush(self) -> None:
+        """Wait until all queued data has been handed to the operating system."""
+        for connection in self._connections():
+            await connection.flush()
+
+    async def close(self) -> None:
+        """Close all connections."""
+        self._receivers.clear()
+        await cancel(*self._tasks)
+        for connection in [*self._connections(), *self._former]:
+            await connection.close()

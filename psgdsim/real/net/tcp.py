@@ -1,0 +1,346 @@
+"""Make TCP connections: listen, connect, and authenticate both sides before anything else."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import ipaddress
+import logging
+import math
+import socket
+import ssl
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from psgdsim.base.errors import ProtocolError, PsgdsimError
+from psgdsim.base.log import logger
+from psgdsim.real.net import handshake, tls
+from psgdsim.real.net.connection import Connection, NotAuthentic, cancel
+from psgdsim.real.net.handshake import Acceptor, Claim, Initiator, Protection
+from psgdsim.real.net.interfaces import interface_names
+
+HANDSHAKE_TIMEOUT: Final = 5.0
+"""How long an accepted connection may take to authenticate [s]."""
+
+ANSWER_TIMEOUT: Final = 20.0
+"""How long the listener may take to answer; a machine that starts many processes at once is slow [s]."""
+
+MAX_PENDING: Final = 128
+"""The maximum number of unauthenticated connections; further ones wait in the operating system's backlog."""
+
+CROWDED_TIMEOUT: Final = 2.0
+"""The authentication timeout while other connections are waiting for a slot [s]."""
+
+_RETRY_INTERVAL = 0.1
+_NAME_INTERVAL = 1.0
+_ATTEMPT_TIMEOUT = 4.0
+"""The connect timeout per address, long enough to retransmit two lost packets [s]."""
+
+_ABSENT = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+"""The error text for an address that does not belong to this machine."""
+
+
+class NotThere(ProtocolError):
+    """No process answers at an address yet."""
+
+
+class NoAnswer(NotThere):
+    """Nothing at all came back from an address."""
+
+
+class UnknownName(NotThere):
+    """A name has no address yet; a Kubernetes pod gets its name some seconds after it starts."""
+
+
+class Refused(NotThere):
+    """The host is reachable but refuses the connection."""
+
+
+def format_address(host: str, port: int) -> str:
+    """Return `HOST:PORT`, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach an address."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def is_unspecified(host: str) -> bool:
+    """Whether an address is a wildcard."""
+    try:
+        return ipaddress.ip_address(host).is_unspecified
+    except ValueError:
+        return False
+
+
+def address_here(host: str) -> str:
+    """Return the address at which local processes reach a listener bound to the given one."""
+    if not is_unspecified(host):
+        return host
+    return "::1" if ":" in host and not socket.has_dualstack_ipv6() else "127.0.0.1"
+
+
+OnConnection = Callable[[Connection, Claim], Awaitable[None]]
+
+
+class Listener:
+    """A listening socket that passes on authenticated connections.
+
+    Args:
+        host: the address to listen on.
+        port: the port, 0 for any free one.
+        level: the level at which refused connections are logged.
+
+    Raises:
+        PsgdsimError: the address cannot be listened on.
+    """
+
+    def __init__(self, host: str, port: int, *, level: int = logging.DEBUG) -> None:
+        self._level = level
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._pending: dict[asyncio.Task[None], float] = {}  # and since when
+        self._context: ssl.SSLContext | None = None
+        self._accepting: list[asyncio.Task[None]] = []
+        try:
+            self._socks = _listen(host, port)
+        except OSError as error:
+            where = format_address(host, port)
+            raise PsgdsimError(f"cannot listen on {where}: {error.strerror or error}{_advice(error)}") from None
+        self.port = int(self._socks[0].getsockname()[1])
+
+    @property
+    def is_local(self) -> bool:
+        """Whether only this machine can reach it."""
+        return all(is_loopback(str(sock.getsockname()[0])) for sock in self._socks)
+
+    def serve(self, secret: bytes, on_connection: OnConnection) -> None:
+        """Begin to accept.
+
+        Args:
+            secret: the secret that the peer must know.
+            on_connection: given each authenticated connection and who it is; it owns the connection.
+
+        Raises:
+            ProtocolError: the certificates of this process cannot be used.
+        """
+        self._context = tls.load_context(is_acceptor=True)
+        self._accepting = [asyncio.create_task(self._accept(sock, secret, on_connection)) for sock in self._socks]
+
+    async def _accept(self, listening: socket.socket, secret: bytes, on_connection: OnConnection) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            await self._make_room()
+            try:
+                sock, _ = await loop.sock_accept(listening)
+            except OSError as error:  # too many open files, say: it may pass
+                logger.log(self._level, f"cannot accept a connection: {error.strerror or error}")
+                await asyncio.sleep(_RETRY_INTERVAL)
+                continue
+            sock.setblocking(False)
+            task = asyncio.create_task(self._admit(sock, secret, on_connection))
+            self._pending[task] = loop.time()
+            self._tasks.add(task)
+            task.add_done_callback(self._forget)
+            await asyncio.sleep(0)  # let it begin: a task that never began would not close its socket
+
+    async def _make_room(self) -> None:
+        """Wait for a free authentication slot; workers take turns, and silent connections are dropped."""
+        while len(self._pending) >= MAX_PENDING:
+            oldest, since = next(iter(self._pending.items()))
+            if asyncio.get_running_loop().time() - since < CROWDED_TIMEOUT:
+                await asyncio.sleep(_RETRY_INTERVAL)
+            else:
+                del self._pending[oldest]
+                oldest.cancel()
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        self._pending.pop(task, None)
+        self._tasks.discard(task)
+
+    async def _admit(self, sock: socket.socket, secret: bytes, on_connection: OnConnection) -> None:
+        connection = Connection(sock)
+        claim, reason = None, "it said nothing of what was expected in time"
+        where = "a connection"
+        try:
+            where = format_address(*connection.remote)
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT):
+                claim, reason = await _accept_handshake(connection, secret, self._context)
+        except (TimeoutError, OSError, ProtocolError) as error:
+            reason = str(error) or reason
+        finally:
+            if claim is None:
+                await connection.close()
+        task = asyncio.current_task()
+        if task is not None:
+            self._pending.pop(task, None)
+        if claim is None:
+            logger.log(self._level, f"refused {where}: {reason}")
+        else:
+            await on_connection(connection, claim)
+
+    async def close(self) -> None:
+        """Stop listening and drop unauthenticated connections."""
+        await cancel(*self._tasks, *self._accepting)
+        for sock in self._socks:
+            sock.close()
+
+
+def _listen(host: str, port: int) -> list[socket.socket]:
+    """Listen on every address that a host's name stands for, on one port; `::` stands for those of IPv4, too."""
+    found = {place[4]: place[0] for place in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}
+    socks: list[socket.socket] = []
+    for number, (address, family) in enumerate(found.items(), 1):
+        is_dual = address[0] == "::" and socket.has_dualstack_ipv6()
+        chosen = socks[0].getsockname()[1] if socks else port
+        try:
+            place: Any = (address[0], chosen, *address[2:])
+            sock = socket.create_server(place, family=family, backlog=1024, dualstack_ipv6=is_dual)
+        except OSError as error:
+            is_needed = error.errno not in _ABSENT and port != 0
+            if is_needed or (number == len(found) and not socks):
+                for other in socks:
+                    other.close()
+                raise
+            continue
+        sock.setblocking(False)
+        socks.append(sock)
+    return socks
+
+
+def _advice(error: OSError) -> str:
+    if error.errno == errno.EADDRINUSE:
+        return "; choose another port, or 0 for any free one"
+    if error.errno in _ABSENT or isinstance(error, socket.gaierror):
+        return f"; choose an address of this machine, an interface ({', '.join(interface_names())}), or 0.0.0.0 for all"
+    return ""
+
+
+def stays_here(connection: Connection) -> bool:
+    """Whether both ends of a connection are on this machine, so that it cannot be intercepted on a network."""
+    host = connection.remote[0]
+    return is_loopback(host) or host == connection.local_host
+
+
+def _protection(connection: Connection, context: ssl.SSLContext | None) -> Protection:
+    if context is not None:
+        return Protection.TLS
+    return Protection.NONE if stays_here(connection) else Protection.TOKEN
+
+
+async def _accept_handshake(
+    connection: Connection, secret: bytes, context: ssl.SSLContext | None
+) -> tuple[Claim | None, str]:
+    acceptor = Acceptor(secret, _protection(connection, context))
+    await connection.write([acceptor.greeting], "control")
+    if context is not None:
+        await tls.TlsSeal(context).protect(connection)
+    claim, verdict, reason = acceptor.check(bytes(await connection.read(handshake.CLAIM_NBYTES)))
+    await connection.write([verdict], "control")
+    connection.seal = connection.seal or acceptor.seal
+    return claim, reason
+
+
+async def connect(host: str, port: int, secret: bytes, claim: Claim) -> Connection:
+    """Connect and authenticate with the secret.
+
+    Args:
+        host: the host to connect to.
+        port: the port to connect to.
+        secret: the shared secret.
+        claim: who this side is.
+
+    Raises:
+        NotThere: there is no answer; the message suggests possible causes.
+        ProtocolError: the other side refused, or is not who it should be; the message says what to do.
+    """
+    where, context = format_address(host, port), tls.load_context(is_acceptor=False)
+    try:
+        connection = Connection(await _connect_socket(host, port))
+    except TimeoutError:
+        reason = f"no answer; a firewall may keep others from port {port} of that machine"
+        raise NoAnswer(f"cannot connect to {where}: {reason}") from None
+    except OSError as error:
+        is_refused = isinstance(error, ConnectionRefusedError)
+        reason = "nothing is listening there" if is_refused else error.strerror or str(error)
+        failure = UnknownName if isinstance(error, socket.gaierror) else Refused if is_refused else NotThere
+        raise failure(f"cannot connect to {where}: {reason}") from None
+    try:
+        async with asyncio.timeout(ANSWER_TIMEOUT):
+            await _prove(connection, Initiator(secret, claim, _protection(connection, context)), context)
+    except (TimeoutError, OSError, ProtocolError) as error:
+        await connection.close()
+        kind = ProtocolError if isinstance(error, ProtocolError | NotAuthentic) else NotThere
+        raise kind(f"{where}: {str(error) or 'no answer'}") from None
+    return connection
+
+
+async def _prove(connection: Connection, initiator: Initiator, context: ssl.SSLContext | None) -> None:
+    answer = initiator.answer(bytes(await connection.read(handshake.GREETING_NBYTES)))
+    if context is not None:
+        await tls.TlsSeal(context).protect(connection)
+    await connection.write([answer], "control")
+    initiator.finish(bytes(await connection.read(handshake.VERDICT_NBYTES)))
+    connection.seal = connection.seal or initiator.seal
+
+
+async def wait_for(
+    host: str, port: int, secret: bytes, claim: Claim, *, timeout: float, level: int = logging.DEBUG
+) -> Connection:
+    """Connect, retrying until the peer listens.
+
+    Args:
+        host: the host to connect to.
+        port: the port to connect to.
+        secret: the shared secret.
+        claim: who this side is.
+        timeout: how long to try [s].
+        level: the level at which each new reason for waiting is logged.
+
+    Raises:
+        ProtocolError: as `connect`, or there was no answer in time.
+    """
+    end = asyncio.get_running_loop().time() + timeout
+    reason = ""
+    while True:
+        try:
+            return await connect(host, port, secret, claim)
+        except NotThere as error:
+            left = end - asyncio.get_running_loop().time()
+            if left <= 0:
+                raise
+            pause = _NAME_INTERVAL if isinstance(error, UnknownName) else _RETRY_INTERVAL
+            if str(error) != reason:
+                reason = str(error)
+                how_long = f"for another {left:.0f} s" if math.isfinite(left) else "until something is"
+                logger.log(level, f"{reason}; trying {how_long}")
+        await asyncio.sleep(min(pause, left))
+
+
+async def _connect_socket(host: str, port: int) -> socket.socket:
+    """Connect to the first address of a host that answers."""
+    errors: list[OSError] = []
+    for family, kind, proto, _, address in await _resolve(host, port):
+        try:
+            async with asyncio.timeout(_ATTEMPT_TIMEOUT):
+                return await _try_address(socket.socket(family, kind, proto), address)
+        except OSError as error:
+            errors.append(error)
+    raise errors[0]
+
+
+async def _resolve(host: str, port: int) -> list[Any]:
+    return list(await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM))
+
+
+async def _try_address(sock: socket.socket, address: Any) -> socket.socket:
+    sock.setblocking(False)
+    try:
+        await asyncio.get_running_loop().sock_connect(sock, address)
+    except BaseException:
+        sock.close()
+        raise
+    return sock

@@ -1,0 +1,138 @@
+"""TLS 1.3 with a certificate on both sides, by Python's `ssl`.
+
+Any holder of a certificate from the group's authority is trusted. Host names are not checked, because ranks find each
+other by addresses, which tunnels and gateways change.
+"""
+
+from __future__ import annotations
+
+import os
+import ssl
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from psgdsim.base.errors import ProtocolError
+from psgdsim.real.net.connection import Connection
+from psgdsim.real.net.record_mac import BrokenSeal
+
+if TYPE_CHECKING:
+    from psgdsim.scenario.hosts import Host
+
+CERTS_VARIABLE: Final = "PSGDSIM_CERTS"
+"""Names the environment variable with the folder that has this machine's `FILES`."""
+
+FILES: Final = ("ca.pem", "cert.pem", "key.pem")
+"""The authority's certificate, the machine's, and the machine's key."""
+
+MAX_HANDSHAKE_NBYTES: Final = 2**15
+"""The most that a peer may send before it is authenticated."""
+
+_TLS_RECORD_NBYTES = 2**14
+
+
+def _folder() -> Path | None:
+    text = os.environ.get(CERTS_VARIABLE)
+    return Path(os.path.expanduser(text)) if text else None  # noqa: PTH111 - that of Path fails for an unknown user
+
+
+def load_context(*, is_acceptor: bool) -> ssl.SSLContext | None:
+    """Return the certificates of this process; None if its environment names none.
+
+    Raises:
+        ProtocolError: they cannot be used.
+    """
+    folder = _folder()
+    if folder is None:
+        return None
+    authority, certificate, key = files = [folder / name for name in FILES]
+    expected = f"{CERTS_VARIABLE}={folder}: expected a folder with {', '.join(FILES)}, as `psgdsim certs` makes it"
+    if missing := [file.name for file in files if not os.access(file, os.R_OK)]:
+        raise ProtocolError(f"{expected}; cannot read {missing[0]}")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_acceptor else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname, context.verify_mode = False, ssl.CERT_REQUIRED
+    if is_acceptor:
+        context.num_tickets = 0
+    try:
+        context.load_verify_locations(authority)
+        context.load_cert_chain(certificate, key, password="")  # otherwise OpenSSL prompts, possibly unattended
+    except OSError:
+        raise ProtocolError(f"{expected}; one is damaged, has a password, or does not belong to the others") from None
+    return context
+
+
+def with_certificates(host: Host) -> Host:
+    """Return a host that looks for certificates where this machine has them, unless it names a folder itself."""
+    folder = _folder()
+    if folder is None:
+        return host
+    return host.model_copy(update={"environment": {CERTS_VARIABLE: str(folder.absolute()), **host.environment}})
+
+
+class TlsSeal:
+    """Authenticates and encrypts records (see `record_mac.Seal`).
+
+    Args:
+        context: see `load_context`.
+    """
+
+    def __init__(self, context: ssl.SSLContext) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        is_acceptor = context.protocol == ssl.PROTOCOL_TLS_SERVER
+        self._session = context.wrap_bio(self._incoming, self._outgoing, server_side=is_acceptor)
+
+    async def protect(self, connection: Connection) -> None:
+        """Exchange certificates over a connection, and seal it.
+
+        Raises:
+            ProtocolError: one side does not accept that of the other.
+            ConnectionEnded: the other side is gone.
+        """
+        room = memoryview(bytearray(MAX_HANDSHAKE_NBYTES))
+        while not await self._take_turn(connection):
+            if not room:
+                raise ProtocolError(f"expected a certificate within {MAX_HANDSHAKE_NBYTES} bytes")
+            count = await connection.read_into(room)
+            self._incoming.write(room[:count])
+            room = room[count:]
+        connection.seal = self
+
+    async def _take_turn(self, connection: Connection) -> bool:
+        """Send the pending handshake data, including a refusal; return whether the handshake is complete."""
+        try:
+            self._session.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        except ssl.SSLError as error:
+            raise ProtocolError(_explain(error)) from None
+        finally:
+            await connection.write([self._outgoing.read()], "control")
+        return True
+
+    def wrap(self, data: memoryview) -> bytes:
+        """Return the next records."""
+        self._session.write(data)
+        return self._outgoing.read()
+
+    def unwrap(self, received: bytes) -> bytes:
+        """Return the data of the records that are complete now."""
+        self._incoming.write(received)
+        found = []
+        try:
+            while data := self._session.read(_TLS_RECORD_NBYTES):
+                found.append(data)
+        except ssl.SSLWantReadError:
+            return b"".join(found)
+        except ssl.SSLError as error:
+            raise BrokenSeal(_explain(error)) from None
+        raise BrokenSeal("it has ended TLS")
+
+
+def _explain(error: ssl.SSLError) -> str:
+    advice = f"{CERTS_VARIABLE} has to name valid certificates of one authority on both sides"
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is refused ({error.verify_message}): {advice}"
+    reason = (error.reason or "error").lower().replace("_", " ")
+    if "alert " in reason:
+        return f"it refuses the certificate of this side ({reason.partition('alert ')[2]}): {advice}"
+    return f"TLS: {reason}"

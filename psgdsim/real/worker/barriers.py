@@ -1,0 +1,141 @@
+"""Stop decisions at the end of a step: synchronous ranks use a barrier, asynchronous ranks decide locally."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.core.metrics.base import Row
+from psgdsim.core.stop_rules import Schedule
+
+if TYPE_CHECKING:
+    from psgdsim.real.worker.node import RealNode
+
+MAX_SNAPSHOTS: Final = 64
+"""The maximum number of snapshots kept for evaluation after the run; further ones are evaluated immediately."""
+
+Rows = list[Row]
+"""The results of an evaluation, one row per model."""
+
+
+class SyncBarrier:
+    """The step barrier of a synchronous strategy.
+
+    Args:
+        schedule: says which steps have a barrier and when the run ends.
+        meet: waits at the barrier after a step, or during it with `is_asking`; returns whether to continue.
+    """
+
+    def __init__(self, schedule: Schedule, meet: Callable[..., Awaitable[bool]]) -> None:
+        self._schedule, self._meet = schedule, meet
+        self._passed = 0  # the latest step at which the time limit is known not to end the run
+
+    async def is_last(self, node: RealNode, step: int) -> bool:
+        """Return whether the run ends with a step."""
+        if self._schedule.max_time is None:
+            return step >= self._schedule.last_step
+        with node.meeting():
+            goes_on = await self._meet(step, is_asking=True)
+        if goes_on:
+            self._passed = step
+        return not goes_on
+
+    async def decide(self, node: RealNode, step: int) -> bool:
+        """Return whether the rank continues after a step."""
+        schedule = self._schedule
+        if not schedule.is_meeting(step) or (step == self._passed and not schedule.is_evaluation(step)):
+            return step < schedule.last_step
+        with node.meeting():
+            return await self._meet(step)
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """The models after a step, awaiting evaluation; arrays are immutable, so no copy is needed."""
+
+    step: int
+    time: float
+    models: Sequence[Any]
+
+
+class DeferredEvaluations:
+    """The deferred evaluations of the first leading rank in an asynchronous run.
+
+    Args:
+        evaluate: evaluates the models of a step, a row each.
+        on_result: called with the step, its time [s] and the rows of each evaluation.
+        is_urgent: whether an evaluation may end the run, has to be in a checkpoint, or needs other ranks' models.
+    """
+
+    def __init__(
+        self,
+        evaluate: Callable[[int, Sequence[Any]], Awaitable[Rows]],
+        on_result: Callable[[int, float, Rows], Awaitable[None]],
+        *,
+        is_urgent: bool,
+    ) -> None:
+        self._evaluate, self._on_result, self._is_urgent = evaluate, on_result, is_urgent
+        self._snapshots: list[Snapshot] = []
+
+    async def take(self, snapshot: Snapshot) -> Rows:
+        """Keep a snapshot, or evaluate it at once; return its rows if they are known."""
+        if not self._is_urgent and len(self._snapshots) < MAX_SNAPSHOTS:
+            self._snapshots.append(snapshot)
+            return []
+        return await self._evaluate_deferred(snapshot)
+
+    async def _evaluate_deferred(self, snapshot: Snapshot) -> Rows:
+        rows = await self._evaluate(snapshot.step, snapshot.models)
+        await self._on_result(snapshot.step, snapshot.time, rows)
+        return rows
+
+    async def evaluate_all(self) -> None:
+        """Evaluate the snapshots that are kept."""
+        while self._snapshots:
+            await self._evaluate_deferred(self._snapshots.pop(0))
+
+
+class AsyncStop:
+    """The stop decision of a leading rank in an asynchronous run.
+
+    Args:
+        schedule: when the run is evaluated and when it ends.
+        deferred: receives the models to evaluate; None if another rank's models are evaluated.
+        meet: waits for the other leading ranks at the end of the run, given the step and whether the target is reached;
+            None if there are no others.
+
+    Attributes:
+        must_end: whether another rank's models have reached the target.
+    """
+
+    def __init__(
+        self,
+        schedule: Schedule,
+        deferred: DeferredEvaluations | None,
+        meet: Callable[[int, bool], Awaitable[bool]] | None,
+    ) -> None:
+        self._schedule, self._deferred, self._meet = schedule, deferred, meet
+        self.must_end = False
+
+    async def is_last(self, node: RealNode, step: int) -> bool:
+        """Return whether the time limit ends the run at this step."""
+        return self._schedule.is_end(step, node.now, None)
+
+    async def decide(self, node: RealNode, step: int) -> bool:
+        """Return whether the rank continues after a step."""
+        schedule, now, score = self._schedule, node.now, None
+        is_end = self.must_end or schedule.is_end(step, now, None)
+        if self._deferred is not None and (is_end or schedule.is_evaluation(step)):
+            with node.busy():
+                score = schedule.score(await self._deferred.take(Snapshot(step, now, node.models)))
+        is_reached = schedule.is_reached(score)
+        if not (is_end or is_reached):
+            return True
+        if self._meet is not None:
+            with node.meeting():
+                await self._meet(step, is_reached)
+        return False
+
+
+StepEnds = SyncBarrier | AsyncStop

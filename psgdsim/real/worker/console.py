@@ -1,0 +1,35 @@
+"""The output of a worker or relay process: status lines on standard output, problems on standard error."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sys
+from collections.abc import Iterator
+from typing import TextIO
+
+from psgdsim.base.log import logger
+
+
+def write_line(stream: TextIO | None, line: str) -> None:
+    """Write a line at once. A closed or missing stream is no reason to stop."""
+    if stream is not None:
+        with contextlib.suppress(OSError):
+            stream.write(f"{line}\n")
+            stream.flush()
+
+
+class _Console(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        write_line(sys.stderr if record.levelno >= logging.WARNING else sys.stdout, record.getMessage())
+
+
+@contextlib.contextmanager
+def printing(level: int) -> Iterator[None]:
+    """Print the logger's messages of at least this level within the block."""
+    public, handler = logging.getLogger(logger.name), _Console(level)
+    public.addHandler(handler)
+    try:
+        yield
+    finally:
+        public.removeHandler(handler)

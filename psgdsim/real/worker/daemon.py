@@ -1,0 +1,109 @@
+"""A worker daemon: it joins one run after another, each in a new process.
+
+A new process picks up the currently installed code and plugins, and starts with all device memory free.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import sys
+from asyncio.subprocess import DEVNULL, PIPE, STDOUT, Process
+from contextlib import suppress
+from typing import Any, Final
+
+from psgdsim.base.processes import child_environment, module_command
+from psgdsim.base.signals import signals_to
+from psgdsim.real.worker import main
+from psgdsim.real.worker.console import write_line
+
+SHORTEST_PAUSE: Final = 1.0
+LONGEST_PAUSE: Final = 30.0
+"""The longest backoff before rejoining, after a run failed or had no free rank for this worker [s]."""
+
+_MAX_LINE = 2**20
+
+
+class _Stay:
+    """Run worker processes one after another until a signal arrives.
+
+    Their output is printed, except for consecutive duplicate lines.
+    """
+
+    def __init__(self) -> None:
+        self._last_line = ""
+        self._signal: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+    def stop(self, signum: int) -> None:
+        """End the current process and start no more."""
+        if not self._signal.done():
+            self._signal.set_result(signum)
+
+    async def run(self, host: str, port: int) -> int:
+        """Return the exit code once there has been a signal."""
+        pause = SHORTEST_PAUSE
+        while not self._signal.done():
+            code = await self._take_part(host, port)
+            pause = SHORTEST_PAUSE if code == 0 else min(2 * pause, LONGEST_PAUSE)
+            await asyncio.wait({self._signal}, timeout=pause)
+        return 128 + self._signal.result()
+
+    async def _take_part(self, host: str, port: int) -> int | None:
+        process = await asyncio.create_subprocess_exec(
+            *module_command("psgdsim.real.worker.daemon", host, port),
+            stdin=DEVNULL,
+            stdout=PIPE,
+            stderr=STDOUT,
+            env=child_environment(),
+            limit=_MAX_LINE,
+            start_new_session=True,  # a Ctrl-C is for this process alone
+        )
+        reading = asyncio.create_task(self._pass_on(process))
+        futures: set[asyncio.Future[Any]] = {self._signal, reading}
+        await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
+        if not reading.done():
+            with suppress(ProcessLookupError):
+                process.terminate()
+        await reading
+        return await process.wait()
+
+    async def _pass_on(self, process: Process) -> None:
+        """Forward a process's output until it ends."""
+        assert process.stdout is not None
+        while True:
+            try:
+                line = (await process.stdout.readline()).decode(errors="replace")
+            except ValueError:  # the line exceeds the length limit
+                continue
+            if not line:
+                return
+            if line != self._last_line:
+                write_line(sys.stdout, line.rstrip("\n"))
+            self._last_line = line
+
+
+def stay(host: str, port: int) -> int:
+    """Join every run at an address until Ctrl-C or SIGTERM.
+
+    Args:
+        host: where the coordinators listen.
+        port: where the coordinators listen.
+
+    Returns:
+        The process's exit code.
+    """
+
+    async def run() -> int:
+        loop, staying = asyncio.get_running_loop(), _Stay()
+
+        def interrupt(signum: int) -> None:
+            loop.call_soon_threadsafe(staying.stop, signum)
+
+        with signals_to(interrupt):
+            return await staying.run(host, port)
+
+    return asyncio.run(run())
+
+
+if __name__ == "__main__":
+    sys.exit(main.main(sys.argv[1], int(sys.argv[2]), timeout=math.inf, is_started_by_hand=True))

@@ -1,0 +1,88 @@
+"""A rank's part of an evaluation: the first leading rank computes it, and may ask the workers for their models."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Executor
+from typing import Any, Final
+
+from psgdsim.base.errors import PeerLost
+from psgdsim.core import run_checkpoints
+from psgdsim.core.metrics.base import Best
+from psgdsim.real.control import messages
+from psgdsim.real.control.channel import Channel
+from psgdsim.real.net.connection import cancel
+from psgdsim.real.net.tasks import gather
+from psgdsim.real.worker.barriers import Rows
+from psgdsim.real.worker.node import RealNode
+from psgdsim.scenario.experiment import Experiment
+
+_QUESTION: Final = "models?"
+_ANSWER: Final = "models"
+_RETRY_SECONDS: Final = 0.05
+
+
+class RankEvaluations:
+    """The evaluations of one rank.
+
+    Args:
+        experiment: the experiment to run.
+        node: the program's node.
+        aside: another node of this rank, whose messages are neither counted nor traced as the program's.
+        channel: the control channel, which carries the best model to the coordinator.
+        executor: where to compute.
+    """
+
+    def __init__(
+        self, experiment: Experiment, node: RealNode, aside: RealNode, channel: Channel, executor: Executor
+    ) -> None:
+        self._experiment, self._task = experiment, experiment.task
+        self._node, self._aside, self._channel, self._executor = node, aside, channel, executor
+        self._needs_replicas = self._task.measures.needs_replicas
+        self._answering = [asyncio.create_task(self._answer())] if self._needs_replicas else []
+        self._best: Best | None = None
+
+    async def evaluate_start(self) -> Rows:
+        """Evaluate the initial models."""
+        models = await asyncio.get_running_loop().run_in_executor(self._executor, self._experiment.initial_models)
+        return await self._evaluate(0, models, {})
+
+    async def evaluate(self, step: int, models: Sequence[Any]) -> Rows:
+        """Evaluate this rank's models of a step, together with the workers' latest ones if they are needed."""
+        others = [rank for rank in self._node.view.members if rank != self._node.rank]
+        if not (self._needs_replicas and others):
+            return await self._evaluate(step, models, {})
+        every = {self._node.rank: models, **dict(zip(others, await gather(list(map(self._ask, others))), strict=True))}
+        return await self._evaluate(step, models, {rank: each for rank, each in every.items() if each})
+
+    async def _evaluate(self, step: int, models: Sequence[Any], replicas: Mapping[int, Sequence[Any]]) -> Rows:
+        loop, criterion = asyncio.get_running_loop(), self._task.schedule.keep_best
+        rows = await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, replicas)
+        best = None if criterion is None else Best.of(criterion, step, rows)
+        if best is not None and best.beats(self._best):
+            self._best = best
+            data = await asyncio.to_thread(run_checkpoints.dumps, (best, models[best.model]))
+            for part in messages.parts("best", data):
+                await self._channel.send(part)
+        return rows
+
+    async def _ask(self, rank: int) -> Sequence[Any]:
+        """Return a worker's models; none if it is lost or has not ended a step yet."""
+        try:
+            await self._aside.send(rank, None, tag=_QUESTION)
+            return list((await self._aside.recv(rank, tag=_ANSWER)).payload)
+        except PeerLost:
+            return []
+
+    async def _answer(self) -> None:
+        while True:
+            try:
+                question = await self._aside.recv(tag=_QUESTION)
+                await self._aside.send(question.src, list(self._node.models), tag=_ANSWER)
+            except PeerLost:
+                await asyncio.sleep(_RETRY_SECONDS)  # while all others are lost, a receive fails at once
+
+    async def close(self) -> None:
+        """Stop answering."""
+        await cancel(*self._answering)

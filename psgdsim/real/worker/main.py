@@ -1,0 +1,165 @@
+"""The process of one rank of a real run."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import sys
+import threading
+from collections.abc import Coroutine
+from functools import partial
+from typing import Any, Final
+
+from psgdsim._version import __version__
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.xla.heap import keep_freed_memory
+from psgdsim.real import fingerprint
+from psgdsim.real.control import messages
+from psgdsim.real.control.channel import Channel
+from psgdsim.real.control.peering import listen_near, listen_within
+from psgdsim.real.launchers import devices, launch, lifetime
+from psgdsim.real.net.handshake import Claim, Role
+from psgdsim.real.net.tcp import Listener, stays_here, wait_for
+from psgdsim.real.worker import console
+from psgdsim.real.worker.lifecycle import Build, Participant
+from psgdsim.scenario.experiment import Experiment
+
+HEARTBEAT_TIMEOUT: Final = 10.0
+"""The heartbeat timeout until the scenario, which may override it, has been received [s]."""
+
+CONNECT_TIMEOUT: Final = 1800.0
+"""How long a worker waits for a coordinator that does not listen yet [s]."""
+
+CHILD_CONNECT_TIMEOUT: Final = 60.0
+"""How long a worker that the coordinator has started tries to reach it [s]."""
+
+INTERRUPTED: Final = 130
+"""The exit code after Ctrl-C."""
+
+STOP_TIMEOUT: Final = 5.0
+"""How long a process may take to exit after its run has ended [s]."""
+
+
+def build_experiment(text: str) -> Experiment:
+    """Return the experiment of a scenario's text."""
+    from psgdsim import scenario
+    from psgdsim.base.xla.jit import use_cache_on_disk
+    from psgdsim.scenario.experiment import build
+
+    use_cache_on_disk()
+    resolved = scenario.loads(text)
+    devices.prepare(resolved, is_real=True)
+    return build(resolved, is_timed=False)
+
+
+async def take_part(
+    host: str,
+    port: int,
+    *,
+    token: str = "",
+    build: Build = build_experiment,
+    timeout: float = CONNECT_TIMEOUT,
+    is_started_by_hand: bool = True,
+    is_alone: bool = False,
+) -> int:
+    """Join a run as one rank, until it ends (see `Participant.run`).
+
+    Args:
+        host: where the coordinator listens.
+        port: where the coordinator listens.
+        token: the coordinator's token.
+        build: makes the experiment from the scenario's text.
+        timeout: how long to wait for a coordinator that does not listen yet [s].
+        is_started_by_hand: whether a user is watching this process's output.
+        is_alone: whether all others are on this machine.
+    """
+    secret, level = token.encode(), logging.WARNING if is_started_by_hand else logging.DEBUG
+    connection = await wait_for(host, port, secret, Claim(Role.WORKER), timeout=timeout, level=level)
+    listener = _listen(connection.local_host, 0 if is_alone else port, port if stays_here(connection) else None)
+    channel = Channel(connection, HEARTBEAT_TIMEOUT)
+    participant = Participant(channel, listener, secret, build, partial(_describe, is_alone=is_alone))
+    channel.heartbeat = participant.heartbeat
+    try:
+        hello = messages.Hello(__version__, os.getpid(), listener.port, socket.gethostname(), launch.asked_rank())
+        await channel.send(hello)
+        return await participant.run()
+    finally:
+        await listener.close()
+        await channel.close()
+
+
+def _listen(host: str, port: int, taken: int | None) -> Listener:
+    """Listen on a port that a firewall is likely to allow: in the given range, or near the coordinator's port."""
+    first, _, last = os.environ.get(launch.PORTS_VARIABLE, "").partition("..")
+    if first.isdecimal() and last.isdecimal():
+        return listen_within(host, range(int(first), int(last) + 1), taken, level=logging.WARNING)
+    return listen_near(host, port, taken, level=logging.WARNING)
+
+
+def _describe(*, is_alone: bool) -> messages.Ready:
+    """Return this rank's device and how it rounds; ranks on the CPU of one machine round alike."""
+    backend = fingerprint.backend()
+    devices.check(backend)
+    return messages.Ready(backend if is_alone and backend == "cpu" else fingerprint.fingerprint(), fingerprint.device())
+
+
+async def _work(joining: Coroutine[Any, Any, int]) -> int:
+    """Join the run, and return the process's exit code."""
+    code = INTERRUPTED
+    try:
+        code = await joining
+        if launch.LAUNCHER_VARIABLE in os.environ:
+            code = 0  # the coordinator's code gives the result; on any other, a launcher kills it before it saves
+    except PsgdsimError as error:
+        console.write_line(sys.stderr, f"psgdsim worker: {error}")
+        code = error.exit_code
+    finally:
+        # Threads cannot be cancelled and Python joins them at exit, so force the exit if one never finishes.
+        leaving = threading.Timer(STOP_TIMEOUT, os._exit, [code])
+        leaving.daemon = True
+        leaving.start()
+    return code
+
+
+def main(
+    host: str,
+    port: int,
+    *,
+    build: Build = build_experiment,
+    timeout: float = CONNECT_TIMEOUT,
+    is_started_by_hand: bool = False,
+) -> int:
+    """Run one worker process.
+
+    Args:
+        host: where the coordinator listens.
+        port: where the coordinator listens.
+        build: makes the experiment from the scenario's text.
+        timeout: how long to wait for a coordinator that does not listen yet [s].
+        is_started_by_hand: see `take_part`; also true of any process that was not assigned a rank.
+
+    Returns:
+        The process's exit code.
+    """
+    launch.check_system()
+    is_child = lifetime.end_with_parent()
+    keep_freed_memory()
+    token = os.environ.get(launch.TOKEN_VARIABLE, "")
+    is_launched = not is_started_by_hand and (is_child or launch.RANK_VARIABLE in os.environ)
+    is_awaited = is_child and is_launched and launch.LAUNCHER_VARIABLE not in os.environ  # else data may still be read
+    joining = take_part(
+        host,
+        port,
+        token=token,
+        build=build,
+        timeout=min(timeout, CHILD_CONNECT_TIMEOUT) if is_awaited else timeout,
+        is_started_by_hand=not is_launched,
+        is_alone=is_launched and launch.PORTS_VARIABLE not in os.environ,
+    )
+    try:
+        with console.printing(logging.WARNING if is_launched else logging.INFO):
+            return asyncio.run(_work(joining))
+    except KeyboardInterrupt:
+        return INTERRUPTED

@@ -1,0 +1,362 @@
+"""The `Node` of real mode: it executes a program's calls in real time over TCP."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from concurrent.futures import Executor
+from contextlib import contextmanager, nullcontext
+from functools import partial
+from typing import Any, Literal
+
+from psgdsim.base import trees
+from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
+from psgdsim.base.lazy import jax
+from psgdsim.core import wire
+from psgdsim.core.mailbox import Loss, Mailbox, Waiter
+from psgdsim.core.node import ANY, Job, Kernel, Message, Node
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.trace import Activity, Moment, RankLog
+from psgdsim.core.views.protocol import Request, View, is_older
+from psgdsim.real import fingerprint
+from psgdsim.real.net.connection import ConnectionEnded
+from psgdsim.real.net.frames import Frame, Sending, pack
+from psgdsim.real.net.mesh import TRAINING, WARM_UP, Mesh
+from psgdsim.real.net.tasks import Jobs, gather
+from psgdsim.real.worker.barriers import StepEnds
+from psgdsim.real.worker.checkpoints import CheckpointSender
+from psgdsim.real.worker.resync import Replica
+from psgdsim.real.worker.views import Consult
+from psgdsim.topologies.base import Multicast
+
+
+class RealNode(Node):
+    """One rank over TCP.
+
+    Args:
+        mesh: its connections.
+        executor: one thread, which runs the kernels.
+        multicast: how the topology copies payloads; anything but `unicast` goes through the relay.
+        schedule: when the run ends.
+        num_servers: how many of the ranks, the last, are servers.
+        ends: decides whether to continue after a step; if None, only the schedule's last step ends the run, as in a
+            warm-up.
+        clock: returns the time since the start of training [s].
+        start_log: makes its log, given rank and clock.
+        phase: `WARM_UP` or `TRAINING`; frames of the other phase never reach this node.
+        checkpoints: checkpoints this rank and restores its saved state; None if neither is needed.
+        incarnation: 1 for the first process with this rank, and one more for each restart.
+        consult: returns the coordinator's answer about the members; None if they never change.
+
+    Attributes:
+        log: the trace of this rank.
+        mailbox: the messages it has received.
+        models: the models of the last checkpoint.
+        jobs: the coroutines that the program spawned.
+        replica: resynchronizes its models with those of rank 0 when machines round differently.
+        phase: see above.
+        incarnation: see above.
+        messages_sent: so far, one per receiver.
+        messages_received: so far.
+        on_message: called with each arriving message and its frame's header.
+        on_first_message: called when the first message arrives.
+    """
+
+    def __init__(
+        self,
+        mesh: Mesh,
+        executor: Executor,
+        *,
+        multicast: Multicast,
+        schedule: Schedule,
+        num_servers: int = 0,
+        ends: StepEnds | None = None,
+        clock: Callable[[], float] = lambda: 0.0,
+        start_log: Callable[[int, Callable[[], float]], RankLog] = RankLog,
+        phase: int = TRAINING,
+        checkpoints: CheckpointSender | None = None,
+        incarnation: int = 1,
+        consult: Consult | None = None,
+    ) -> None:
+        self.rank, self.num_servers = mesh.rank, num_servers
+        self.world_size = mesh.num_ranks - num_servers
+        self.log = start_log(self.rank, clock)
+        self.mailbox = Mailbox()
+        self.models: Sequence[Any] = ()
+        self.jobs = Jobs()
+        self.replica: Replica | None = None
+        self._mesh, self._executor, self._multicast = mesh, executor, multicast
+        self._schedule, self._ends, self._clock, self.phase = schedule, ends, clock, phase
+        self._checkpoints, self._is_meeting, self.incarnation = checkpoints, False, incarnation
+        self.messages_sent = self.messages_received = 0
+        self.on_message: Callable[[Message, wire.Header], None] = lambda _message, _header: None
+        self.on_first_message: Callable[[], None] = lambda: None
+        self._alarms, self._consult, self._view = 0, consult, View(0, tuple(range(self.world_size)))
+        self._arrivals: dict[int, float] = {}
+        self._waiting: dict[Waiter, asyncio.Future[Message]] = {}
+        mesh.attach(phase, self)
+
+    @property
+    def now(self) -> float:
+        """The time since the start of training, without pauses [s]."""
+        return self._clock()
+
+    @property
+    def view(self) -> View:
+        """The latest view that this rank belongs to."""
+        return self._view
+
+    @property
+    def state(self) -> Literal["busy", "waiting", "meeting"]:
+        """Whether it is busy, blocked on a message (`waiting`) or blocked at a barrier (`meeting`)."""
+        if self._alarms or not self.log.is_only_waiting:
+            return "busy"
+        return "meeting" if self._is_meeting else "waiting"
+
+    @property
+    def waits(self) -> list[str]:
+        """The pending receives if the rank is blocked; otherwise empty."""
+        return [] if self.state == "busy" else [str(waiter) for waiter in self.mailbox.waiters]
+
+    # --- kernels --------------------------------------------------------------------------------------------
+
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        """Run a kernel in the compute thread, one at a time; a concurrent one in another."""
+        arguments = arguments if self.replica is None else self.replica.adopted(arguments)
+        activity: Activity = "encode" if kernel.kind == "codec" else "compute"
+        loop = asyncio.get_running_loop()
+        with self.log.during(activity):
+            start, result = self._clock(), NotImplemented
+            if kernel.on_host is not None and fingerprint.is_on_host():
+                result = kernel.on_host(*arguments)  # faster than handing it to a thread
+            if result is NotImplemented:
+                executor = None if kernel.is_concurrent else self._executor
+                start, result = await loop.run_in_executor(executor, self._call, kernel, arguments)
+        self.log.count_samples(kernel, arguments)
+        self.log.add_event(activity, kernel.name, start)
+        return result
+
+    def _call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> tuple[float, Any]:
+        start = self._clock()
+        wait_for: Any = jax.block_until_ready
+        output = wait_for(kernel.function(*arguments))
+        if kernel.judge is None:
+            return start, output
+        result, mark = output
+        self.log.num_replaced += kernel.judge(*arguments)(mark)
+        return start, result
+
+    async def read(self, value: Any) -> Any:
+        """Return the numbers behind a value."""
+        with self.busy():
+            return await asyncio.get_running_loop().run_in_executor(self._executor, trees.numbers, value)
+
+    # --- messages -------------------------------------------------------------------------------------------
+
+    async def send(self, dst: int, payload: Any, *, tag: str) -> None:
+        """Send one frame to one rank."""
+        self._check_peer(dst)
+        await self._finish(self._begin(dst, self._pack(payload, tag)))
+
+    async def multicast(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
+        """Send one frame per rank, or one to the relay, as the topology says."""
+        for dst in dsts:
+            self._check_peer(dst)
+        if len(set(dsts)) < len(dsts):
+            raise ProgramError(f"rank {self.rank} multicasts to {list(dsts)}; expected each rank at most once")
+        if not dsts:
+            return
+        if self._multicast == "unicast":
+            frame = self._pack(payload, tag)
+            sendings = [self._begin(dst, frame) for dst in dsts]
+            await self.gather(*(self._finish(sending) for sending in sendings))
+        else:
+            frame = self._pack(payload, tag, self._mesh.group(dsts))
+            await self._finish(self._begin(dsts[0], frame, copies=len(dsts)))
+
+    def _pack(self, payload: Any, tag: str, group: int = 0) -> Frame:
+        return pack(payload, tag, src=self.rank, group=group, phase=self.phase)
+
+    def _begin(self, dst: int, frame: Frame, *, copies: int = 0) -> Sending:
+        """Reserve a frame's position in the queue to `dst` (with copies: the relay), even while it is being packed."""
+        try:
+            send = self._mesh.send_group if copies else partial(self._mesh.send, dst)
+            write = send(frame.parts, self.phase)
+        except ConnectionEnded as error:
+            raise PeerLost(self.rank, dst, str(error)) from None
+        self.log.count_sent(frame.nbytes, frame.payload_nbytes, copies=copies)
+        self.messages_sent += copies or 1
+        return Sending(write, frame, dst, copies, self._clock())
+
+    async def _finish(self, sending: Sending) -> None:
+        write, frame, dst, copies, start = sending
+        with self.log.during("transfer"):
+            try:
+                await write.wait()
+            except ConnectionEnded as error:
+                raise PeerLost(self.rank, dst, str(error)) from None
+            except asyncio.CancelledError:
+                self.messages_sent -= 0 if write.has_begun else copies or 1
+                raise
+        self.log.add_event("send", frame.tag, start, peer=-1 if copies else dst, nbytes=frame.nbytes)
+
+    def _check_peer(self, dst: int) -> None:
+        if dst == self.rank or not 0 <= dst < self._mesh.num_ranks:
+            expected = f"expected a different rank from 0 to {self._mesh.num_ranks - 1}"
+            raise ProgramError(f"rank {self.rank} cannot send to rank {dst}: {expected}")
+
+    async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
+        """Take a message that has come, or wait for one."""
+        loss = self.mailbox.take_loss(tag) if src is ANY else None
+        if loss is not None:
+            raise PeerLost(self.rank, *loss)
+        message = self.mailbox.take(src, tag)
+        if message is not None:
+            return message
+        self._check_alive(src)
+        future: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
+        waiter = Waiter(src, tag, future.set_result)
+        self.mailbox.wait(waiter)
+        self._waiting[waiter] = future
+        self._alarms += timeout is not None
+        try:
+            with self.log.during("wait"):
+                done, _ = await asyncio.wait({future}, timeout=timeout)
+        except asyncio.CancelledError:
+            if future.done():  # a message arrived during cancellation: leave it for another receive
+                self._pass_on(future, src)
+            raise
+        finally:
+            self._alarms -= timeout is not None
+            self.mailbox.cancel(waiter)
+            del self._waiting[waiter]
+        if not done:
+            raise RecvTimeout(self.rank, "any rank" if src is ANY else src, tag, timeout or 0.0)
+        return future.result()
+
+    def _pass_on(self, future: asyncio.Future[Message], src: int | None) -> None:
+        """Hand on the message or error that woke a cancelled receive."""
+        error = future.exception()
+        if error is None:
+            self.mailbox.put_back(future.result())
+        elif src is ANY and isinstance(error, PeerLost):
+            self._fail(self.mailbox.tell(Loss(error.peer, error.cause)), error)
+
+    def _check_alive(self, src: int | None) -> None:
+        lost = self._mesh.lost
+        if src is ANY and 0 < len(lost) == self._mesh.num_ranks - 1:
+            src = next(iter(lost))
+        if src is not ANY and src in lost:
+            raise PeerLost(self.rank, src, lost[src])
+
+    # --- callbacks of the mesh (see `mesh.Receiver`) --------------------------------------------------------
+
+    def begin(self, header: wire.Header) -> None:
+        """Note that a frame's body is arriving."""
+        self.log.enter("transfer")
+        self._arrivals[id(header)] = self._clock()
+
+    def end(self) -> None:
+        """Note that a frame's body has arrived, or that it never will."""
+        self.log.leave("transfer")
+
+    def deliver(self, header: wire.Header, payload: Any) -> None:
+        """Take a frame."""
+        start = self._arrivals.pop(id(header))
+        self.messages_received += 1
+        if self.messages_received == 1:
+            self.on_first_message()
+        self.log.add_event("receive", header.tag, start, peer=header.src, nbytes=header.nbytes)
+        message = Message(header.src, header.tag, payload)
+        self.on_message(message, header)
+        self.mailbox.put(message)
+
+    def lose(self, peer: int, cause: str) -> None:
+        """Fail the receives that wait for a peer that is gone."""
+        self._fail(self.mailbox.lose(Loss(peer, cause)), PeerLost(self.rank, peer, cause))
+
+    def _fail(self, waiters: Sequence[Waiter], error: PeerLost) -> None:
+        for waiter in waiters:
+            self._waiting[waiter].set_exception(error)
+
+    # --- the rest -------------------------------------------------------------------------------------------
+
+    async def sleep(self, seconds: float) -> None:
+        """Do nothing for a while."""
+        with self.busy():
+            await asyncio.sleep(seconds)
+
+    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
+        """Run coroutines at the same time."""
+        return await gather(coroutines)
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
+        """Start a coroutine concurrently; an error that is never awaited ends the program."""
+        return self.jobs.start(coroutine)
+
+    def record(self, **values: Any) -> None:
+        """Add values to the current step's row."""
+        self.log.record(values)
+
+    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
+        """End a step, and return whether to continue; the decision may be the coordinator's."""
+        self.models = models if self.replica is None else await self.replica.after_step(step, models)
+        self.end_step(step)
+        goes_on = step < self._schedule.last_step if self._ends is None else await self._ends.decide(self, step)
+        if self.replica is not None:
+            self.models = self.models if goes_on else await self.replica.after_last(step, models)
+            state = self.replica.adopted(state)
+        if self._checkpoints is not None:
+            await self._checkpoints.keep(self.log, step, state, is_end=not goes_on)
+        return goes_on
+
+    async def restore(self, state: Any) -> Any:
+        """Return this rank's saved state when resuming, and otherwise the given initial state."""
+        return state if self._checkpoints is None else self._checkpoints.restored(state)
+
+    async def is_last(self, step: int) -> bool:
+        """Return whether the time limit ends the run at this step; the decision may be the coordinator's."""
+        if self.phase == WARM_UP:  # also compile the end of a round before the clock starts
+            return True
+        return self._ends is not None and await self._ends.is_last(self, step)
+
+    async def consult(self, request: Request) -> Any:
+        """Return the coordinator's answer."""
+        if self._consult is None:
+            return await super().consult(request)
+        request = request._replace(lost=tuple(self._mesh.lost))
+        with nullcontext() if request.kind == "watch" else self.meeting():
+            answer = await self._consult(request)
+        if isinstance(answer, View):
+            self._view, self.log.step = answer, answer.step + 1
+        self.mailbox.drop(partial(is_older, self._view.number))
+        return answer
+
+    def moment(self) -> Moment:
+        """Return the values that a step's row would have if the step ended now."""
+        return self.log.moment()
+
+    def end_step(self, step: int, moment: Any = None) -> None:
+        """Close the row of a step."""
+        if self.incarnation > 1:
+            self.log.record({"incarnation": self.incarnation})
+        self.log.close_step(step, moment)
+
+    @contextmanager
+    def meeting(self) -> Iterator[None]:
+        """Mark the rank as waiting at a barrier for the duration of a block."""
+        self._is_meeting = True
+        try:
+            with self.log.during("wait"):
+                yield
+        finally:
+            self._is_meeting = False
+
+    @contextmanager
+    def busy(self) -> Iterator[None]:
+        """Mark the rank as busy, not blocked on a peer, for the duration of a block."""
+        self._alarms += 1
+        try:
+            yield
+        finally:
+            self._alarms -= 1

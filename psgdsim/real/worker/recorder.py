@@ -1,0 +1,207 @@
+"""A node that wraps a real node and records the result of every call (see `record_format`)."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from typing import Any, Final, TypeVar
+
+from psgdsim.base.errors import PeerLost, RecvTimeout
+from psgdsim.core import run_checkpoints, wire
+from psgdsim.core.node import ANY, Job, Kernel, Message, Node
+from psgdsim.core.views.protocol import Request
+from psgdsim.real import record_format
+from psgdsim.real.control import messages
+from psgdsim.real.record_format import Call, Entry
+from psgdsim.real.worker.node import RealNode
+from psgdsim.scenario.experiment import Experiment
+
+INTERVAL: Final = 0.25
+"""How long entries are buffered before they are sent [s]."""
+
+T = TypeVar("T")
+
+
+class RecordingNode(Node):
+    """A rank whose run can be replayed; its methods are those of `Node`.
+
+    Args:
+        node: executes the calls.
+        experiment: the experiment to run.
+        post: sends a piece of the record to the coordinator.
+    """
+
+    def __init__(self, node: RealNode, experiment: Experiment, post: Callable[[messages.Message], None]) -> None:
+        self.rank, self.world_size, self.num_servers = node.rank, node.world_size, node.num_servers
+        self._node, self._experiment, self._post = node, experiment, post
+        self._hashes = record_format.hashes if experiment.scenario.real.record == "hashes" else None
+        strategy = experiment.strategy
+        self._is_expendable = (strategy.survives_loss or strategy.awaits_lost) and node.rank != experiment.leaders[0]
+        self._is_expendable |= strategy.elasticity is not None
+        self._entries: list[Entry] = []
+        self._numbers = itertools.count(1)
+        self._sent_at = node.now
+        self._headers: dict[int, wire.Header] = {}
+        node.on_message = lambda message, header: self._headers.update({id(message): header})
+
+    async def run(self) -> None:
+        """Run the rank's program."""
+        task, program = self._experiment.task, self._experiment.strategy.program(self.rank, self.world_size)
+        self._note("begin", 0, (record_format.FORMAT, task.first_step, self.fuses_steps))
+        self._flush()  # the process may die before its first message
+        try:
+            await self._node.jobs.run(self._watched(program(self, task)))
+            self._note("end", 0, record_format.hashes(self._node.models))
+        finally:
+            self._flush()
+
+    # --- the record -------------------------------------------------------------------------------------------
+
+    async def noted(self, call: Call, awaited: Awaitable[T], answer: Callable[[T], Any] | None = None) -> T:
+        """Await a call of the real node and record its outcome; `answer` converts the result for the record."""
+        # A process may die at any time, so the entries that led to a message must be sent before the message.
+        if (call == "send" and self._is_expendable) or self._node.now - self._sent_at > INTERVAL:
+            self._flush()
+        number = next(self._numbers)
+        try:
+            result = await awaited
+        except (Exception, asyncio.CancelledError) as error:
+            self._note(call, number, error=error)
+            raise
+        self._note(call, number, None if answer is None else answer(result))
+        return result
+
+    def _note(self, call: Call, number: int, answer: Any = None, error: BaseException | None = None) -> None:
+        self._entries.append(Entry(call, number, self._node.now, answer, None if error is None else _plain(error)))
+
+    def _flush(self) -> None:
+        if self._entries:
+            for part in messages.parts("record", record_format.chunk(self._entries)):
+                self._post(part)
+        self._entries, self._sent_at = [], self._node.now
+
+    def _watched(self, coroutine: Coroutine[Any, Any, Any]) -> _Watched:
+        number = next(self._numbers)
+        return _Watched(coroutine, lambda error: self._note("start", number, error=error))
+
+    def _name(self, message: Message) -> tuple[int, int, int]:
+        header = self._headers.pop(id(message))
+        return header.src, header.group, header.checksum
+
+    # --- what programs call -----------------------------------------------------------------------------------
+
+    @property
+    def now(self) -> float:
+        """The current time, which is recorded [s]."""
+        self._note("now", 0)
+        return self._entries[-1].time
+
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        """Run a kernel."""
+        return await self.noted("compute", self._node.compute(kernel, *arguments), self._hashes)
+
+    async def read(self, value: Any) -> Any:
+        """Return the numbers behind a value."""
+        return await self.noted("read", self._node.read(value))
+
+    async def send(self, dst: int, payload: Any, *, tag: str) -> None:
+        """Send to one rank."""
+        await self.noted("send", self._node.send(dst, payload, tag=tag))
+
+    async def multicast(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
+        """Send to several ranks."""
+        await self.noted("send", self._node.multicast(dsts, payload, tag=tag))
+
+    async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
+        """Wait for a message, and note which one it is."""
+        return await self.noted("recv", self._node.recv(src, tag=tag, timeout=timeout), self._name)
+
+    async def sleep(self, seconds: float) -> None:
+        """Do nothing for a while."""
+        await self.noted("sleep", self._node.sleep(seconds))
+
+    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
+        """Run coroutines at the same time."""
+        return await self.noted("gather", self._node.gather(*map(self._watched, coroutines)))
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
+        """Start a coroutine beside this one."""
+        return _RecordedJob(self, self._node.spawn(self._watched(coroutine)))
+
+    def record(self, **values: Any) -> None:
+        """Add values to the current step's row."""
+        self._node.record(**values)
+
+    async def restore(self, state: Any) -> Any:
+        """Return the initial state; a restored one is recorded in full, because its checkpoint will be deleted."""
+        restoring = self._node.restore(state)
+        return await self.noted(
+            "restore", restoring, lambda saved: None if saved is state else run_checkpoints.dumps(saved)
+        )
+
+    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
+        """End a step, and record whether the run continues."""
+        return await self.noted("checkpoint", self._node.checkpoint(step, models, state), bool)
+
+    async def is_last(self, step: int) -> bool:
+        """Return whether the time limit ends the run at this step."""
+        return await self.noted("is_last", self._node.is_last(step), bool)
+
+    async def consult(self, request: Request) -> Any:
+        """Return the coordinator's answer, and record it."""
+        return await self.noted("consult", self._node.consult(request), lambda answer: answer)
+
+    def moment(self) -> Any:
+        """Return the present moment."""
+        return self._node.moment()
+
+    def end_step(self, step: int, moment: Any = None) -> None:
+        """Close the row of a step."""
+        self._node.end_step(step, moment)
+
+
+def _plain(error: BaseException) -> tuple[str, list[Any]]:
+    """Return an exception as plain data; those that programs handle, with all their arguments."""
+    arguments = error.args if type(error) in (PeerLost, RecvTimeout) else [str(error)]
+    return type(error).__name__, [each.item() if hasattr(each, "item") else each for each in arguments]
+
+
+class _RecordedJob:
+    """A job whose cancellation is recorded at the point where its coroutine sees it."""
+
+    def __init__(self, node: RecordingNode, job: Job) -> None:
+        self._node, self._job = node, job
+
+    def cancel(self) -> None:
+        self._job.cancel()
+
+    async def wait(self) -> Any:
+        return await self._node.noted("wait", self._job.wait())
+
+
+class _Watched(Coroutine[Any, Any, Any]):
+    """A coroutine that reports its start, or an earlier cancellation, which an `async def` wrapper would miss."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], on_done: Callable[[BaseException | None], None]) -> None:
+        self._coroutine, self._on_done, self._has_started = coroutine, on_done, False
+
+    def _start(self, error: BaseException | None) -> None:
+        if not self._has_started:
+            self._has_started = True
+            self._on_done(error)
+
+    def send(self, value: Any) -> Any:
+        self._start(None)
+        return self._coroutine.send(value)
+
+    def throw(self, error: Any, *_: Any) -> Any:
+        self._start(error)
+        return self._coroutine.throw(error)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        self._start(None)
+        return self._coroutine.__await__()

@@ -1,0 +1,273 @@
+"""The relay process, which stands in for a network that replicates multicasts.
+
+A rank uploads one frame; the relay sends it to each member of the frame's group, whole and unchanged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import sys
+from collections import Counter, deque
+from collections.abc import Callable
+from typing import Final
+
+from psgdsim._version import __version__
+from psgdsim.base.errors import ProtocolError, PsgdsimError
+from psgdsim.core import wire
+from psgdsim.real.control import messages
+from psgdsim.real.control.channel import Channel
+from psgdsim.real.control.peering import Links
+from psgdsim.real.launchers import launch, lifetime
+from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
+from psgdsim.real.net.handshake import Claim, Role
+from psgdsim.real.net.mesh import MAX_GROUPS, TRAINING, keep_alive
+from psgdsim.real.net.tcp import Listener, connect
+from psgdsim.real.worker import console
+
+HEARTBEAT_TIMEOUT: Final = 10.0
+OUTBOX_NBYTES: Final = 2**26
+"""The queue limit per receiver, above which senders block [byte]; a single frame is always accepted."""
+
+Frame = tuple[bytearray, bytearray]
+"""A frame's header, and what follows it."""
+
+
+class Outbox:
+    """The frames that wait for one receiver, in order.
+
+    Args:
+        connection: to the receiver.
+        on_copied: called with each frame's header once it is sent.
+    """
+
+    def __init__(self, connection: Connection, on_copied: Callable[[wire.Header], None]) -> None:
+        self.connection, self._on_copied = connection, on_copied
+        self._frames: deque[tuple[wire.Header, Frame]] = deque()
+        self._nbytes = 0
+        self._is_lost = False
+        self._changed = asyncio.Condition()
+        self._writer = asyncio.create_task(self._write())
+
+    async def put(self, header: wire.Header, frame: Frame) -> None:
+        """Add a frame, once there is room."""
+        async with self._changed:
+            await self._changed.wait_for(lambda: self._is_lost or self._nbytes < OUTBOX_NBYTES)
+            if not self._is_lost:
+                self._frames.append((header, frame))
+                self._nbytes += header.nbytes
+                self._changed.notify_all()
+
+    async def _write(self) -> None:
+        while not self._is_lost:
+            async with self._changed:
+                await self._changed.wait_for(lambda: bool(self._frames))
+                header, frame = self._frames[0]
+            try:
+                await self.connection.write(frame, "data")
+                self._on_copied(header)
+            except ConnectionEnded:
+                self._is_lost = True  # the coordinator learns of it from the receiver's own channel
+            async with self._changed:
+                self._frames.popleft()
+                self._nbytes -= header.nbytes
+                self._changed.notify_all()
+
+    def abort(self) -> None:
+        """Treat the receiver as lost, even if its connection is still open."""
+        self.connection.abort()
+
+    async def flush(self) -> None:
+        """Wait until the queue is empty."""
+        async with self._changed:
+            await self._changed.wait_for(lambda: self._is_lost or not self._frames)
+
+    async def close(self) -> None:
+        """Drop the queued frames and close the connection."""
+        await cancel(self._writer)
+        await self.connection.close()
+
+
+class Relay:
+    """Copy frames among the ranks of a run.
+
+    Args:
+        num_ranks: how many ranks there are.
+        max_frame: the largest frame to accept [byte].
+        timeout: how long ranks wait for a heartbeat before they consider the relay lost [s].
+        on_failure: called with the cause when a rank violates the protocol.
+
+    Attributes:
+        is_complete: set when all ranks are connected.
+    """
+
+    def __init__(self, num_ranks: int, max_frame: int, timeout: float, on_failure: Callable[[str], None]) -> None:
+        self.is_complete = asyncio.Event()
+        self._num_ranks, self._max_frame, self._on_failure = num_ranks, max_frame, on_failure
+        self._outboxes: dict[int, Outbox] = {}
+        self._groups: dict[tuple[int, int], list[int]] = {}
+        self._copied: Counter[int] = Counter()
+        # The relay stops reading from a rank whose receivers are slow, so silence proves nothing here. The coordinator
+        # still monitors that rank.
+        beating = keep_alive(0, self._connections, timeout, is_heard=lambda: False)
+        self._tasks = {asyncio.create_task(beating)}
+
+    def take(self, rank: int, connection: Connection) -> None:
+        """Take the connection to a rank."""
+        self._outboxes[rank] = Outbox(connection, self._count)
+        self._tasks.add(asyncio.create_task(self._read(rank, connection)))
+        if len(self._outboxes) == self._num_ranks:
+            self.is_complete.set()
+
+    def renew(self, rank: int) -> None:
+        """Close the connection to a rank's old process, which a new one has replaced."""
+        if rank in self._outboxes:
+            self._tasks.add(asyncio.create_task(self._outboxes.pop(rank).close()))
+
+    def _connections(self) -> list[Connection]:
+        return [outbox.connection for outbox in self._outboxes.values()]
+
+    def _count(self, header: wire.Header) -> None:
+        if header.phase == TRAINING:
+            self._copied[header.src] += header.nbytes
+
+    async def _read(self, rank: int, connection: Connection) -> None:
+        await self.is_complete.wait()
+        try:
+            while True:
+                head = await connection.read(wire.HEADER_NBYTES)
+                header = wire.parse_header(head, self._max_frame)
+                frame = head, await connection.read(header.rest_nbytes)
+                if header.src != rank:
+                    raise ProtocolError(f"sent a frame that says it is from rank {header.src}")
+                await self._forward(header, frame)
+        except ConnectionEnded:
+            return  # the coordinator learns of it from the rank's own channel
+        except ProtocolError as error:
+            self._on_failure(f"rank {rank}: {error}")
+
+    async def _forward(self, header: wire.Header, frame: Frame) -> None:
+        place = header.src, header.group
+        if header.kind == wire.ALIVE:
+            return
+        if header.kind == wire.GROUP:
+            self._groups[place] = self._check_group(header, wire.unpack(header, frame[1]))
+        elif place not in self._groups:
+            raise ProtocolError(f"sent a frame to group {header.group}, which it never announced")
+        else:
+            for dst in self._groups[place]:
+                await self._outboxes[dst].put(header, frame)
+
+    def _check_group(self, header: wire.Header, members: object) -> list[int]:
+        if not 0 < header.group <= MAX_GROUPS:
+            raise ProtocolError(f"announced group number {header.group}; expected 1 to {MAX_GROUPS}")
+        valid = set(range(self._num_ranks)) - {header.src}
+        is_list = isinstance(members, list) and all(type(member) is int for member in members)
+        if not is_list or not isinstance(members, list) or not set(members) <= valid:
+            raise ProtocolError(f"announced the group {str(members)[:100]}; expected other ranks of this run")
+        if len(set(members)) < len(members):
+            raise ProtocolError(f"announced the group {str(members)[:100]}; expected each rank at most once")
+        return members
+
+    def drop(self, rank: int, *, is_late: bool = False) -> None:
+        """Stop sending to a lost rank, so that no sender blocks on its queue.
+
+        Args:
+            rank: the lost rank.
+            is_late: whether another process has taken its place already.
+        """
+        if not is_late:
+            self._outboxes[rank].abort()
+
+    async def flush(self) -> dict[int, int]:
+        """Drain all queues; return the bytes forwarded, by original sender."""
+        for outbox in self._outboxes.values():
+            await outbox.flush()
+        return dict(self._copied)
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await cancel(*self._tasks)
+        for outbox in self._outboxes.values():
+            await outbox.close()
+
+
+async def take_part(host: str, port: int, token: str) -> int:
+    """Be the relay of a run until it ends; returns the process's exit code."""
+    secret = token.encode()
+    connection = await connect(host, port, secret, Claim(Role.RELAY))
+    listener = Listener(connection.local_host, 0, level=logging.WARNING)
+    channel = Channel(connection, HEARTBEAT_TIMEOUT)
+    try:
+        await channel.send(
+            messages.Hello(__version__, os.getpid(), listener.port, socket.gethostname(), launch.asked_rank())
+        )
+        await _serve(channel, listener, secret)
+    except ConnectionEnded as error:
+        raise ProtocolError(f"lost the coordinator: {error}") from None
+    finally:
+        await listener.close()
+        await channel.close()
+    return 0
+
+
+async def _serve(channel: Channel, listener: Listener, secret: bytes) -> None:
+    relay: Relay | None = None
+    links: Links | None = None
+    tasks: set[asyncio.Task[None]] = set()
+
+    async def begin(links: Links) -> None:
+        await links.connect(listener)
+        await channel.send(messages.Ready())
+
+    try:
+        while not isinstance(message := await channel.receive(), messages.Shutdown | messages.Abort):
+            if isinstance(message, messages.Refused):
+                raise ProtocolError(f"the coordinator refused this process: {message.reason}")
+            if isinstance(message, messages.Welcome):
+                channel.timeout = message.heartbeat_timeout
+                fail: Callable[[str], None] = lambda cause: channel.post(messages.Failed("copying", cause))  # noqa: E731
+                relay = Relay(message.num_ranks, message.max_frame, message.heartbeat_timeout, fail)
+                links = Links(
+                    message,
+                    coordinator=channel.remote,
+                    token=secret,
+                    take=relay.take,
+                    on_unreachable=channel.post,
+                    renew=relay.renew,
+                )
+                tasks.add(asyncio.create_task(begin(links)))
+            elif isinstance(message, messages.Reach) and links is not None:
+                links.reach(message)
+            elif isinstance(message, messages.Lost) and relay is not None and links is not None:
+                relay.drop(message.rank, is_late=not links.is_present(message.rank, message.incarnation))
+            elif isinstance(message, messages.Collect) and relay is not None:
+                channel.post(messages.RelayReport(await relay.flush()))
+    finally:
+        await cancel(*tasks)
+        for closing in (links, relay):
+            if closing is not None:
+                await closing.close()
+
+
+def main(host: str, port: int) -> int:
+    """Run the relay process.
+
+    Args:
+        host: where the coordinator listens.
+        port: where the coordinator listens.
+
+    Returns:
+        The process's exit code.
+    """
+    lifetime.end_with_parent()
+    try:
+        with console.printing(logging.WARNING):
+            return asyncio.run(take_part(host, port, os.environ.get(launch.TOKEN_VARIABLE, "")))
+    except PsgdsimError as error:
+        console.write_line(sys.stderr, f"psgdsim relay: {error}")
+        return error.exit_code
+    except KeyboardInterrupt:
+        return 130

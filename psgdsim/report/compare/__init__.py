@@ -1,0 +1,4 @@
+"""Comparisons of runs: which setting is better, and whether the difference is significant.
+
+Begin with `table`.
+"""

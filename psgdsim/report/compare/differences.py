@@ -1,0 +1,172 @@
+"""Find the settings that distinguish runs, from their folders alone. Runs with different fingerprints always differ."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.runs.results import RunResult
+from psgdsim.runs.results.identity import NO_EFFECT, Identity, read_identity
+from psgdsim.runs.results.progress import scenario_data
+from psgdsim.runs.sweeps.table import RECORD, label_text
+from psgdsim.scenario.sweep import as_yaml, is_label, telling_keys
+
+SEED: Final = "seed"
+MODE: Final = "mode"
+
+_NO_DIFFERENCE: Final = frozenset({"plugins", *NO_EFFECT})
+
+Settings = dict[str, str]
+"""Keys of a scenario and their values, as YAML."""
+
+
+def differences(results: Sequence[RunResult]) -> list[Settings]:
+    """Return for each run the settings in which it differs from some of the others."""
+    identities = [read_identity(result.folder) for result in results]
+    documents = _documents(results, identities)
+    swept = [swept_settings(result.folder) for result in results]
+    said = [settings for settings in swept if settings is not None]
+    parents = [result.folder.resolve().parent for result in results]
+    if len(said) == len(swept) and (len({*parents}) == 1 or len(set(map(frozenset, said))) == 1):
+        found = _beyond_swept(said, documents, parents)
+    else:
+        labels = [{key: each[key] for key in each if is_label(key)} for each in said]
+        labels = labels if len(said) == len(swept) else [{}] * len(swept)
+        keys = [SEED, *_varying(documents)]
+        found = _telling([names | _values(data, keys) for names, data in zip(labels, documents, strict=True)])
+    known = [identity for identity in identities if identity is not None]
+    if len(known) == len(results):
+        found = [_briefly(*each) for each in zip(found, swept, known, strict=True)]
+    return [settings | more for settings, more in zip(found, _circumstances(results, identities), strict=True)]
+
+
+def _briefly(settings: Settings, swept: Settings | None, identity: Identity) -> Settings:
+    """Omit the defaults of parts, unless a sweep set the part with exactly this text."""
+    parts = [key for key, value in settings.items() if value.startswith("{kind: ") and value != (swept or {}).get(key)]
+    return settings | {key: _at(identity.settings, key) or settings[key] for key in parts}
+
+
+def _telling(found: Sequence[Settings]) -> list[Settings]:
+    keys = [key for key in telling_keys(found) if key not in ("plugins", "sweep")]
+    return [{key: settings[key] for key in keys if key in settings} for settings in found]
+
+
+def swept_settings(folder: Path) -> Settings | None:
+    """Return the settings that a sweep gave the run, or None if the run is not part of a sweep."""
+    try:
+        settings: Settings = json.loads((folder / RECORD).read_text(encoding="utf-8"))["settings"]
+    except (OSError, ValueError, LookupError):
+        return None
+    return {key: label_text(value) if is_label(key) else value for key, value in settings.items()}
+
+
+def _beyond_swept(said: Sequence[Settings], documents: Sequence[Any], sweeps: Sequence[object]) -> list[Settings]:
+    """Return the swept settings as the sweeps spell them, plus all other settings in which the scenarios differ."""
+    found = _telling(said)
+    names = [frozenset(item for item in settings.items() if item[0] != SEED) for settings in found]
+    keys = [key for alike in _grouped(documents, names) for key in _varying(alike)]
+    within = [*said[0], *(key for alike in _grouped(documents, sweeps) for key in _varying(alike))]
+    keys += [key for key in _varying(documents) if not any(_overlap(key, other) for other in within)]
+    return [
+        settings | _values(data, (key for key in keys if key not in settings))
+        for settings, data in zip(found, documents, strict=True)
+    ]
+
+
+def _grouped(documents: Sequence[Any], names: Sequence[object]) -> Iterable[list[Any]]:
+    found: dict[object, list[Any]] = {}
+    for name, document in zip(names, documents, strict=True):
+        found.setdefault(name, []).append(document)
+    return found.values()
+
+
+def _varying(documents: Sequence[Any]) -> list[str]:
+    """Return the keys, except the seed, whose values differ between the scenarios."""
+    keys = dict.fromkeys(key for document in documents for key in document if key != SEED)
+    return [found for key in keys for found in _varying_below(key, [document.get(key) for document in documents])]
+
+
+def _varying_below(key: str, values: Sequence[Any]) -> Iterator[str]:
+    if _are_alike(values):
+        for name in dict.fromkeys(name for value in values for name in value):
+            yield from _varying_below(f"{key}.{name}", [value.get(name) for value in values])
+    elif len(set(map(repr, values))) > 1:
+        yield key
+
+
+def _are_alike(values: Sequence[Any]) -> bool:
+    """Whether the values are sections or parts of one kind, rather than layer patterns, whose order matters."""
+    are_mappings = all(isinstance(value, dict) and all(str(key).isidentifier() for key in value) for value in values)
+    return are_mappings and all(value.get("kind") == values[0].get("kind") for value in values)
+
+
+def _overlap(key: str, other: str) -> bool:
+    return f"{key}.".startswith(f"{other}.") or f"{other}.".startswith(f"{key}.")
+
+
+def _at(data: Any, key: str) -> str | None:
+    for name in key.split("."):
+        if not isinstance(data, dict) or name not in data:
+            return None
+        data = data[name]
+    return as_yaml(data)
+
+
+def _values(data: Mapping[str, Any], keys: Iterable[str]) -> Settings:
+    return {key: value for key in keys if (value := _at(data, key)) is not None}
+
+
+def _documents(results: Sequence[RunResult], identities: Sequence[Identity | None]) -> list[dict[str, Any]]:
+    """Return the scenarios as requested, without defaults that only some versions of psgdsim have."""
+    documents, given = [], []
+    for result, identity in zip(results, identities, strict=True):
+        data = {key: value for key, value in scenario_data(result.folder).items() if key not in _NO_DIFFERENCE}
+        if identity is not None:  # a compute time that was measured differs from run to run
+            data |= {key: identity.settings[key] for key in identity.derived if key == "compute"}
+        documents.append(data)
+        given.append(data if identity is None else identity.settings)
+    return _without_new_defaults(documents, given)
+
+
+def _without_new_defaults(values: Sequence[Any], given: Sequence[Any]) -> list[Any]:
+    """Drop default keys that only some parts of the same kind have; `given` holds the keys that were set explicitly."""
+    found = [dict(value) if isinstance(value, dict) else value for value in values]
+    kinds = [str(value.get("kind")) if isinstance(value, dict) else None for value in values]
+    for kind in {*kinds} - {None}:
+        alike = [i for i, each in enumerate(kinds) if each == kind]
+        for key in {key for i in alike for key in values[i]}:
+            having = [i for i in alike if key in values[i]]
+            inner = [given[i].get(key, ...) if isinstance(given[i], dict) else ... for i in having]
+            cleaned = _without_new_defaults([values[i][key] for i in having], inner)
+            for i, value, setting in zip(having, cleaned, inner, strict=True):
+                found[i][key] = value
+                if len(having) < len(alike) and setting is ...:
+                    del found[i][key]
+    return found
+
+
+def _circumstances(results: Sequence[RunResult], identities: Sequence[Identity | None]) -> list[Settings]:
+    """Return the mode, the device and the versions of inputs, as far as they are known to differ."""
+    known = [identity for identity in identities if identity is not None]
+    versions: dict[str, set[str]] = {}
+    for name, digest in (item for identity in known for item in identity.inputs.items()):
+        versions.setdefault(name, set()).add(digest)
+    has_modes = len({result.summary[MODE] for result in results}) > 1
+    has_devices = len({identity.device for identity in known} - {""}) > 1
+    found = []
+    for result, identity in zip(results, identities, strict=True):
+        inputs = {} if identity is None else identity.inputs
+        changed = [f"{name} {_short(digest)}" for name, digest in inputs.items() if len(versions[name]) > 1]
+        settings = {
+            MODE: result.summary[MODE] * has_modes,
+            "device": "" if identity is None else identity.device * has_devices,
+            "inputs": ", ".join(changed),
+        }
+        found.append({key: value for key, value in settings.items() if value})
+    return found
+
+
+def _short(digest: str) -> str:
+    return "+".join(part[:8] for part in digest.split("+"))

@@ -1,0 +1,191 @@
+"""A comparison as a table: plain text, Markdown, LaTeX or CSV."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import re
+import textwrap
+from collections.abc import Iterator, Sequence
+from typing import Final, Literal
+
+from psgdsim.base.io.csv_files import table_text
+from psgdsim.report.compare.groups import short_value
+from psgdsim.report.compare.statistics import Interval
+from psgdsim.report.compare.table import CLOSEST, Comparison, Row
+from psgdsim.report.units import bytes_unit, number_text, time_unit
+
+Format = Literal["text", "markdown", "latex", "csv"]
+Cells = list[list[str]]
+
+WIDTH: Final = 100
+
+_HEADERS: Final = {"sent [MB]": "sent", "rows/s": "samples/s"}
+_FIRST: Final = ("test accuracy", "time [s]", "sent [MB]", "speed-up", "test loss")
+_LAST: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
+_NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", *_LAST)
+_PERCENT: Final = ("test accuracy", "waiting", "busiest link")
+_NARROWEST: Final = 12
+_LATEX: Final = {
+    **{character: f"\\{character}" for character in "&%$#_{}"},
+    "\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "<": "$<$", ">": "$>$",
+    "|": "$|$", "±": r"$\pm$", "[": "{[}", "*": "$^*$",
+}  # fmt: skip
+
+
+def as_table(found: Comparison, form: Format = "text", *, is_wide: bool = False) -> str:
+    """Return a comparison as a table; unless `is_wide`, with the measures that fit into `WIDTH` columns of text."""
+    if form == "csv":
+        owner = {"metrics_of": found.metrics_of} if found.metrics_of else {}
+        rows = [{key: None if _is_nan(x) else x for key, x in row.items()} | owner for row in found.records("p-value")]
+        return table_text([], rows).rstrip("\n")
+    head, *cells = as_cells(found, None if is_wide else WIDTH)
+    parts = [[cells[i] for i in part] for part in found.parts]
+    if form == "text":
+        return "\n".join(_text(head, parts, footnote(found), math.inf if is_wide else WIDTH))
+    return "\n".join((_markdown if form == "markdown" else _latex)(head, parts, footnote(found)))
+
+
+def _is_nan(value: object) -> bool:
+    return isinstance(value, float) and math.isnan(value)
+
+
+def footnote(found: Comparison) -> str:
+    """Return the meaning of the asterisk in a table's header; empty if there is none."""
+    return f"* of {found.metrics_of}" if found.metrics_of else ""
+
+
+def as_cells(found: Comparison, width: int | None = None) -> Cells:
+    """Return a comparison as text cells, header first, omitting measures that are equal in all rows.
+
+    Args:
+        found: the comparison.
+        width: omit the last measures until the table has at most this many characters per line.
+    """
+    keys = list(dict.fromkeys([*found.within, *(key for row in found.rows for key in row.settings)]))
+    ends = [key.rpartition(".")[2] for key in keys]
+    left = [
+        [
+            end if ends.count(end) == 1 and end != "kind" else key,
+            *(short_value(row.settings.get(key, "")) for row in found.rows),
+        ]
+        for key, end in zip(keys, ends, strict=True)
+    ]
+    pairs = itertools.zip_longest(found.rows, found.unfinished)
+    left.append(["runs", *(f"{row.num} of {row.num + more}" if more else str(row.num) for row, more in pairs)])
+    firsts = {part[0] for part in found.parts}
+    chances = [
+        "" if math.isnan(row.chance) or i in firsts else _p_value(row.chance) for i, row in enumerate(found.rows)
+    ]
+    right = [["p-value", *chances]] * any(chances)
+    middle = [[_header(name, found), *(_cell(name, row, found) for row in found.rows)] for name in _names(found)]
+    middle = [column for i, column in enumerate(middle) if not i or _is_new(column, middle[:i])]
+    while width and len(middle) > 1 and _length([max(map(len, each)) for each in (*left, *middle, *right)]) > width:
+        middle.pop()
+    return list(map(list, zip(*left, middle[0], *right, *middle[1:], strict=True)))
+
+
+def _is_new(column: Sequence[str], earlier: Cells) -> bool:
+    """Whether a column has numbers that do not repeat those of the target, as `time` does if runs stop there."""
+    return any(column[1:]) and not any(" to " in other[0] and other[1:] == column[1:] for other in earlier)
+
+
+def _names(found: Comparison) -> list[str]:
+    """Return the measures that tell the rows apart, the most informative first."""
+    names = list(dict.fromkeys(name for row in found.rows for name in row.measures))
+    names = [
+        found.by,
+        *(name for name in names if " to " in name),
+        *_FIRST,
+        *(n for n in names if n not in _LAST),
+        *_LAST,
+    ]
+
+    def is_shown(name: str) -> bool:
+        cells = {_cell(name, row, found) for row in found.rows if name in row.measures}
+        return name == found.by or (name != CLOSEST and len(cells) > (len(found.rows) > 1))
+
+    return list(filter(is_shown, dict.fromkeys(names)))
+
+
+def _header(name: str, found: Comparison) -> str:
+    text = _HEADERS.get(name, re.sub("^MB to ", "sent to ", name.removesuffix(" [s]")))
+    return text + "*" * bool(found.metrics_of and name not in _NO_METRICS)
+
+
+def _cell(name: str, row: Row, found: Comparison) -> str:
+    value = row.measures.get(name)
+    if value is not None and value.num:
+        return measure_text(name, value) + (f" ({value.num} of {row.num})" if value.num < row.num else "")
+    if name != found.by or CLOSEST not in row.measures:
+        return ""
+    closest = row.measures[CLOSEST]
+    return f"never (best {mean_text(str(found.metric).replace('_', ' '), closest)})" if closest.num else "never"
+
+
+def mean_text(name: str, value: Interval) -> str:
+    """Return the mean of a measure with its unit."""
+    return measure_text(name, value._replace(margin=math.nan))
+
+
+def measure_text(name: str, value: Interval) -> str:
+    """Return the mean and the margin of a measure, in the unit that suits them.
+
+    Example:
+        >>> measure_text("sent [MB]", Interval(1.394e5, 2100, 3)), measure_text("waiting", Interval(0.25, 0, 3))
+        ('139 ± 2.1 GB', '25 %')
+    """
+    unit, size, digits = "", 1.0, 4 if name not in _NO_METRICS and " to " not in name else 3
+    if name.endswith(" [s]"):
+        unit, size = time_unit(value.mean)
+    elif name == "sent [MB]" or name.startswith("MB to "):
+        unit, size = bytes_unit(1e6 * value.mean)
+        size /= 1e6
+    elif name in _PERCENT:
+        unit, size, digits = "%", 0.01, 3
+    margin = f" ± {number_text(value.margin / size, 2)}" if value.margin > 0 else ""
+    return f"{number_text(value.mean / size, digits)}{margin} {unit}".rstrip()
+
+
+def _p_value(chance: float) -> str:
+    return "<0.001" if chance < 0.001 else f"{chance:.2g}"
+
+
+def _length(widths: Sequence[int]) -> int:
+    return sum(widths) + 2 * (len(widths) - 1)
+
+
+def _text(head: list[str], parts: Sequence[Cells], note: str, width: float) -> Iterator[str]:
+    """Yield aligned lines; where the settings alone are too wide, the longest cells continue on the next line."""
+    widths = [max(map(len, column)) for column in zip(head, *itertools.chain(*parts), strict=True)]
+    while _length(widths) > width and max(widths) > _NARROWEST:
+        widths[widths.index(max(widths))] -= 1
+    for i, part in enumerate(parts):
+        for row in [head if not i else [""] * len(head), *part]:
+            pieces = [textwrap.wrap(cell, max(1, size)) or [""] for cell, size in zip(row, widths, strict=True)]
+            for line in itertools.zip_longest(*pieces, fillvalue=""):
+                yield "  ".join(cell.ljust(size) for cell, size in zip(line, widths, strict=True)).rstrip()
+    yield from [note] * bool(note)
+
+
+def _markdown(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
+    def escaped(text: str) -> str:
+        return re.sub(r"[\\|*`$]|<(?!\d)|(?<!\w)_|_(?!\w)", r"\\\g<0>", text)
+
+    for row in (head, ["---"] * len(head), *itertools.chain(*parts)):
+        yield f"| {' | '.join(map(escaped, row))} |"
+    yield from ["", escaped(note)] * bool(note)
+
+
+def _latex(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
+    escapes = str.maketrans(_LATEX)
+
+    def line(row: Sequence[str]) -> str:
+        return " & ".join(cell.translate(escapes) for cell in row) + r" \\"
+
+    yield from (r"% needs \usepackage{booktabs}", rf"\begin{{tabular}}{{{'l' * len(head)}}}", r"\toprule", line(head))
+    for part in parts:
+        yield from (r"\midrule", *map(line, part))
+    yield r"\bottomrule"
+    yield from [rf"\multicolumn{{{len(head)}}}{{l}}{{{note.translate(escapes)}}} \\"] * bool(note)
+    yield r"\end{tabular}"

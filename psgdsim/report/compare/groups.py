@@ -1,0 +1,190 @@
+"""Group runs that differ only in their seed."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.compare.differences import SEED, differences
+from psgdsim.report.compare.plans import STAGE_KEYS, is_plan, last_stages, plan_remarks
+from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.sweeps import load_sweep
+from psgdsim.runs.sweeps.table import RECORD, TABLE, num_planned
+from psgdsim.scenario.sweep import is_label
+
+SIZE: Final = "world_size"
+STATUS: Final = "status"
+
+_KIND: Final = "{kind: "
+
+
+class Run(NamedTuple):
+    """A run and the settings that distinguish it from the others: scenario keys and their values, as YAML."""
+
+    result: RunResult
+    settings: Mapping[str, str]
+
+
+class Group(NamedTuple):
+    """Runs of the same settings with different seeds."""
+
+    settings: Mapping[str, str]
+    runs: tuple[RunResult, ...]
+
+    @property
+    def name(self) -> str:
+        """A label made of the settings that distinguish this group."""
+        return ", ".join(itertools.starmap(_label, self.settings.items())) or "all"
+
+
+def _label(key: str, value: str) -> str:
+    """Return a short label for a setting; parts are named by their kind, as in `top_k, ratio: 0.01`."""
+    if is_label(key) or key.endswith("kind"):
+        return value
+    return short_value(value) if value.startswith(_KIND) else f"{key.rpartition('.')[2]}={value}"
+
+
+def short_value(value: str) -> str:
+    """Return the value of a setting, a part without its braces and the word `kind`."""
+    return value[len(_KIND) : -1] if value.startswith(_KIND) else value
+
+
+def without(settings: Mapping[str, str], keys: Collection[str]) -> dict[str, str]:
+    """Return the settings except some keys."""
+    return {key: value for key, value in settings.items() if key not in keys}
+
+
+def runs_of(found: Iterable[Group], *omitted: str) -> list[Run]:
+    """Return the runs of some groups, without some keys in their settings."""
+    return [Run(result, without(group.settings, omitted)) for group in found for result in group.runs]
+
+
+class Reading(NamedTuple):
+    """The runs in some folders.
+
+    Attributes:
+        runs: the completed or stopped runs, without duplicate simulations; if there are none, the runs named
+            explicitly.
+        unfinished: the other runs: failed, killed or still running.
+        remarks: warnings about omitted runs, one line each.
+    """
+
+    runs: list[Run]
+    unfinished: list[Run]
+    remarks: list[str]
+
+
+def read(folders: Iterable[str | os.PathLike[str]]) -> Reading:
+    """Load runs and sweeps, and find the settings that distinguish them.
+
+    Args:
+        folders: run folders, folders of sweeps, or both.
+
+    Raises:
+        PsgdsimError: a folder is neither a run nor a sweep, or no run completed.
+    """
+    found: dict[Path, tuple[RunResult, str]] = {}
+    remarks, named, places = list[str](), set[Path](), list(map(Path, folders))
+    for folder in places:
+        if (folder / TABLE).exists():
+            found |= {result.folder.resolve(): (result, error) for result, error in _of_sweep(folder, remarks)}
+        else:
+            result = load_run(folder)
+            found.setdefault(folder.resolve(), (result, _why_unfinished(result)))
+            named.add(result.folder)
+    omitted = STAGE_KEYS if all(map(is_plan, places)) else ()
+    settings = [without(each, omitted) for each in differences([result for result, _ in found.values()])]
+    every = [(Run(result, each), why) for (result, why), each in zip(found.values(), settings, strict=True)]
+    runs = [run for run, why in every if not why] or [run for run, _ in every if run.result.folder in named]
+    if not runs:
+        raise PsgdsimError("expected at least one run that completed; got none")
+    used = {run.result.folder for run in runs}
+    unfinished = [run for run, _ in every if run.result.folder not in used]
+    remarks += _unfinished_remarks(every, used)
+    return Reading(_once_per_seed(_with_status(runs), remarks), unfinished, remarks)
+
+
+def read_runs(folders: Iterable[str | os.PathLike[str]]) -> list[Run]:
+    """Return the runs of `read_named`."""
+    return read_named(folders).runs
+
+
+def read_named(folders: Iterable[str | os.PathLike[str]]) -> Reading:
+    """Read like `read`, but count the unfinished runs whose folders were named explicitly."""
+    places = list(map(Path, folders))
+    found = read(places)
+    runs = _with_status([*found.runs, *(run for run in found.unfinished if run.result.folder in places)])
+    return Reading(runs, [run for run in found.unfinished if run.result.folder not in places], found.remarks)
+
+
+def _of_sweep(folder: Path, remarks: list[str]) -> Iterator[tuple[RunResult, str]]:
+    """Yield each run in a sweep's table with its error; add a warning for runs without results."""
+    table, missing = load_sweep(folder).table, Counter[str]()
+    errors = table.get("error", table["status"]).tolist()
+    paths = [folder / name for name in table["folder"].tolist()]
+    counted = set(last_stages(paths) if is_plan(folder) else paths)
+    remarks += plan_remarks(folder, counted) if is_plan(folder) else ()
+    for path, status, error in zip(paths, table["status"].tolist(), errors, strict=True):
+        if path not in counted:
+            continue
+        try:
+            result = load_run(path)
+        except PsgdsimError:
+            missing[f"failed: {error}".partition("\n")[0] if status == "failed" else "are missing"] += 1
+            continue
+        is_as_listed = status == "failed" and (result.folder / RECORD).exists()  # it has not been resumed since
+        yield result, f"failed: {error}".partition("\n")[0] if is_as_listed else _why_unfinished(result)
+    num = max(len(errors), num_planned(folder))
+    missing["have not been run yet"] = num - len(errors)
+    remarks += [f"{folder}: {count} of {num} runs {why}" for why, count in missing.items() if count]
+
+
+def _why_unfinished(result: RunResult) -> str:
+    status = result.summary["status"]
+    if status == "failed":
+        return f"failed: {result.summary.get('error', {}).get('message', 'no summary')}".partition("\n")[0]
+    return {"killed": "were killed", "running": "are still running"}.get(status, "")
+
+
+def _unfinished_remarks(every: Sequence[tuple[Run, str]], used: Collection[Path]) -> Iterator[str]:
+    reasons = {run.result.folder: why for run, why in every}
+    for group in groups([run for run, _ in every]):
+        if bad := [result.folder for result in group.runs if reasons[result.folder]]:
+            fate = "counted with their partial results" if bad[0] in used else "left out"
+            yield f"{group.name}: {len(bad)} of {len(group.runs)} runs {reasons[bad[0]]} ({fate})"
+
+
+def _with_status(runs: Sequence[Run]) -> list[Run]:
+    """Keep runs that ended early apart from those that completed."""
+    if len({run.result.summary["status"] for run in runs}) == 1:
+        return list(runs)
+    return [Run(result, {**settings, STATUS: result.summary["status"]}) for result, settings in runs]
+
+
+def _once_per_seed(runs: Sequence[Run], remarks: list[str]) -> list[Run]:
+    """Drop duplicate simulations, which add no evidence. Repeated real runs differ in timing and are kept."""
+    found: dict[object, list[Run]] = {}
+    for run in runs:
+        summary = run.result.summary
+        found.setdefault((*{**run.settings, SEED: summary.get(SEED)}.items(), summary["steps"]), []).append(run)
+    repeated = [run for same in found.values() for run in same[1:]]
+    left_out = {run.result.folder for run in repeated if run.result.summary["mode"] == "sim"}
+    if left_out:
+        remarks.append(f"{len(left_out)} simulations repeat the settings and seed of another, and are left out")
+    if num_real := len(repeated) - len(left_out):
+        remarks.append(f"{num_real} real runs repeat the seed of another: margins of accuracy and loss are too small")
+    return [run for run in runs if run.result.folder not in left_out]
+
+
+def groups(runs: Sequence[Run], *omitted: str) -> list[Group]:
+    """Group the runs by all settings except the seed and the keys in `omitted`."""
+    found: dict[tuple[tuple[str, str], ...], list[RunResult]] = {}
+    for run in runs:
+        key = tuple(without(run.settings, {SEED, *omitted}).items())
+        found.setdefault(key, []).append(run.result)
+    return [Group(dict(key), tuple(results)) for key, results in found.items()]

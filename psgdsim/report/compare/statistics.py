@@ -1,0 +1,147 @@
+"""Measures of a run, with confidence intervals and p-values over several runs."""
+
+from __future__ import annotations
+
+import math
+import warnings
+from collections.abc import Callable, Sequence
+from statistics import fmean, stdev
+from typing import Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.metrics import Quantity, is_minimised, metric_over, rows_per_second
+from psgdsim.runs.results import RunResult
+
+CONFIDENCE: Final = 0.95
+
+_ROUNDING: Final = 1e-12
+"""Smaller relative differences count as zero: they come from summing in a different order."""
+
+
+class Interval(NamedTuple):
+    """A mean with its 95 % confidence interval and the number of runs.
+
+    Args:
+        mean: the mean over the runs that have a value; NaN if none has.
+        margin: the interval's half-width, from Student's t distribution; NaN for a single run.
+        num: the number of runs that have a value.
+    """
+
+    mean: float
+    margin: float
+    num: int
+
+
+def interval(values: Sequence[float]) -> Interval:
+    """Return the mean of the values with its confidence interval, ignoring NaN and infinite values.
+
+    Example:
+        >>> [round(number, 3) for number in interval([1.0, 2.0, 3.0])]
+        [2.0, 2.484, 3]
+    """
+    from scipy.special import stdtrit  # scipy.stats takes much longer to import
+
+    finite = [value for value in values if math.isfinite(value)]
+    if not finite:
+        return Interval(math.nan, math.nan, 0)
+    mean = math.fsum(finite) / len(finite)
+    if len(finite) == 1:
+        return Interval(mean, math.nan, 1)
+    deviation = math.sqrt(math.fsum((value - mean) ** 2 for value in finite) / (len(finite) - 1))
+    if deviation < _ROUNDING * abs(mean):
+        return Interval(mean, 0.0, len(finite))
+    quantile = float(stdtrit(len(finite) - 1, (1 + CONFIDENCE) / 2))
+    return Interval(mean, quantile * deviation / math.sqrt(len(finite)), len(finite))
+
+
+def chance(values: Sequence[float], others: Sequence[float]) -> float:
+    """Return the two-sided p-value of Welch's t-test for equal means; NaN if it is undefined."""
+    from scipy.stats import ttest_ind
+
+    if min(len(values), len(others)) < 2 or not all(map(math.isfinite, (*values, *others))):
+        return math.nan
+    if len({*values}) == len({*others}) == 1:  # both samples have zero variance
+        return 1.0 if values[0] == others[0] else 0.0
+    with warnings.catch_warnings(action="ignore"):  # values that differ by rounding alone
+        return float(ttest_ind(values, others, equal_var=False).pvalue)
+
+
+def paired_chance(values: Sequence[float], others: Sequence[float]) -> float:
+    """Return the two-sided p-value of the paired t-test for equal means; NaN if it is undefined."""
+    from scipy.special import stdtr
+
+    if len(values) < 2 or not all(map(math.isfinite, (*values, *others))):
+        return math.nan
+    gaps = [value - other for value, other in zip(values, others, strict=True)]
+    if max(map(abs, gaps)) <= _ROUNDING * max(map(abs, values)):
+        return 1.0
+    error = stdev(gaps) / math.sqrt(len(gaps))
+    return float(2 * stdtr(len(gaps) - 1, -abs(fmean(gaps)) / error)) if error else 0.0
+
+
+def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable[[RunResult], float]:
+    """Return a measure of the time, bytes or steps that a run needed to reach a target; infinite if it never did.
+
+    Args:
+        target: the value to rise to, or to fall to if smaller values are better.
+        x: `time` [s], `bytes` [MB] or `step`.
+        metric: the metric that `target` refers to.
+    """
+
+    def measure(result: RunResult) -> float:
+        quantities, values = metric_over(result, metric, x)
+        reached = (values <= target if is_minimised([result], metric) else values >= target).nonzero()[0]
+        return float(quantities[reached[0]]) if len(reached) else math.inf
+
+    return measure
+
+
+def rate(result: RunResult) -> float:
+    """Return a run's throughput [samples/s]; NaN if no time passed or the run did not record its samples."""
+    try:
+        return rows_per_second(result)
+    except PsgdsimError:
+        return math.nan
+
+
+def fastest(settings: Sequence[Sequence[RunResult]]) -> Sequence[RunResult]:
+    """Return the runs of the setting with the highest throughput; empty if no setting has a throughput."""
+    rates = [(interval(list(map(rate, runs))).mean, runs) for runs in settings]
+    return max((pair for pair in rates if pair[0] > 0), key=lambda pair: pair[0], default=(0.0, ()))[1]
+
+
+def speedup(baseline: Sequence[RunResult]) -> Callable[[RunResult], float]:
+    """Return a measure of throughput relative to the baseline's run with the same seed, or else to its mean."""
+    mean = interval(list(map(rate, baseline))).mean
+    by_seed = {run.summary["seed"]: rate(run) for run in baseline if rate(run) > 0}
+    return lambda result: rate(result) / by_seed.get(result.summary["seed"], mean)
+
+
+def waiting(result: RunResult) -> float:
+    """Return the fraction of time that ranks spend waiting."""
+    seconds = result.summary["seconds"]
+    total = math.fsum(seconds.values())
+    return seconds["wait"] / total if total else math.nan
+
+
+def busiest_link(result: RunResult) -> float:
+    """Return the utilisation of the busiest link; NaN in real mode, which measures none."""
+    return max((link["utilisation"] for link in result.summary["links"].values()), default=math.nan)
+
+
+def _number(value: float | None) -> float:
+    return math.nan if value is None else float(value)
+
+
+MEASURES: Final[dict[str, Callable[[RunResult], float]]] = {
+    "time [s]": lambda result: _number(result.summary["time_s"]),
+    "sent [MB]": lambda result: result.summary["bytes"]["total"] / 1e6,
+    "steps": lambda result: float(result.summary["steps"]),
+    "test accuracy": lambda result: _number(result.summary["final"]["test_accuracy"]),
+    "test loss": lambda result: _number(result.summary["final"]["test_loss"]),
+    "rows/s": rate,
+    "waiting": waiting,
+    "busiest link": busiest_link,
+    "staleness": lambda result: _number(result.summary["staleness"].get("mean")),
+}
+"""The measures, by column name."""

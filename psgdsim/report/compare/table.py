@@ -1,0 +1,219 @@
+"""Compare runs: a row for each setting, the best first."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.report.compare.groups import SIZE, Group, Reading, Run, read
+from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
+from psgdsim.report.compare.statistics import MEASURES, Interval, fastest, interval, speedup, until
+from psgdsim.report.metrics import (
+    LOSSES,
+    added_metrics,
+    best_value,
+    first_metric,
+    is_evaluated,
+    label_of,
+    own_target,
+    require_metric,
+    value_of,
+    whose,
+)
+from psgdsim.runs.results.frames import data_frame
+from psgdsim.scenario.sweep import is_label
+from psgdsim.scenario.yaml.scalars import scalar
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+CLOSEST: Final = "closest value"
+"""The measure for the best value that the metric of a target had during a run."""
+
+ENDS: Final = ("", " ±", " runs")
+"""The suffixes of a measure's column names in a data frame."""
+
+
+class Row(NamedTuple):
+    """The results of one setting.
+
+    Args:
+        settings: the settings that distinguish this row.
+        num: the number of runs, one per seed.
+        measures: name -> mean and margin. A measure's `num` is smaller if some runs lack the value, such as the time to
+            an accuracy that they never reach.
+        chance: the p-value of the difference from the best row, in the measure that orders the rows; NaN if it is
+            undefined. Runs are paired by seed if both rows have the same seeds.
+    """
+
+    settings: Mapping[str, str]
+    num: int
+    measures: Mapping[str, Interval]
+    chance: float
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """Rows, the best first.
+
+    Attributes:
+        rows: one for each setting.
+        by: the measure that they are ordered by.
+        remarks: warnings that the comparison may be unfair, one line each.
+        unfinished: for each row, how many more runs of its setting failed or have not ended.
+        within: the keys for each of whose values the rows are ranked separately.
+        behind: for each row, whether the seeds show that it is worse than the first one of its ranking.
+        metric: the metric that ranks the rows.
+        metrics_of: `the small model` if the metrics are not those of the model that was timed; else empty.
+    """
+
+    rows: tuple[Row, ...]
+    by: str
+    remarks: tuple[str, ...] = ()
+    unfinished: tuple[int, ...] = ()
+    within: tuple[str, ...] = ()
+    behind: tuple[bool, ...] = ()
+    metric: str | None = None
+    metrics_of: str = ""
+
+    @property
+    def parts(self) -> list[list[int]]:
+        """The indices of the rows of each ranking: one list per value of `within`."""
+        values = [[row.settings.get(key) for key in self.within] for row in self.rows]
+        return [list(part) for _, part in itertools.groupby(range(len(values)), key=values.__getitem__)]
+
+    def to_pandas(self) -> pd.DataFrame:
+        """Return the rows as a data frame: the settings, then of each measure its mean, margin and number of runs."""
+        return data_frame(self.records())
+
+    def records(self, chance: str = "chance") -> list[dict[str, object]]:
+        """Return the rows of `to_pandas` as dicts, with the p-value under the key `chance`."""
+        found: list[dict[str, object]] = []
+        for row in self.rows:
+            measures = {name + end: x for name, each in row.measures.items() for end, x in zip(ENDS, each, strict=True)}
+            settings = {key: value if is_label(key) else scalar(value) for key, value in row.settings.items()}
+            found.append({**settings, "runs": row.num, **measures, chance: row.chance})
+        return found
+
+
+def compare(
+    *folders: str | os.PathLike[str],
+    target: float | None = None,
+    best_of: str | None = None,
+    target_loss: float | None = None,
+    metric: str | None = None,
+    by: str | None = None,
+) -> Comparison:
+    """Rank runs and sweeps; runs that differ only in their seed are one row.
+
+    Args:
+        folders: run folders and folders of sweeps.
+        target: rank by the time to this test accuracy; by default, by the final test accuracy, or else test loss.
+        best_of: a key such as `optimizer.learning_rate`; each setting is shown only with its best value of this key.
+            Separate several keys with commas, also in `by`.
+        target_loss: rank by the time to this test loss; without test samples, to this training loss.
+        metric: a column of `evals.csv` or `steps.csv` to use instead of the test accuracy. A column of `steps.csv` is
+            averaged over ranks and steps, and smaller values rank first.
+        by: a key such as `topology.bandwidth`; the settings are ranked separately for each of its values.
+
+    Raises:
+        PsgdsimError: a folder has no run that completed, no run differs in `best_of` or `by`, or a target does not
+            fit.
+
+    Example:
+        >>> import psgdsim
+        >>> rows = psgdsim.compare("runs/codecs-sweep", target=0.9).rows  # doctest: +SKIP
+    """
+    return compare_runs(read(folders), target, best_of, target_loss, metric, by)
+
+
+def compare_runs(
+    reading: Reading,
+    target: float | None = None,
+    best_of: str | None = None,
+    target_loss: float | None = None,
+    metric: str | None = None,
+    by: str | None = None,
+) -> Comparison:
+    """Compare runs that have been read, as `compare` does."""
+    runs = reading.runs
+    tuned, within = tuned_and_split(runs, best_of, by)
+    ranking, measures, name = _measures(reading, target, target_loss, metric)
+    alone = fastest([group.runs for group in ranking.ranked if group.runs[0].summary[SIZE] == 1])
+    if alone and any(SIZE in run.settings for run in runs):
+        measures["speed-up"] = speedup(alone)
+    parts = list(split(ranking.best_of(tuned), within).values())
+    pairs = [(group, part[0]) for part in parts for group in part]
+    chosen = [group for group, best in pairs if tuned or group is best]
+    edges = [remark for key in tuned or {RATE} - {*within} for remark in ranking.edge_remarks(chosen, key)]
+    return Comparison(
+        tuple(_row(group, measures, ranking.chance(group, best)) for group, best in pairs),
+        name,
+        (*reading.remarks, *_remarks(runs, ranking), *edges),
+        tuple(ranking.num_unfinished(group) for group, _ in pairs),
+        within,
+        tuple(itertools.starmap(ranking.is_behind, pairs)),
+        ranking.metric,
+        whose(run.result.summary for run in runs).removeprefix(" of "),
+    )
+
+
+def tuned_and_split(
+    runs: Sequence[Run], best_of: str | None, by: str | None
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the keys of `best_of` and of `by`; raise `PsgdsimError` if they do not fit the runs or each other."""
+    tuned, within = varying_keys(runs, "best_of", best_of), varying_keys(runs, "by", by)
+    if both := {*tuned} & {*within}:
+        raise PsgdsimError(f"by: expected other keys than those of best_of; got {both.pop()!r} for both")
+    return tuned, within
+
+
+def _remarks(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
+    if len({run.result.summary.get("model_state") for run in runs} - {None}) > 1:
+        yield (
+            "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'"
+        )
+    if owner := whose(run.result.summary for run in runs):
+        yield f"with timed_as, losses and accuracies are those{owner}; times and bytes are the large model's"
+    if ranking.target is None and len(ranking.ranked) > 1 and (own := own_target(run.result for run in runs)):
+        flags = f"--metric {own[0]} " * (own[0] != "test_accuracy") + f"--target {own[1]:g}"
+        yield f"the runs stop at their target, so their final values are alike; rank them with {flags}"
+
+
+def _measures(
+    reading: Reading, target: float | None, loss: float | None, metric: str | None
+) -> tuple[Ranking, dict[str, Measure], str]:
+    """Return the ranking, the measures to show, and the name of the one that it ranks by."""
+    if target is not None and loss is not None:
+        raise PsgdsimError("expected a target accuracy or a target loss; got both")
+    if metric is not None and loss is not None:
+        raise PsgdsimError("expected a metric or a target loss; got both: give the metric's value as the target")
+    results = [run.result for run in reading.runs]
+    added = [name for name in added_metrics(results) if name == metric or not name.endswith(SUFFIXES)]
+    measures = MEASURES | {name: partial(value_of, metric=name) for name in added}
+    if loss is not None:
+        target, metric, name = loss, first_metric(results, LOSSES) or "test_loss", f"loss {loss:g}"
+    elif target is not None:
+        metric = metric or "test_accuracy"
+        name = f"{target:g}" if metric == "test_accuracy" else f"{metric} {target:g}"
+    elif (metric := metric or first_metric(results, ("test_accuracy", "test_loss"))) is None:
+        return Ranking(reading, None), measures, "time [s]"
+    require_metric(results, metric, "compare --target-loss")
+    ranking = Ranking(reading, metric, target)
+    if target is None:
+        by = label_of(metric) if is_evaluated(results, metric) else f"mean {metric}"
+        return ranking, measures | {by: ranking.measure}, by
+    by = f"time to {name} [s]"
+    to_target = {f"MB to {name}": until(target, "bytes", metric), f"steps to {name}": until(target, "step", metric)}
+    return ranking, {by: ranking.measure, **to_target, **measures, CLOSEST: partial(best_value, metric=metric)}, by
+
+
+def _row(group: Group, measures: Mapping[str, Measure], chance: float) -> Row:
+    found = {name: interval(list(map(measure, group.runs))) for name, measure in measures.items()}
+    return Row(group.settings, len(group.runs), found, chance)

@@ -1,0 +1,130 @@
+"""The causes of the segments of a critical path: a link, latency, a codec, or a rank's gradients."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator, Mapping, Sequence
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from psgdsim.report.explain.critical_path import Piece, nanoseconds
+from psgdsim.topologies.base import Topology
+
+GRADIENTS: Final = "gradients"
+CODING: Final = "coding"
+LINK: Final = "link"
+LATENCY: Final = "latency"
+MESSAGES: Final = "messages"
+NOTHING: Final = "nothing"
+RECOVERY: Final = "recovery"
+
+SEND_LESS: Final = (
+    "Try a codec that sends less (top_k, power_sgd), fewer exchanges (local_sgd), or another route for the bytes: "
+    "a ring (all_reduce), or more servers."
+)
+SEND_LESS_OFTEN: Final = (
+    "Try fewer or larger messages: a larger batch_size, local_sgd, or an all_reduce algorithm with fewer rounds."
+)
+SKIP_STRAGGLERS: Final = (
+    "Try a strategy that does not wait for the slowest: parameter_server with sync: backup or async, or ad_psgd."
+)
+RECOVER_SOONER: Final = "Try a shorter real.heartbeat_timeout, or on_peer_loss: drop with a lower min_workers."
+CODE_CHEAPLY: Final = "Try a cheaper codec; `psgdsim codecs` measures them."
+
+_OF_GRADIENTS: Final = frozenset({"gradients", "first_rows", "more_rows", "forward"})
+
+ALIKE: Final = 0.99
+"""Links with at least this fraction of a route's highest utilisation count as tied; the first one is named."""
+
+
+class Cause(NamedTuple):
+    """The bottleneck of a run during some interval.
+
+    Args:
+        kind: one of those above, or the name of a kernel.
+        owner: the rank, as `rank 3`, or the link; empty if it does not matter which.
+    """
+
+    kind: str
+    owner: str = ""
+
+
+class Part(NamedTuple):
+    """A part of a critical path with one cause, from `start` to `end` [ns]."""
+
+    start: int
+    end: int
+    cause: Cause
+
+
+class Network:
+    """Attributes the time of messages to the links and latency of a simulated network.
+
+    Args:
+        topology: the network.
+        utilisation: of each link that was used, by name.
+    """
+
+    def __init__(self, topology: Topology, utilisation: Mapping[str, float]) -> None:
+        self._topology, self._utilisation = topology, utilisation
+
+    def parts(self, piece: Piece) -> Iterator[Part]:
+        """Yield the latency of a message, then the busiest link of its route."""
+        route = self._route(piece.rank, piece.dst)
+        latency = nanoseconds(self._topology.latency(route))
+        entry = min(piece.end, piece.start + latency)
+        if entry > piece.start:
+            yield Part(piece.start, entry, Cause(LATENCY))
+        if entry < piece.end:
+            yield Part(entry, piece.end, Cause(LINK, self._busiest(route)) if route else Cause(MESSAGES))
+
+    def _route(self, src: int, dst: int) -> tuple[int, ...]:
+        """Return the links that a message crosses; for a multicast, only the sender's uplink."""
+        host = self._topology.host_of(src)
+        if dst >= 0:
+            return self._topology.route(host, self._topology.host_of(dst))
+        return self._topology.route(host, 0 if host else 1)[:1] if len(self._topology.hosts) > 1 else ()
+
+    def _busiest(self, route: tuple[int, ...]) -> str:
+        names = [self._topology.links[link].name for link in route]
+        busy = [self._utilisation.get(name, 0.0) for name in names]
+        return next(name for name, part in zip(names, busy, strict=True) if part >= ALIKE * max(busy))
+
+
+def parts(piece: Piece, network: Network | None) -> Iterator[Part]:
+    """Split a piece of a critical path by cause.
+
+    Args:
+        piece: of the path.
+        network: the network; None if it is unknown, as in real mode.
+    """
+    start, end, rank, event, _ = piece
+    owner = f"rank {rank}"
+    if event is None:
+        yield Part(start, end, Cause(NOTHING, owner))
+    elif not piece.is_message:
+        yield Part(start, end, Cause(kind_of(event.kind, event.name), owner))
+    elif network is None:
+        yield Part(start, end, Cause(MESSAGES, owner))
+    else:
+        yield from network.parts(piece)
+
+
+def with_recoveries(part: Part, recoveries: Sequence[tuple[int, int]]) -> Iterator[Part]:
+    """Split a part, and blame the time within recoveries on them; they are ascending intervals [ns]."""
+    time = part.start
+    for start, end in recoveries[bisect_right(recoveries, time, key=itemgetter(1)) :]:
+        if start >= part.end:
+            break
+        if start > time:
+            yield Part(time, start, part.cause)
+        yield Part(max(start, time), time := min(end, part.end), Cause(RECOVERY))
+    if time < part.end:
+        yield part._replace(start=time)
+
+
+def kind_of(activity: str, kernel: str) -> str:
+    """Return the kind of cause that a computation is."""
+    if activity == "encode":
+        return CODING
+    return GRADIENTS if kernel in _OF_GRADIENTS or kernel.startswith("back ") else kernel

@@ -1,0 +1,160 @@
+"""The critical path of a run: the chain of events that its end waited for.
+
+The search walks backwards from the end to the rank's previous event. After a message, it continues at the sender, at
+the time of sending. After a computation, it continues at the time when the CPU started it. Each moment of the run thus
+belongs to one computation or one message; all other events have slack.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from psgdsim.core.trace import Event
+
+TICK: Final = 1
+"""Timeline times are rounded, so times this close count as equal [ns]."""
+
+_MESSAGES: Final = frozenset({"send", "receive"})
+_WORK: Final = frozenset({"compute", "encode"})
+
+
+class Piece(NamedTuple):
+    """A part of a critical path.
+
+    Args:
+        start: when it began [ns].
+        end: when it ended [ns].
+        rank: the rank that computed, sent or idled.
+        event: the event; None if the timeline has none for this interval.
+        dst: the receiver of a message; -1 for a multicast or if this is not a message.
+    """
+
+    start: int
+    end: int
+    rank: int
+    event: Event | None = None
+    dst: int = -1
+
+    @property
+    def is_message(self) -> bool:
+        """Whether this piece is a message."""
+        return self.event is not None and self.event.kind in _MESSAGES
+
+
+class _Slot(NamedTuple):
+    """An event in whole nanoseconds."""
+
+    start: int
+    end: int
+    event: Event
+
+
+class _Rank:
+    """The events of one rank, sorted by end time, without those of zero duration.
+
+    Args:
+        events: in any order.
+
+    Attributes:
+        ends: the events' end times, ascending [ns].
+    """
+
+    def __init__(self, events: Sequence[Event]) -> None:
+        timed = (_Slot(nanoseconds(event.start), nanoseconds(event.end), event) for event in events)
+        self._slots = sorted((slot for slot in timed if slot.end - slot.start > TICK), key=lambda slot: slot.end)
+        self.ends = [slot.end for slot in self._slots]
+
+    def last(self, time: int) -> list[_Slot]:
+        """Return the last event that ended by `time`, or several if they ended together."""
+        stop = bisect_right(self.ends, time + TICK)
+        start = stop
+        while start and self.ends[start - 1] >= self.ends[stop - 1] - TICK:
+            start -= 1
+        return self._slots[start:stop]
+
+    def begin(self, work: _Slot) -> int:
+        """Return when the CPU started a computation that may have been queued behind others."""
+        for other in reversed(self._slots[: bisect_right(self.ends, work.end - TICK - 1)]):
+            if other.end <= work.start:
+                break
+            if other.event.kind in _WORK and other.start <= work.start:
+                return other.end
+        return work.start
+
+
+class CriticalPath:
+    """Find the critical path of a run.
+
+    Ties between events that ended together are broken in turn, so that ranks with equal work share the blame.
+
+    Args:
+        events: of each rank.
+    """
+
+    def __init__(self, events: Mapping[int, Sequence[Event]]) -> None:
+        self._ranks = {rank: _Rank(each) for rank, each in events.items()}
+        self._sent: defaultdict[tuple[int, int, str], list[int]] = defaultdict(list)
+        for rank, each in events.items():
+            for event in each:
+                if event.kind == "send":
+                    self._sent[rank, event.peer, event.name].append(nanoseconds(event.start))
+        for starts in self._sent.values():
+            starts.sort()
+        self._blamed: defaultdict[tuple[bool, int], int] = defaultdict(int)
+
+    def until(self, rank: int, time: float) -> list[Piece]:
+        """Return the critical path that ends at `rank` at `time` [s], in chronological order and without gaps."""
+        return list(self._back(rank, nanoseconds(time)))[::-1]
+
+    def _back(self, rank: int, time: int) -> Iterator[Piece]:
+        while time > 0:
+            found = self._ranks[rank].last(time)
+            if not found or found[-1].end < time - TICK:
+                together = [other for other in self._ended.get(time, ()) if other != rank]
+                if together:  # ranks that wait for each other, but exchange no messages
+                    rank = together[0]
+                    continue
+                before = found[-1].end if found else 0
+                yield Piece(before, time, rank)
+                time = before
+                continue
+            pieces = [self._piece(rank, slot) for slot in found]
+            piece = min(pieces, key=lambda piece: self._blamed[piece.is_message, piece.rank])
+            start = max(0, min(piece.start, time - 1))
+            self._blamed[piece.is_message, piece.rank] += time - start
+            yield piece._replace(start=start, end=time)
+            rank, time = piece.rank, start
+
+    def _piece(self, rank: int, slot: _Slot) -> Piece:
+        start, end, event = slot
+        if event.kind == "send":
+            return Piece(start, end, rank, event, event.peer)
+        if event.kind == "receive":
+            return Piece(self._when_sent(rank, slot), end, event.peer, event, rank)
+        return Piece(self._ranks[rank].begin(slot), end, rank, event)
+
+    def _when_sent(self, rank: int, slot: _Slot) -> int:
+        """Return when a message was sent; for a copy of a multicast, that is before it left the relay."""
+        for dst in (rank, -1):
+            starts = self._sent.get((slot.event.peer, dst, slot.event.name), [])
+            if place := bisect_right(starts, slot.start + TICK):
+                return starts[place - 1]
+        return slot.start
+
+    @cached_property
+    def _ended(self) -> Mapping[int, Sequence[int]]:
+        """The ranks that finished an event, by time."""
+        found: defaultdict[int, list[int]] = defaultdict(list)
+        for rank, events in self._ranks.items():
+            for time in events.ends:
+                found[time].append(rank)
+        return found
+
+
+def nanoseconds(time: float) -> int:
+    """Convert a time [s] to the timeline's whole nanoseconds."""
+    return round(time * 1e9)

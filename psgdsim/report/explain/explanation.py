@@ -1,0 +1,261 @@
+"""The bottlenecks of a run, each with its share of the time and the number of steps that it dominated."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from operator import itemgetter
+from statistics import fmean as mean
+from typing import Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.core.trace import Event
+from psgdsim.report.explain.causes import (
+    CODE_CHEAPLY,
+    CODING,
+    GRADIENTS,
+    LATENCY,
+    LINK,
+    MESSAGES,
+    NOTHING,
+    RECOVER_SOONER,
+    RECOVERY,
+    SEND_LESS,
+    SEND_LESS_OFTEN,
+    SKIP_STRAGGLERS,
+    Cause,
+    Network,
+    Part,
+    kind_of,
+    parts,
+    with_recoveries,
+)
+from psgdsim.report.explain.critical_path import CriticalPath, Piece, nanoseconds
+
+APART: Final = 0.25
+"""A rank or link is named separately if its share of a common cause exceeds this fraction."""
+
+SLOWER: Final = 1.1
+"""Gradients count as slow if they take at least this multiple of the mean time."""
+
+FEW: Final = 3
+"""At most this many ranks or links are named; more are only counted."""
+
+_ADVICE: Final = {
+    GRADIENTS: SKIP_STRAGGLERS,
+    LINK: SEND_LESS,
+    MESSAGES: SEND_LESS,
+    LATENCY: SEND_LESS_OFTEN,
+    CODING: CODE_CHEAPLY,
+    RECOVERY: RECOVER_SOONER,
+}
+
+_NAMES: Final = {
+    CODING: "coding",
+    LATENCY: "latency of messages",
+    LINK: "link",
+    NOTHING: "pauses",
+    RECOVERY: "recovery from lost workers, and joins",
+}
+
+
+class Step(NamedTuple):
+    """The end of a step of a rank [s]."""
+
+    rank: int
+    time: float
+
+
+@dataclass(frozen=True)
+class Record:
+    """The recorded events and steps of a run.
+
+    Args:
+        events: of each rank.
+        steps: the ends of all steps.
+        network: the network; None if it is unknown, as in real mode.
+        is_cut: whether the trace was truncated and covers only the start of the run.
+        begin: the time at which the events start [s]; above 0 in a resumed real run.
+        end: the run's `time_s`; later steps did not contribute to its model.
+        servers: the ranks of the servers.
+        recoveries: the start and end of each wait for a new set of workers [s].
+    """
+
+    events: Mapping[int, Sequence[Event]]
+    steps: Sequence[Step]
+    network: Network | None
+    is_cut: bool = False
+    begin: float = 0.0
+    end: float = math.inf
+    servers: range = range(0)
+    recoveries: Sequence[tuple[float, float]] = ()
+
+
+class Bound(NamedTuple):
+    """A bottleneck of a run.
+
+    Args:
+        what: a short description.
+        part: its fraction of the run's time.
+        rounds: the number of rounds that it dominated.
+        advice: what to try; empty if nothing helps but quicker machines.
+    """
+
+    what: str
+    part: float
+    rounds: int
+    advice: str = ""
+
+
+@dataclass(frozen=True)
+class Explanation:
+    """The bottlenecks of a run.
+
+    Args:
+        seconds: how much of the run is explained, from its beginning or from where a real run was resumed.
+        rounds: the number of rounds in that time: the steps of a server, or else of the worker that made the most.
+        bounds: the largest part first; the parts add up to 1.
+        marks: the start [ns], end [ns] and bottleneck of each interval.
+    """
+
+    seconds: float
+    rounds: int
+    bounds: tuple[Bound, ...]
+    marks: tuple[tuple[int, int, str], ...]
+
+    @property
+    def limit(self) -> Bound | None:
+        """The largest group of bounds that share their advice, merged into one; None if only faster machines help."""
+        alike = defaultdict[str, list[Bound]](list)
+        for bound in self.bounds:
+            alike[bound.advice].append(bound)
+        found = max(alike.values(), key=lambda bounds: sum(bound.part for bound in bounds), default=None)
+        if found is None or not found[0].advice:
+            return None
+        what = "; ".join([bound.what for bound in found[:FEW]] + ["others"] * (len(found) > FEW))
+        return Bound(what, sum(each.part for each in found), sum(each.rounds for each in found), found[0].advice)
+
+
+def explain(record: Record) -> Explanation:
+    """Find the bottlenecks of a run."""
+    last = _last_step(record)
+    ends = _round_ends(record, last)
+    begin = nanoseconds(record.begin)
+    path = [piece for piece in CriticalPath(record.events).until(*last) if piece.end > begin]
+    path[:1] = [first._replace(start=max(begin, first.start)) for first in path[:1]]
+    found = [part for piece in path for part in parts(piece, record.network)]
+    if recoveries := [(nanoseconds(start), nanoseconds(end)) for start, end in record.recoveries]:
+        found = [each for part in found for each in with_recoveries(part, recoveries)]
+    names = _names(found, _slow_ranks(record, path))
+    advice = {name: "" if name == GRADIENTS else _ADVICE.get(cause.kind, "") for cause, name in names.items()}
+    total, rounds = Counter[str](), defaultdict[int, Counter[str]](Counter)
+    for start, end, cause in found:
+        total[names[cause]] += end - start
+        for i, length in _by_round(ends, start, end):
+            rounds[i][names[cause]] += length
+    won = Counter(times.most_common(1)[0][0] for times in rounds.values())
+    return Explanation(
+        seconds=last.time - record.begin,
+        rounds=len(ends),
+        bounds=tuple(Bound(name, time / total.total(), won[name], advice[name]) for name, time in total.most_common()),
+        marks=tuple(_joined((start, end, names[cause]) for start, end, cause in found)),
+    )
+
+
+def _last_step(record: Record) -> Step:
+    """Return the last step end that the events cover.
+
+    Raises:
+        PsgdsimError: there is none.
+    """
+    limit = min(max(event.end for event in events) for events in record.events.values()) if record.is_cut else math.inf
+    steps = [step for step in record.steps if step.time <= min(limit, record.end)]
+    if not steps:
+        raise PsgdsimError(f"expected a timeline of at least one step; got one that ends after {limit:.4g} s")
+    return max(steps, key=lambda step: step.time)
+
+
+def _round_ends(record: Record, last: Step) -> list[int]:
+    """Return when the rounds ended [ns]; a worker's own steps are no measure if it takes part in only some rounds."""
+    ends = defaultdict[int, list[int]](list)
+    for step in record.steps:
+        if step.time <= last.time:
+            ends[step.rank].append(nanoseconds(step.time))
+    return ends[max(ends, key=lambda rank: (rank in record.servers, len(ends[rank]), rank == last.rank))]
+
+
+def _by_round(ends: Sequence[int], start: int, end: int) -> Iterator[tuple[int, int]]:
+    """Yield the rounds that an interval overlaps, each with the length of the overlap [ns]."""
+    for i in range(bisect_right(ends, start), len(ends)):
+        stop = min(end, ends[i])
+        if stop > start:
+            yield i, stop - start
+        if stop == end:
+            return
+        start = stop
+
+
+def _joined(marks: Iterable[tuple[int, int, str]]) -> Iterator[tuple[int, int, str]]:
+    """Merge consecutive marks that have the same name."""
+    for name, group in groupby(marks, key=itemgetter(2)):
+        same = list(group)
+        yield same[0][0], same[-1][1], name
+
+
+def _slow_ranks(record: Record, path: Iterable[Piece]) -> dict[str, tuple[float, float]]:
+    """Return the ranks whose gradients on the path took longer than the mean of all: how long, and the mean [s]."""
+    times = defaultdict[str, list[float]](list)
+    for event in (event for events in record.events.values() for event in events):
+        if event.kind == "compute" and kind_of(event.kind, event.name) == GRADIENTS:
+            times[event.name].append(event.end - event.start)
+    usual = {name: mean(each) for name, each in times.items()}
+    found: dict[str, tuple[float, float]] = {}
+    for start, end, rank, waited_for, _ in path:
+        if waited_for is not None and waited_for.kind == "compute" and waited_for.name in usual:
+            took, expected = found.get(f"rank {rank}", (0.0, 0.0))
+            found[f"rank {rank}"] = took + (end - start) / 1e9, expected + usual[waited_for.name]
+    return {owner: (took, expected) for owner, (took, expected) in found.items() if took >= SLOWER * expected}
+
+
+def _names(found: Iterable[Part], slow: Mapping[str, tuple[float, float]]) -> dict[Cause, str]:
+    """Name each cause; ranks or links with similar shares of the same cause get one common name."""
+    kinds = defaultdict[str, Counter[Cause]](Counter)
+    names: dict[Cause, str] = {}
+    for start, end, cause in found:
+        if cause.kind == GRADIENTS and cause.owner not in slow:  # any other rank would have taken as long
+            names[cause] = GRADIENTS
+        else:
+            kinds[cause.kind][cause] += end - start
+    for kind, times in kinds.items():
+        least = max(APART, 1.5 / len(times)) * times.total()
+        alone = [cause for cause, time in times.items() if time >= least or len(times) == 1]
+        others = [cause for cause, _ in times.most_common() if cause not in alone]
+        for group in filter(None, (*([cause] for cause in alone), others)):
+            name = _name(kind, [cause.owner for cause in group])
+            if kind == GRADIENTS:
+                took, expected = map(sum, zip(*(slow[cause.owner] for cause in group), strict=True))
+                name += f", {took / expected:.1f} times the mean"
+            names |= dict.fromkeys(group, name)
+    return names
+
+
+def _name(kind: str, owners: Sequence[str]) -> str:
+    what = _NAMES.get(kind, kind)
+    if not any(owners):
+        return what
+    if kind == LINK:
+        names = sorted(owners, key=lambda name: (len(name), name))  # host2 before host10
+        return f"{what}{'s' * (len(names) > 1)} {_listed(names)}"
+    ranks = sorted((owner.removeprefix("rank ") for owner in owners), key=int)
+    who = f"rank{'s' * (len(ranks) > 1)} {_listed(ranks)}" if len(ranks) <= FEW else f"{len(ranks)} ranks in turn"
+    return f"{what} {'from' if kind == MESSAGES else 'of'} {who}"
+
+
+def _listed(names: Sequence[str]) -> str:
+    if len(names) > FEW:
+        return f"{', '.join(names[: FEW - 1])} and {len(names) - FEW + 1} more, alike"
+    return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))

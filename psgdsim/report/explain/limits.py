@@ -1,0 +1,50 @@
+"""The main bottleneck of a run, shared by `explain` and reports."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.explain.causes import CODE_CHEAPLY, SEND_LESS, SEND_LESS_OFTEN, SKIP_STRAGGLERS
+from psgdsim.report.explain.explanation import Bound, explain
+from psgdsim.report.explain.records import record_of
+from psgdsim.report.explain.timeline import FILE
+from psgdsim.runs.results import RunResult, load_run
+
+MOSTLY: Final = 0.5
+"""An estimate without a timeline names a bottleneck only above this fraction of the time."""
+
+
+def limit_of(run: RunResult) -> Bound | None:
+    """Return a run's main bottleneck, from its critical path or, without a timeline, from its summary's totals."""
+    with suppress(PsgdsimError, OSError):
+        return _on_critical_path(run.folder.absolute(), (run.folder / FILE).stat().st_mtime_ns)
+    found = max(_estimates(run.summary), key=lambda bound: bound.part)
+    return found if found.part > MOSTLY else None
+
+
+@lru_cache(maxsize=1024)
+def _on_critical_path(folder: Path, _changed: int) -> Bound | None:
+    return explain(record_of(load_run(folder))).limit
+
+
+def _estimates(summary: Mapping[str, Any]) -> list[Bound]:
+    """Divide the time in which ranks do not compute: the busiest link takes its share first."""
+    total = sum(summary["seconds"].values()) or 1.0
+    transfer, wait, encode = (summary["seconds"][name] / total for name in ("transfer", "wait", "encode"))
+    found = [Bound("coding", encode, 0, CODE_CHEAPLY)]
+    if not summary["links"]:  # real mode measures none
+        return [*found, Bound("messages", transfer, 0, SEND_LESS), Bound("slower ranks", wait, 0, SKIP_STRAGGLERS)]
+    name, link = max(summary["links"].items(), key=lambda item: item[1]["utilisation"])
+    in_turn = 2 if "num_servers" in summary and "histogram" not in summary["staleness"] else 1  # up, then down
+    sending = min(in_turn * link["utilisation"], transfer + wait)
+    return [
+        *found,
+        Bound(f"link {name}", sending, 0, SEND_LESS),
+        Bound("latency of messages", transfer - sending, 0, SEND_LESS_OFTEN),
+        Bound("slower ranks", min(wait, transfer + wait - sending), 0, SKIP_STRAGGLERS),
+    ]

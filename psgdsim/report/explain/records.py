@@ -1,0 +1,136 @@
+"""Build the record of a run from its run folder, or from a time-only simulation."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from psgdsim import scenario
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.explain.causes import Network
+from psgdsim.report.explain.explanation import Record, Step
+from psgdsim.report.explain.timeline import read_timeline
+from psgdsim.runs.results import RunResult
+from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
+from psgdsim.runs.results.progress import scenario_data
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.experiment import MAX_FULL, build, network
+from psgdsim.scenario.families import FAMILIES
+from psgdsim.scenario.load import read_text
+from psgdsim.scenario.spec import read_spec
+from psgdsim.scenario.yaml.reader import parse
+from psgdsim.topologies.placement import Hosts
+
+_COMPUTE_DEPENDS_ON: Final = frozenset(
+    {"compute", "model", "data", "batch_size", "global_batch_size", "world_size", "include", "timed_as"}
+)
+
+
+class Clock(NamedTuple):
+    """The result of a time-only simulation.
+
+    Args:
+        seconds: the run's duration.
+        steps: its number of steps.
+        record: its events; None if there are too many ranks to record them.
+    """
+
+    seconds: float
+    steps: int
+    record: Record | None
+
+
+def record_of(run: RunResult) -> Record:
+    """Read the record of a run from its folder.
+
+    Raises:
+        PsgdsimError: a real run has no timeline, or no step has ended.
+    """
+    steps = [Step(*each) for each in zip(run.steps["rank"].tolist(), run.steps["time"].tolist(), strict=True)]
+    if not steps:
+        raise PsgdsimError(f"{run.folder}: no step has ended; there is nothing to explain")
+    events, is_cut = read_timeline(run.folder)
+    if not events:
+        raise PsgdsimError(f"{run.folder}: the run has no timeline; run it again with --set trace=full")
+    end, first_server = run.summary["time_s"], run.summary["world_size"]
+    servers = range(first_server, first_server + run.summary.get("num_servers", 0))
+    recoveries = _recoveries(run.summary.get("membership"))
+    if run.summary["mode"] == "real":
+        begin = min(event.start for each in events.values() for event in each) if "resumed" in run.summary else 0.0
+        return Record(
+            events, [step for step in steps if step.time >= begin], None, is_cut, begin, end, servers, recoveries
+        )
+    links = dict(zip(run.links["name"].tolist(), run.links["utilisation"].tolist(), strict=True))
+    return Record(events, steps, _stored_network(run, links), is_cut, end=end, servers=servers, recoveries=recoveries)
+
+
+def _recoveries(membership: Mapping[str, Any] | None) -> list[tuple[float, float]]:
+    """Return the start and end [s] of the time lost before each view."""
+    views = () if membership is None else membership["views"]
+    return [(view["time"] - lost, view["time"]) for view in views if (lost := view["detect_s"] + view["recover_s"]) > 0]
+
+
+def simulate(run: RunResult, changes: Sequence[str] = ()) -> Clock:
+    """Simulate the time of a run, with some settings changed.
+
+    Args:
+        run: a simulated or real run.
+        changes: such as `"topology.bandwidth=1 Gbit/s"`.
+
+    Raises:
+        ScenarioError: a change is not valid.
+        PsgdsimError: the simulation failed.
+    """
+    from psgdsim.sim.run import run_clock
+
+    source = _as_written(run, changes)
+    changed = scenario.read(source, changes)
+    if changed.trace is None and changed.num_ranks <= MAX_FULL:
+        changed = scenario.read(source, [*changes, "trace=full"])
+    experiment = build(changed, clock=time.perf_counter)
+    outcome = run_clock(experiment)
+    if outcome.error is not None:
+        raise outcome.error
+    events = {report.rank: report.events for report in outcome.reports if report.events}
+    steps = [Step(row["rank"], row["time"]) for row in outcome.rows]
+    links = {link.name: link.utilisation for link in outcome.links}
+    is_cut = any(report.dropped_events for report in outcome.reports)
+    servers = range(experiment.world_size, experiment.num_ranks)
+    recoveries = _recoveries(None if outcome.membership is None else outcome.membership.summary())
+    record = Record(events, steps, _network(changed, links), is_cut, 0.0, outcome.time, servers, recoveries)
+    return Clock(outcome.time, experiment.num_steps(outcome.rows), record if events else None)
+
+
+def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:
+    """Return the scenario that changes apply to: without defaults, which may depend on the keys that change."""
+    identity, file = read_identity(run.folder), run.folder / AS_WRITTEN
+    if identity is None or not file.exists():
+        stored = scenario.load(run.folder / "scenario.yaml")
+        return {"name": stored.name, **settings_of(stored)}
+    identity.import_plugins()
+    data = dict(parse(read_text(file), str(file)).data)
+    if "timed_as" in identity.derived:  # a real run has ignored it
+        data["timed_as"] = None
+    keys = {re.split(r"[.=]", change)[0].strip() for change in changes}
+    if "compute" in identity.derived and not keys & _COMPUTE_DEPENDS_ON:  # a new measurement would only add noise
+        data["compute"] = identity.derived["compute"]
+    return data
+
+
+def _stored_network(run: RunResult, utilisation: Mapping[str, float]) -> Network | None:
+    """Build the network of a run and no other part of it; None if that needs a plugin or a file that is missing."""
+    data, num_servers = scenario_data(run.folder), run.summary.get("num_servers", 0)
+    with suppress(PsgdsimError, ValueError):
+        if data["topology"]["kind"] not in FAMILIES["topologies"] and (identity := read_identity(run.folder)):
+            identity.import_plugins()
+        part = read_spec(FAMILIES["topologies"], data["topology"]).build()
+        placed = Hosts.model_validate(data.get("hosts", {})).place(part, num_servers)
+        return Network(placed.build(run.summary["world_size"] + num_servers), utilisation)
+    return None
+
+
+def _network(resolved: Scenario, utilisation: Mapping[str, float]) -> Network:
+    return Network(network(resolved).build(resolved.num_ranks), utilisation)

@@ -1,0 +1,3 @@
+"""Reports on runs and sweeps as self-contained HTML pages that work offline."""
+
+from psgdsim.report.html.page import report as report

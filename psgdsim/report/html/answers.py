@@ -1,0 +1,88 @@
+"""The headline of a report: the winner, if the seeds support one, and its convergence, time and bytes sent."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.report.compare.formats import mean_text
+from psgdsim.report.compare.ranking import some_settings
+from psgdsim.report.compare.table import CLOSEST, Comparison
+from psgdsim.report.metrics import METRICS, label_of, whose
+from psgdsim.report.units import bytes_text, time_text
+
+
+class Answer(NamedTuple):
+    """A number with its unit, and its label."""
+
+    number: str
+    what: str
+
+
+def of_run(summary: Mapping[str, Any]) -> Iterator[Answer]:
+    """Yield the headline numbers of one run, which may still be running."""
+    metric = next((name for name in METRICS if summary["final"][name] is not None), None)
+    owner = whose([summary])
+    if metric is not None:
+        value = summary["final"][metric]
+        yield Answer(f"{100 * value:.1f} %" if metric == "test_accuracy" else f"{value:.4g}", METRICS[metric] + owner)
+    for name in summary.get("metrics", ()):
+        if not name.endswith(SUFFIXES) and summary["final"].get(name) is not None:
+            yield Answer(f"{summary['final'][name]:.4g}", name + owner)
+    kind = "simulated time" if summary["mode"] == "sim" else "training time"
+    time = summary["time_s"]
+    yield Answer(time_text(time) if time is not None and math.isfinite(time) else "unknown", kind)
+    yield Answer(bytes_text(summary["bytes"]["total"]), "sent by all ranks")
+    yield Answer(f"{summary['steps']:,}", "steps")
+
+
+def leaders(found: Comparison, part: Sequence[int]) -> list[int]:
+    """Return the rows of a ranking that the seeds do not tell from its first; only the first if it has one seed."""
+    first = found.rows[part[0]]
+    has_seeds = first.num > 1 and first.measures[found.by].num
+    return [i for i in part if not found.behind[i]] if has_seeds else [part[0]]
+
+
+def verdict(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
+    """Return the result of one ranking in a sentence, given the name of each row of the comparison."""
+    first, name, close = found.rows[part[0]], names[part[0]], [names[i] for i in leaders(found, part)]
+    num = first.measures[found.by].num
+    if not num:
+        has_closest = CLOSEST in first.measures and first.measures[CLOSEST].num
+        return f"No setting reached the target; {name} came closest." if has_closest else "No setting has a result."
+    if len(part) == 1:
+        return f"There is one setting{'' if name == 'all' else f': {name}'}."
+    equal = [
+        names[i] for i in part if math.isclose(found.rows[i].measures[found.by].mean, first.measures[found.by].mean)
+    ]
+    if first.num == 1 and len(equal) > 1:
+        return f"Equal with one seed: {some_settings(equal)}."
+    if first.num == 1:
+        return f"The first is {name}, but with one seed that may be chance."
+    if num < first.num:
+        return f"No clear winner: the first is {name}, but only {num} of its {first.num} seeds have a result."
+    return f"The best is {name}." if len(close) == 1 else f"Too close to call: {some_settings(close)}."
+
+
+def of_settings(found: Comparison, rows: Sequence[int]) -> Iterator[Answer]:
+    """Yield the headline numbers of some rows: their means over the seeds, as a range if they differ."""
+    owner = f" of {found.metrics_of}" if found.metrics_of else ""
+    labels = {found.by: found.by + owner, "time [s]": "for all steps", "sent [MB]": "sent by all ranks"}
+    if CLOSEST in found.rows[0].measures:
+        nbytes = next(name for name in found.rows[0].measures if name.startswith("MB to "))
+        labels = {found.by: f"to {target_text(found)}", nbytes: "sent until then"}
+        labels["test accuracy"] = f"final test accuracy{owner}"
+    for name, label in labels.items():
+        values = sorted(each for i in rows if (each := found.rows[i].measures[name]).num)
+        if values:
+            yield Answer(" to ".join(dict.fromkeys(mean_text(name, each) for each in (values[0], values[-1]))), label)
+
+
+def target_text(found: Comparison) -> str:
+    """Return the target of a comparison in words."""
+    value, owner = found.by.split()[-2], f" of {found.metrics_of}" if found.metrics_of else ""
+    if found.metric == "test_accuracy":
+        return f"{100 * float(value):g} % test accuracy{owner}"
+    return f"{label_of(str(found.metric))} {value}{owner}"

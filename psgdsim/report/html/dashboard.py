@@ -1,0 +1,173 @@
+"""The dashboard's pages: an index of a folder, and a report on each finished or running run or sweep."""
+
+from __future__ import annotations
+
+import html
+import os
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from threading import Lock
+from typing import Final
+from urllib.parse import quote
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.compare.groups import Group, groups, read
+from psgdsim.report.html import index, sections
+from psgdsim.report.html.index import State, state
+from psgdsim.report.html.page import whole
+from psgdsim.report.html.question import Question
+from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results.tail import LiveRuns
+
+MAX_ROWS: Final = 500
+"""The maximum number of runs in a list."""
+
+PREFIX: Final = "/runs/"
+OVERLAY: Final = "/overlay"
+
+_HEAD: Final = "<link rel='icon' href='data:,'><script src='/page.js'></script>"
+_PLOTLY: Final = "<script src='/plotly.js'></script>"
+_TOOLS: Final = (
+    "<div class='tools'><input id='filter' type='search' aria-label='Filter' placeholder='Filter by name or status'>"
+    "<button id='overlay' disabled>Overlay the selected runs</button></div>"
+)
+_ORDER: Final = {"running": 0, "failed": 1, "unreadable": 1}
+_UNITS: Final = ((3600, "h"), (60, "min"))
+
+
+class Dashboard:
+    """Writes the pages.
+
+    Args:
+        root: the folder whose runs and sweeps they show.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self._root, self._live, self._lock = root, LiveRuns(), Lock()
+
+    def page(self, path: str, query: Mapping[str, Sequence[str]] | None = None) -> str | None:
+        """Return the page at a URL path, or None. Only listed runs and sweeps are served.
+
+        Args:
+            path: the path.
+            query: `filter` has the words that listed runs must match, and `run` the names of those to overlay.
+        """
+        found, query = index.find(self._root), query or {}
+        words = " ".join(query.get("filter", ())).lower().split()
+        if path == "/":
+            return self._overview(found, words)
+        with self._lock:  # one report at a time: the runs need the CPU, too
+            if path == OVERLAY:
+                places = {name: place for name in query.get("run", ()) if (place := _locate(found, name))}
+                return self._overlay(places) if places else None
+            name = path.removeprefix(PREFIX)
+            if not path.startswith(PREFIX) or (place := _locate(found, name)) is None:
+                return None
+            return self._details(name, place, "" if name in found else name.rpartition("/")[0], words)
+
+    def _overview(self, found: Mapping[str, Path], words: Sequence[str]) -> str:
+        name = self._root.resolve().name or "/"
+        rows = [_TOOLS, "".join(_table({each: state(place) for each, place in found.items()}, "", words))]
+        nothing = "<p>No runs yet. They appear here as soon as they begin.</p>"
+        return whole(name, [f"<h1>{html.escape(name)}</h1>", *(rows if found else [nothing])], _HEAD)
+
+    def _overlay(self, places: Mapping[str, Path]) -> str:
+        curves, empty = list[Group](), list[str]()
+        is_one_folder = len({name.rpartition("/")[0] for name in places}) == 1
+        for name, place in places.items():
+            try:
+                curves += self._curves(name.rpartition("/")[2] if is_one_folder else name, place)
+            except PsgdsimError:
+                empty.append(name)
+        content = ["<nav><a href='/'>All runs</a></nav><h1>Overlay</h1>"]
+        content += [f"<p>No results so far: {html.escape('; '.join(empty))}</p>"] * bool(empty)
+        return whole("Overlay", [*content, *(sections.of_overlay(curves) if curves else ())], _PLOTLY + _HEAD)
+
+    def _curves(self, name: str, place: Path) -> list[Group]:
+        """Return a run, or each setting of a sweep; raise `PsgdsimError` if there are no tables yet."""
+        if index.is_sweep(place):
+            return [Group({"": name, **group.settings}, group.runs) for group in groups(read([place]).runs)]
+        run = _opened(self._live.open(place))
+        _ = run.steps, run.evals
+        return [Group({"": name}, (run,))]
+
+    def _details(self, name: str, place: Path, sweep: str, words: Sequence[str]) -> str:
+        now, title = state(place), name.removeprefix(f"{sweep}/")
+        above = {"/": "All runs", **({_address(sweep): sweep} if sweep else {})}
+        links = (f"<a href='{address}'>{html.escape(text)}</a>" for address, text in above.items())
+        to_runs = "<a href='#runs'>Runs of this sweep</a>" if index.is_sweep(place) else ""
+        content = [f"<nav>{' / '.join(links)}{to_runs}</nav><h1>{html.escape(title)}</h1>"]
+        if now.status == "running" or (index.is_sweep(place) and now.status != "completed"):
+            content.append(f"<p>{_status(now)}</p>")
+        if now.status == "running" and not index.is_sweep(place):
+            content += sections.of_run(self._live.open(place))
+        else:
+            with suppress(PsgdsimError):  # a sweep of which no run has completed
+                content.append(_content(place, now.changed))
+        if index.is_sweep(place):
+            runs = {each: state(path) for each, path in index.runs_of(place).items()}
+            content += [f"<h2 id='runs'>{len(runs)} runs</h2>", _TOOLS, "".join(_table(runs, f"{name}/", words))]
+        return whole(title, content, _PLOTLY + _HEAD)
+
+
+def _locate(found: Mapping[str, Path], name: str) -> Path | None:
+    """Return the folder of a listed run or sweep, or of a run in a listed sweep."""
+    sweep, _, run = name.rpartition("/")
+    return found.get(name) or (index.runs_of(found[sweep]).get(run) if sweep in found else None)
+
+
+@lru_cache(maxsize=16)
+def _content(place: Path, _changed: float) -> str:
+    """Return the report on the completed runs."""
+    reading = read([place])
+    runs = [run._replace(result=_opened(run.result)) for run in reading.runs]
+    return "\n".join(sections.of_runs(reading._replace(runs=runs), Question()))
+
+
+def _opened(run: RunResult) -> RunResult:
+    """Return the cached run, with the tables that it has already loaded, unless it has changed."""
+    return _remembered(run.folder, index.state(run.folder).changed) if run.summary["status"] == "completed" else run
+
+
+@lru_cache(maxsize=256)
+def _remembered(place: Path, _changed: float) -> RunResult:
+    return load_run(place)
+
+
+def _table(states: Mapping[str, State], prefix: str, words: Sequence[str]) -> Iterator[str]:
+    """Yield a table of the runs that match all words: running and failed ones first, then the most recent."""
+    texts = {name: f"{name} {each.status} {each.what}".lower() for name, each in states.items()}
+    matches = [item for item in states.items() if all(word in texts[item[0]] for word in words)]
+    ranked = sorted(matches, key=lambda item: (_ORDER.get(item[1].status, len(_ORDER)), -item[1].changed))
+    yield "<div><table class='list'><tr><th>run</th><th>status</th><th>test accuracy</th><th>last change</th></tr>"
+    for name, each in ranked[:MAX_ROWS]:
+        link = f"<a href='{_address(prefix + name)}'>{html.escape(name)}</a><br><small>{html.escape(each.what)}</small>"
+        accuracy = "" if each.accuracy is None else f"{100 * each.accuracy:.1f} %"
+        changed = time.strftime("%d %b, %H:%M", time.localtime(each.changed)) if each.changed else ""
+        box = f"<input type='checkbox' aria-label='Select' value='{quote(os.fsencode(prefix + name))}'>"
+        yield f"<tr><td>{box} {link}</td><td>{_status(each)}</td><td>{accuracy}</td><td>{changed}</td></tr>"
+    yield "</table>"
+    if len(ranked) > MAX_ROWS:
+        yield f"<p>{len(ranked) - MAX_ROWS} more are not shown.</p>"
+    yield f"<p>{len(ranked)} of {len(states)} match the filter.</p>" * bool(words) + "</div>"
+
+
+def _address(name: str) -> str:
+    return PREFIX + quote(os.fsencode(name))
+
+
+def _status(now: State) -> str:
+    if now.status != "running":
+        part = f" at {100 * now.part:.0f} %" if now.status in ("stopped", "killed") and now.part is not None else ""
+        return html.escape(f"{now.status}{part}{f': {now.detail}' if now.detail else ''}")
+    bar = "" if now.part is None else f"<progress value='{now.part:.3f}'></progress> {100 * now.part:.0f} %"
+    left = "" if now.left is None else f"about {_rounded(now.left)} left"
+    return ", ".join(part for part in (bar, html.escape(now.detail), left) if part) or "running"
+
+
+def _rounded(seconds: float) -> str:
+    size, unit = next(((size, unit) for size, unit in _UNITS if seconds >= 1.5 * size), (1, "s"))
+    return f"{seconds / size:.0f} {unit}"

@@ -1,0 +1,292 @@
+"""Interactive plotly figures of one run or of several settings."""
+
+from __future__ import annotations
+
+import math
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.lazy import np
+from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.core.trace import Activity
+from psgdsim.report import series
+from psgdsim.report.compare.groups import Group, Run, groups, runs_of
+from psgdsim.report.compare.ranking import Ranking
+from psgdsim.report.compare.statistics import Interval, interval
+from psgdsim.report.html.plot_style import MAX_CURVES, as_text, curve, faint, mark, new_figure
+from psgdsim.report.html.question import is_condition, swept_keys
+from psgdsim.report.metrics import (
+    METRICS,
+    Quantity,
+    added_metrics,
+    first_metric,
+    is_evaluated,
+    label_of,
+    metric_over,
+    middle_run,
+    recorded_metrics,
+    whose,
+)
+from psgdsim.report.plots.colours import Style, styles_of
+from psgdsim.report.plots.curves import SHADES, curve_style
+from psgdsim.report.plots.over_setting import Reach, curves_over, is_wide, key_label
+from psgdsim.report.units import magnitude
+from psgdsim.runs.results import STEP_COLUMNS, RunResult
+
+if TYPE_CHECKING:
+    from plotly.graph_objects import Figure
+
+_UNITS: Final = {"time": "s", "bytes": "MB", "step": "steps"}
+
+_WIDE_RANGE: Final = 20
+"""From this ratio on, bytes are drawn on a logarithmic axis."""
+
+_ROUND: Final = [digit * 10.0**power for power in range(-6, 9) for digit in (1, 2, 5)]
+
+_NUM_LINKS: Final = 4
+_MAX_KEYS: Final = 3
+_NAME_WIDTH: Final = 26
+
+_MAX_WORKERS: Final = 100
+"""The maximum number of workers whose curves are drawn."""
+
+
+class Plot(NamedTuple):
+    """A plot with its heading, and the styles of its curves by name if it has its own legend."""
+
+    heading: str
+    figure: Figure
+    legend: Mapping[str, Style] | None = None
+
+
+def of_run(run: RunResult) -> Iterator[Plot]:
+    """Yield the plots of one run, which may still be running."""
+    if run.summary["final"]["test_accuracy"] is not None:
+        yield Plot("Test accuracy", _progress([Group({"": ""}, (run,))], "test_accuracy", "time"))
+    yield Plot("Loss", _loss(run))
+    for metric in _further_metrics([run]):
+        if not metric.endswith(SUFFIXES[1]):
+            yield Plot(as_text(metric), _progress([Group({"": ""}, (run,))], metric, "time"))
+            continue
+        with suppress(PsgdsimError):  # an active run may not have written them yet
+            name = metric.removesuffix(SUFFIXES[1])
+            yield Plot(f"{label_of(name).capitalize()} of each worker", _workers(run, name))
+    ranks, shares = series.shares(run)
+    if ranks:
+        yield Plot("Time of each rank" if len(ranks) > 1 else "Time of the rank", _shares(ranks, shares))
+    if run.summary.get("links"):
+        yield Plot("Load of the busiest links", _links(run))
+
+
+def _further_metrics(runs: Sequence[RunResult]) -> list[str]:
+    """Return the metrics that scenarios have added, and the values that strategies record, if they have numbers."""
+    added = added_metrics(runs)
+    means = {name.removesuffix(SUFFIXES[1]) + SUFFIXES[0] for name in added if name.endswith(SUFFIXES[1])}
+    omitted = {*means, *STEP_COLUMNS, "version"}  # the version only counts steps
+    return [name for name in [*added, *recorded_metrics(runs)] if name not in omitted and first_metric(runs, [name])]
+
+
+def of_settings(found: Sequence[Group], metric: str | None = None) -> Iterator[Plot]:
+    """Yield the plots that compare settings.
+
+    Args:
+        found: the settings to draw, few enough to tell apart; the plots share one legend.
+        metric: the metric to draw first; by default the test accuracy, or else a loss.
+    """
+    firsts = [group.runs[0] for group in found]
+    if metric := metric or first_metric(firsts):
+        name = METRICS[metric].capitalize() if metric in METRICS else as_text(metric)
+        yield Plot(f"{name} over time", _progress(found, metric, "time"))
+        if any(run.summary["bytes"]["total"] for group in found for run in group.runs):
+            yield Plot(f"{name} over bytes", _progress(found, metric, "bytes"))
+    for further in _further_metrics(firsts):
+        if further != metric:
+            yield Plot(f"{as_text(further)} over time", _progress(found, further, "time"))
+    yield Plot("What ranks spend their time on", _breakdown(found))
+
+
+def of_overlay(found: Sequence[Group]) -> Iterator[Plot]:
+    """Yield the plots of runs that may still be running: their first metric and their training loss."""
+    if metric := first_metric([group.runs[0] for group in found]):
+        yield Plot(f"{METRICS[metric].capitalize()} over time", _progress(found, metric, "time"))
+        yield Plot(f"{METRICS[metric].capitalize()} over steps", _progress(found, metric, "step"))
+    label = f"loss{whose(group.runs[0].summary for group in found)}"
+    figure, styles = new_figure("time [s]", label, showlegend=False), styles_of(found)
+    for group in found:
+        times, values = series.losses(group.runs[0])
+        look = {**curve(styles[group.name], group.name), "mode": "lines"}
+        figure.add_scatter(x=times.tolist(), y=values.tolist(), hovertemplate="%{y:.4g}", **look)
+    yield Plot("Loss of each step", figure)
+
+
+def over_settings(ranking: Ranking, tuned: Sequence[str], label: str) -> Iterator[Plot]:
+    """Yield the measure that ranks the settings over each swept number, the other tuned keys at their best."""
+    runs = ranking.reading.runs
+    keys = [key for key in swept_keys(runs) if all(math.isfinite(magnitude(run.settings.get(key, ""))) for run in runs)]
+
+    def measure(found: Sequence[RunResult]) -> Reach:
+        values = list(map(ranking.measure, found))
+        return Reach(interval(values if all(map(math.isfinite, values)) else []))
+
+    for key in sorted(keys, key=lambda key: not is_condition(key))[:_MAX_KEYS]:
+        others = [each for each in tuned if each != key]
+        chosen = runs_of(ranking.best_of(others), *others)
+        if len({run.settings[key] for run in chosen}) < 2:  # the runs with the other values have failed
+            continue
+        places, curves = curves_over(chosen, key, measure)
+        if not any(reach.mean.num for points in curves.values() for reach in points.values()):
+            continue
+        styles = styles_of(groups(chosen, key)[:MAX_CURVES])
+        which = f" (best {len(styles)} of {len(curves)})" if len(styles) < len(curves) else ""
+        figure = _over(places, {name: curves[name] for name in styles}, styles, as_text(key_label(key)), label)
+        yield Plot(f"Over {as_text(key)}{which}", figure, styles if len(styles) > 1 else None)
+
+
+def _over(
+    places: Mapping[str, float], curves: Mapping[str, Mapping[str, Reach]], styles: Mapping[str, Style], x: str, y: str
+) -> Figure:
+    figure = new_figure(x, as_text(y), showlegend=False)
+    for name, points in curves.items():
+        figure.add_scatter(
+            x=[places[value] for value in points], y=[reach.mean.mean for reach in points.values()],
+            hovertemplate="%{y:.4g}", **curve(styles[name], name),
+        )  # fmt: skip
+    scale = "log" if is_wide(places.values()) else "linear"
+    figure.update_xaxes(type=scale, tickvals=[*places.values()], ticktext=[*map(as_text, places)])
+    if is_wide([number for points in curves.values() for reach in points.values() for number in reach.numbers]):
+        figure.update_yaxes(type="log", tickvals=_ROUND, tickformat="~g")
+    return figure
+
+
+def speedups(runs: Sequence[Run]) -> Iterator[Plot]:
+    """Yield the plot of the speed-up, if some runs have one rank and others more."""
+    if found := _speedups(runs):
+        best = dict(sorted(found.items(), key=lambda item: -[*item[1].values()][-1].mean)[:MAX_CURVES])
+        which = f" (best {len(best)} of {len(found)})" if len(best) < len(found) else ""
+        styles = styles_of([group for group in groups(runs, "world_size") if group.name in best])
+        yield Plot(f"Speed-up over one rank{which}", _speedup(best, styles), styles if len(best) > 1 else None)
+
+
+def _speedups(runs: Sequence[Run]) -> dict[str, dict[int, Interval]]:
+    """Return the speed-up of each setting over its number of ranks; nothing if there are no runs of one rank."""
+    sizes = {run.result.summary["world_size"] for run in runs}
+    with suppress(PsgdsimError):  # one of them has failed, or is still to come
+        return series.speedup_curves(runs) if len(sizes) > 1 and 1 in sizes else {}
+    return {}
+
+
+def _speedup(found: Mapping[str, Mapping[int, Interval]], styles: Mapping[str, Style]) -> Figure:
+    sizes = sorted({size for each in found.values() for size in each})
+    figure = new_figure("ranks", "speed-up", showlegend=False)
+    figure.add_scatter(
+        x=sizes, y=sizes, name="ideal", mode="lines", hoverinfo="skip", line={"color": "#999999", "width": 1}
+    )
+    for name, each in found.items():
+        margins = [point.margin if point.margin > 0 else 0 for point in each.values()]
+        figure.add_scatter(
+            x=list(each), y=[point.mean for point in each.values()], error_y={"array": margins},
+            hovertemplate="%{x} ranks: %{y:.3g}", **curve(styles[name], name),
+        )  # fmt: skip
+    lowest = min(point.mean for each in found.values() for point in each.values())
+    ticks = [2.0**power for power in range(min(0, math.floor(math.log2(lowest))), 1)] if lowest > 0 else []
+    named = series.sizes_to_name(sizes)
+    figure.update_xaxes(type="log", tickvals=named, ticktext=[str(size) for size in named])
+    figure.update_yaxes(type="log", tickvals=[*ticks[:-1], *named], tickformat=".3~g")
+    return figure
+
+
+def _progress(found: Sequence[Group], metric: str, x: Quantity) -> Figure:
+    """Draw the median run of each setting, and those of its other seeds faintly."""
+    title, unit = series.AXIS_LABELS[x], _UNITS[x]
+    name = label_of(metric, [group.runs[0] for group in found])
+    factor, label, form = (100, f"{name} [%]", "%{y:.1f} %") if metric == "test_accuracy" else (1, name, "%{y:.4g}")
+    figure = new_figure(title, as_text(label), showlegend=False)
+    ends, styles = [], styles_of(found)
+    for group in found:
+        middle, style = middle_run(group.runs, metric), styles[group.name]
+        for run in [*(run for run in group.runs if run is not middle), middle]:
+            quantities, values = metric_over(run, metric, x)
+            if not is_evaluated([run], metric):  # there is a value for every step
+                quantities, values = (each[:: 1 + len(each) // series.MAX_POINTS] for each in (quantities, values))
+            points = {"x": quantities.tolist(), "y": (factor * values).tolist()}
+            hover = f"%{{x:.4g}} {unit}: {form}{'' if len(found) > 1 else '<extra></extra>'}"
+            look = {**curve(style, group.name), "hovertemplate": hover} if run is middle else faint(style["color"])
+            figure.add_scatter(**points, **look | {"legendgroup": group.name})
+            ends += [float(quantity) for quantity in quantities[-1:] if quantity > 0]
+    is_log = x == "bytes" and max(ends, default=0) > _WIDE_RANGE * min(ends, default=0)
+    figure.update_xaxes(**({"type": "log", "dtick": 1} if is_log else {"rangemode": "tozero"}))
+    return figure
+
+
+def _workers(run: RunResult, metric: str) -> Figure:
+    """Draw a metric of each worker faintly, and its statistics over all workers."""
+    times, each, statistics = series.worker_curves(run, metric)
+    figure = new_figure(series.AXIS_LABELS["time"], label_of(metric, [run]))
+    for worker in range(0, each.shape[1], math.ceil(each.shape[1] / _MAX_WORKERS)):
+        look = {**faint("#808080"), "hoverinfo": "name+y", "name": f"worker {worker}"}
+        figure.add_scatter(x=times.tolist(), y=each[:, worker].tolist(), **look)
+    for place, (name, values) in enumerate(statistics.items()):
+        figure.add_scatter(
+            x=times.tolist(), y=values.tolist(), hovertemplate="%{y:.4g}", **curve(curve_style(place), name)
+        )
+    figure.update_xaxes(rangemode="tozero")
+    return figure
+
+
+def _breakdown(found: Sequence[Group]) -> Figure:
+    places = list(range(len(found)))
+    figure = new_figure("part of a rank's time [%]", "", barmode="stack")
+    figure.update_layout(margin={"t": 75})  # beside long names, the legend would reach under the toolbar
+    for activity, parts in series.breakdown([group.runs for group in found]).items():
+        figure.add_bar(
+            y=places, x=parts, name=activity, orientation="h", marker={"color": SHADES[activity]},
+            hovertext=[as_text(group.name) for group in found], hovertemplate="%{hovertext}<br>%{x:.1f} %",
+        )  # fmt: skip
+    figure.update_xaxes(range=[0, 100])
+    styles = styles_of(found)
+    names = ("<br>".join(map(as_text, textwrap.wrap(group.name, _NAME_WIDTH, max_lines=2))) for group in found)
+    labels = [f"{name} {mark(styles[group.name])}" for name, group in zip(names, found, strict=True)]
+    figure.update_yaxes(autorange="reversed", tickvals=places, ticktext=labels, automargin=True)
+    return figure
+
+
+def _loss(run: RunResult) -> Figure:
+    figure = new_figure("time [s]", f"loss{whose([run.summary])}")
+    times, values = series.losses(run)
+    look = {"mode": "lines", "line": {"color": SHADES["compute"], "width": 1.5}}
+    figure.add_scatter(
+        x=times.tolist(), y=values.tolist(), name="training, mean of ranks", hovertemplate="%{y:.4g}", **look
+    )
+    evals = run.evals
+    figure.add_scatter(
+        x=evals["time"].tolist(),
+        y=evals["test_loss"].tolist(),
+        hovertemplate="%{y:.4g}",
+        **curve(curve_style(1), "test"),
+    )
+    figure.update_xaxes(rangemode="tozero")
+    return figure
+
+
+def _shares(ranks: Sequence[int], parts: Mapping[Activity, np.ndarray]) -> Figure:
+    figure = new_figure("rank", "part of its time [%]", barmode="stack", bargap=0.1)
+    for activity, values in parts.items():
+        figure.add_bar(
+            x=ranks, y=values.tolist(), name=activity, marker={"color": SHADES[activity]}, hovertemplate="%{y:.1f} %"
+        )
+    figure.update_yaxes(range=[0, 100])
+    figure.update_xaxes(**({"tickvals": ranks} if len(ranks) <= 16 else {}))
+    return figure
+
+
+def _links(run: RunResult) -> Figure:
+    ends, found = series.busiest_links(run, _NUM_LINKS)
+    figure = new_figure("time [s]", "load [%]")
+    for i, (name, values) in enumerate(found.items()):
+        look = {**curve(curve_style(i), name), "mode": "lines"}
+        figure.add_scatter(x=ends.tolist(), y=values.tolist(), hovertemplate="%{x:.4g} s: %{y:.0f} %", **look)
+    figure.update_yaxes(rangemode="tozero")
+    return figure

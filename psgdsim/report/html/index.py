@@ -1,0 +1,144 @@
+"""Find the runs and sweeps in a folder, and their progress."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.runs.results import load_run
+from psgdsim.runs.results.liveness import is_alive
+from psgdsim.runs.sweeps import load_sweep
+from psgdsim.runs.sweeps.run import LOCK
+from psgdsim.runs.sweeps.table import TABLE, num_planned
+
+DEPTH: Final = 4
+"""How many levels of folders are searched."""
+
+_SUMMARY: Final = ("summary.json", "live/status.json")
+
+
+class State(NamedTuple):
+    """The progress of a run or a sweep.
+
+    Args:
+        status: as in `summary.json`, or `unreadable` if its files are damaged.
+        what: a short description.
+        detail: the number of runs, the stage or the error.
+        part: how much is done, 0 to 1, or None if unknown.
+        left: estimated seconds until the end, or None if unknown.
+        accuracy: the latest test accuracy; of a sweep, the best one.
+        changed: time of the last change [s since 1970].
+    """
+
+    status: str
+    what: str = ""
+    detail: str = ""
+    part: float | None = None
+    left: float | None = None
+    accuracy: float | None = None
+    changed: float = 0.0
+
+
+def find(folder: Path) -> dict[str, Path]:
+    """Return the runs and sweeps in a folder, by their paths relative to it; links are not followed."""
+    if is_sweep(folder) or _is_run(folder):
+        return {folder.resolve().name or "run": folder}
+    return dict(_inside(folder, "", DEPTH))
+
+
+def runs_of(sweep: Path) -> dict[str, Path]:
+    """Return the run folders of a sweep by their names."""
+    return dict(_inside(sweep, "", 1))
+
+
+def _inside(folder: Path, prefix: str, depth: int) -> Iterator[tuple[str, Path]]:
+    with suppress(OSError), os.scandir(folder) as entries:
+        for entry in sorted(entries, key=lambda entry: entry.name):
+            path, name = Path(entry.path), prefix + entry.name
+            if entry.name.startswith(".") or not entry.is_dir(follow_symlinks=False):
+                continue
+            if is_sweep(path) or _is_run(path):
+                yield name, path
+            elif depth > 1:
+                yield from _inside(path, f"{name}/", depth - 1)
+
+
+def is_sweep(folder: Path) -> bool:
+    """Whether a folder is that of a sweep."""
+    return (folder / TABLE).is_file()
+
+
+def _is_run(folder: Path) -> bool:
+    return any((folder / name).is_file() for name in _SUMMARY)
+
+
+def state(folder: Path) -> State:
+    """Return the progress of a run or a sweep."""
+    try:
+        if is_sweep(folder):
+            return _state_of_sweep(folder)
+        file = next(folder / name for name in _SUMMARY if (folder / name).is_file())
+        changed = file.stat().st_mtime
+        return _ended(folder, changed) if file.name == _SUMMARY[0] else _state_of_run(folder, changed)
+    except (PsgdsimError, OSError, ValueError, LookupError, TypeError, StopIteration) as error:
+        return State("unreadable", detail=str(error))
+
+
+@lru_cache(maxsize=10_000)
+def _ended(folder: Path, changed: float) -> State:
+    """Return the state of a run that does not change any more."""
+    return _state_of_run(folder, changed)
+
+
+def _state_of_run(folder: Path, changed: float) -> State:
+    summary = load_run(folder).summary
+    status, part = summary["status"], _part(summary)
+    how = "simulated" if summary["mode"] == "sim" else "over TCP"
+    return State(
+        status,
+        what=f"{summary['world_size']} worker{'s' * (summary['world_size'] > 1)}, {how}",
+        detail=str(summary.get("error", {}).get("message") or (summary.get("stage", "") if not part else "")),
+        part=part,
+        left=summary["wall_s"] * (1 - part) / part if part and status == "running" else None,
+        accuracy=summary["final"]["test_accuracy"],
+        changed=changed,
+    )
+
+
+def _part(summary: Mapping[str, Any]) -> float | None:
+    """Return the completed fraction of a run, or None if its end is unknown."""
+    parts = [
+        summary[now] / summary[end] for now, end in (("steps", "last_step"), ("time_s", "max_time")) if summary.get(end)
+    ]
+    return min(1.0, max(parts)) if parts else None
+
+
+def _state_of_sweep(folder: Path) -> State:
+    table = load_sweep(folder).table
+    num_ended, num_failed = len(table["status"]), int((table["status"] == "failed").sum())
+    num = max(num_ended, num_planned(folder))
+    running = [each for each in map(state, runs_of(folder).values()) if each.status == "running"]
+    done, seconds = num_ended + sum(each.part or 0 for each in running), table["wall_s"][table["wall_s"] > 0]
+    left = None
+    if num_ended == num:
+        status, detail = ("failed", f"{num_failed} of {num} runs") if num_failed else ("completed", "")
+    elif is_alive(folder / LOCK):
+        status, detail = "running", f"{num_ended} of {num} runs" + (f" ({num_failed} failed)" if num_failed else "")
+        left = float(seconds.mean()) * (num - done) / max(1, len(running)) if len(seconds) else None
+    else:
+        status, detail = "killed", f"{num_ended} of {num} runs; the same command continues it"
+    accuracies = table["test_accuracy"][table["test_accuracy"] >= 0]
+    return State(
+        status,
+        what=f"sweep of {num} runs",
+        detail=detail,
+        part=done / num if num else None,
+        left=left,
+        accuracy=float(accuracies.max()) if len(accuracies) else None,
+        changed=(folder / TABLE).stat().st_mtime,
+    )

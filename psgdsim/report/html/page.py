@@ -1,0 +1,92 @@
+"""Self-contained HTML pages with plotly embedded."""
+
+from __future__ import annotations
+
+import html
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.atomic import write_whole
+from psgdsim.report.compare.groups import read
+from psgdsim.report.html import scripts, sections
+from psgdsim.report.html.question import Question
+from psgdsim.report.html.style import STYLE
+
+
+def report(
+    *folders: sections.Folder,
+    out: str | os.PathLike[str],
+    target: float | None = None,
+    title: str | None = None,
+    metric: str | None = None,
+    best_of: str | None = None,
+    by: str | None = None,
+) -> Path:
+    """Write an HTML report on runs and sweeps, with interactive plots; it works offline.
+
+    Args:
+        folders: run folders and folders of sweeps.
+        out: the page to write.
+        target: a test accuracy, as in `compare`; by default the scenario's target, or else 95 % of the best final
+            accuracy, in whole percent.
+        title: its heading; by default the name of the scenario, or of the first folder if there are several scenarios.
+        metric: the metric to use instead of the test accuracy, as in `compare`.
+        best_of: as in `compare`; by default the learning rate, if it is swept for several methods.
+        by: as in `compare`; by default the swept keys that describe the machines, such as the bandwidth.
+
+    Returns:
+        The page.
+
+    Raises:
+        PsgdsimError: there is no run that completed.
+    """
+    text, page = page_text(folders, target, title, metric, best_of, by), Path(out)
+    try:
+        write_whole(page, lambda file: file.write(text.encode("utf-8")))
+    except OSError as error:
+        raise PsgdsimError(f"{page}: cannot be written: {error.strerror}") from None
+    return page
+
+
+def page_text(
+    folders: Sequence[sections.Folder],
+    target: float | None = None,
+    title: str | None = None,
+    metric: str | None = None,
+    best_of: str | None = None,
+    by: str | None = None,
+) -> str:
+    """Return the page that `report` writes."""
+    reading = read(folders)
+    names = {str(run.result.summary["scenario"]) for run in reading.runs}
+    heading = title or (names.pop() if len(names) == 1 else Path(folders[0]).resolve().name)
+    content = [f"<h1>{html.escape(heading)}</h1>", *sections.of_runs(reading, Question(target, metric, best_of, by))]
+    return whole(heading, content, f"<script>{plotly()}{scripts.DRAW}</script>")
+
+
+def whole(heading: str, content: Iterable[str], head: str) -> str:
+    """Return a page.
+
+    Args:
+        heading: the title of its window, as text.
+        content: HTML.
+        head: HTML: the scripts.
+    """
+    parts = [
+        "<!doctype html>",
+        f'<html lang="en"><head><meta charset="utf-8"><title>{html.escape(heading)}</title>',
+        '<meta name="viewport" content="width=device-width, initial-scale=1">',
+        f"<style>{STYLE}</style>{head}</head><body>",
+        *content,
+        "</body></html>",
+    ]
+    return "\n".join(parts)
+
+
+def plotly() -> str:
+    """Return the source of plotly.js."""
+    from plotly.offline import get_plotlyjs
+
+    return str(get_plotlyjs())

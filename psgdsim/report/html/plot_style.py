@@ -1,0 +1,87 @@
+"""The style of plots in a page. Names are always escaped, never treated as markup."""
+
+from __future__ import annotations
+
+import html
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.report.plots.colours import COLOURS, MARKERS, Style
+
+if TYPE_CHECKING:
+    from plotly.graph_objects import Figure
+
+MAX_CURVES: Final = len(COLOURS)
+"""The maximum number of curves that can be told apart in one plot."""
+
+HEIGHT: Final = 380
+"""The height of a plot [px]."""
+
+CONFIG: Final = {
+    "responsive": True,
+    "displaylogo": False,
+    "modeBarButtons": [["toImage", "zoom2d", "pan2d", "resetScale2d"]],  # one default button uploads the plot
+}
+"""Configuration of plotly."""
+
+_SYMBOLS: Final = {
+    "circle": "●", "square": "■", "triangle-up": "▲", "diamond": "◆", "triangle-down": "▼", "cross": "✚", "x": "✖",
+    "star": "★",
+}  # fmt: skip
+"""Marker symbols in the order of `MARKERS`, with their Unicode characters."""
+
+
+def as_text(name: str) -> str:
+    """Escape a name so that plotly does not interpret it as markup."""
+    return html.escape(name, quote=False)
+
+
+def _symbol(style: Style) -> str:
+    return [*_SYMBOLS][MARKERS.index(style["marker"])]
+
+
+def mark(style: Style) -> str:
+    """Return the marker of a curve, as HTML that plotly also understands."""
+    return f'<span style="color:{style["color"]}">{_SYMBOLS[_symbol(style)]}</span>'
+
+
+def new_figure(x: str, y: str, **layout: Any) -> Figure:
+    """Return an empty figure.
+
+    Args:
+        x: the label of the x axis, with its unit.
+        y: the label of the y axis.
+        layout: more of plotly's layout.
+    """
+    from plotly import graph_objects as go
+
+    figure = go.Figure()
+    figure.update_layout(
+        template="simple_white",
+        height=HEIGHT,
+        margin={"l": 60, "r": 15, "t": 10, "b": 50},
+        legend={"orientation": "h", "y": 1.02, "yanchor": "bottom", "traceorder": "normal"},
+        font={"size": 13},
+        hoverlabel={"namelength": -1},
+        uirevision="same",  # keeps the zoom when the page gets new data
+        **layout,
+    )
+    figure.update_xaxes(title=x)
+    figure.update_yaxes(title=y)
+    return figure
+
+
+def curve(style: Style, name: str) -> dict[str, Any]:
+    """Return plotly's keywords for a curve."""
+    return {
+        "name": as_text(name),
+        "legendgroup": name,
+        "mode": "lines+markers",
+        "line": {"color": style["color"]},
+        "marker": {"symbol": _symbol(style), "size": 7},
+    }
+
+
+def faint(colour: str) -> dict[str, Any]:
+    """Return the faint style of a curve that accompanies another."""
+    line = {"color": colour, "width": 1}
+    return {"mode": "lines", "line": line, "opacity": 0.35, "hoverinfo": "skip", "showlegend": False}

@@ -1,0 +1,76 @@
+"""The question of a report: the target, what is tuned, and the conditions within which settings are ranked."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from psgdsim.report.compare.differences import SEED
+from psgdsim.report.compare.groups import STATUS, Run
+from psgdsim.report.compare.ranking import RATE
+from psgdsim.report.metrics import own_target
+
+GOOD: Final = 0.95
+"""Without a target, settings are compared by the time to this fraction of the best final accuracy."""
+
+_CONDITIONS: Final = frozenset(
+    {"world_size", "topology", "network", "hosts", "changes", "faults", "compute", "codec_rate", "server_rate",
+     "timed_as", "mode", "device"}
+)  # fmt: skip
+"""Sections that describe the machines rather than the training: that a faster network wins is no finding."""
+
+
+class Question(NamedTuple):
+    """The arguments of `compare` for a report; None where the report is to choose."""
+
+    target: float | None = None
+    metric: str | None = None
+    best_of: str | None = None
+    by: str | None = None
+
+    def completed(self, runs: Sequence[Run]) -> Question:
+        """Return the question with the report's own choices, which `guesses` puts into words."""
+        target, metric = self.target, self.metric
+        own = own_target(run.result for run in runs)
+        if target is None and own is not None and metric in (None, own[0]):
+            metric, target = own
+        elif target is None and metric is None:
+            target = _usual_target(runs)
+        free = [key for key in swept_keys(runs) if key not in (*keys_in(self.best_of), *keys_in(self.by))]
+        conditions = [key for key in free if is_condition(key)] if self.by is None else []
+        choices = [key for key in free if key not in conditions]
+        best_of = self.best_of or (RATE if RATE in choices and len(choices) > 1 else None)
+        return Question(target, metric, best_of, self.by or (",".join(conditions) if choices else "") or None)
+
+    def guesses(self, asked: Question, runs: Sequence[Run]) -> Iterator[str]:
+        """Yield a sentence for each choice that the user left to the report."""
+        if asked.target is None and self.target is not None:
+            is_own = own_target(run.result for run in runs) == (self.metric, self.target)
+            source = "the scenario's" if is_own else f"{100 * GOOD:g} % of the best final accuracy"
+            yield f"The target is {source} (--target)."
+        if self.best_of:
+            yield f"Each setting is shown at its best {self.best_of} (--best-of)."
+        if self.by:
+            yield f"Settings are ranked within each {' and '.join(keys_in(self.by))} (--by)."
+
+
+def keys_in(option: str | None) -> list[str]:
+    """Return the comma-separated keys of `best_of` or `by`."""
+    return [key.strip() for key in option.split(",")] if option else []
+
+
+def swept_keys(runs: Sequence[Run]) -> list[str]:
+    """Return the keys in which the runs differ, except the seed and the status."""
+    return list(dict.fromkeys(key for run in runs for key in run.settings if key not in (SEED, STATUS)))
+
+
+def is_condition(key: str) -> bool:
+    """Whether a key describes the machines rather than the training."""
+    return key.partition(".")[0] in _CONDITIONS
+
+
+def _usual_target(runs: Sequence[Run]) -> float | None:
+    accuracies: list[float | None] = [run.result.summary["final"]["test_accuracy"] for run in runs]
+    known = [accuracy for accuracy in accuracies if accuracy is not None]
+    return math.floor(100 * GOOD * max(known)) / 100 if len(known) == len(accuracies) else None

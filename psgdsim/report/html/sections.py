@@ -1,0 +1,186 @@
+"""The sections of a report: headline numbers, findings, plots, a table and the scenario."""
+
+from __future__ import annotations
+
+import html
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from psgdsim.report.compare.formats import as_cells, footnote
+from psgdsim.report.compare.groups import Group, Reading, Run, groups, runs_of, without
+from psgdsim.report.compare.ranking import Ranking
+from psgdsim.report.compare.table import Comparison, compare_runs
+from psgdsim.report.explain.advice import Finding, findings
+from psgdsim.report.html import answers, figures
+from psgdsim.report.html.plot_style import MAX_CURVES, mark
+from psgdsim.report.html.question import Question, is_condition, keys_in, swept_keys
+from psgdsim.report.metrics import label_of, require_metric
+from psgdsim.report.plots.colours import Style, styles_of
+from psgdsim.runs.results import RunResult
+from psgdsim.runs.results.identity import read_identity
+from psgdsim.runs.results.progress import scenario_data
+from psgdsim.scenario.sweep import as_yaml
+
+Folder = str | os.PathLike[str]
+
+
+def of_runs(reading: Reading, asked: Question) -> Iterator[str]:
+    """Yield the sections of a report on one or more runs."""
+    if asked.metric is not None:
+        require_metric([run.result for run in reading.runs], asked.metric, "--metric train_loss")
+    if len(reading.runs) > 1:
+        return _of_settings(reading, asked)
+    run = reading.runs[0].result
+    return of_run(run, reading.remarks if run.summary["status"] == "completed" else ())
+
+
+def of_run(run: RunResult, remarks: Sequence[str] = ()) -> Iterator[str]:
+    """Yield the sections of a report on one run, which may still be running."""
+    summary = run.summary
+    yield f"<p>{html.escape(_kind(summary))}</p>"
+    yield from _answers(answers.of_run(summary))
+    error = summary.get("error")
+    yield from _list(
+        [
+            *([Finding(f"The run {summary['status']}: {error['message']}")] if error else []),
+            *map(Finding, remarks),
+            *(findings(groups([Run(run, {})])) if "seconds" in summary else []),
+        ]
+    )
+    yield _plots(figures.of_run(run), "h2")
+    yield from _scenario(run, "Scenario")
+
+
+def _kind(summary: dict[str, Any]) -> str:
+    how = "Simulated" if summary["mode"] == "sim" else "Run over TCP"
+    num = summary.get("num_servers", 0)
+    servers = f" and {num} server{'s' * (num > 1)}" if num else ""
+    state = {"completed": "", "running": "; still running"} | {
+        status: f"; {status} before its end" for status in ("stopped", "killed")
+    }
+    workers = f"{summary['world_size']} worker{'s' * (summary['world_size'] > 1)}"
+    return f"{how} with {workers}{servers}{state.get(summary['status'], '; failed')}."
+
+
+def of_overlay(found: Sequence[Group]) -> Iterator[str]:
+    """Yield the plots of some settings or single runs, which may still be running."""
+    shown = found[:MAX_CURVES]
+    if len(shown) < len(found):
+        yield f"<p>Only the first {len(shown)} of {len(found)} curves are shown.</p>"
+    yield _plots(figures.of_overlay(shown), "h2", styles_of(shown))
+
+
+def _of_settings(reading: Reading, asked: Question) -> Iterator[str]:
+    runs, question = reading.runs, asked.completed(reading.runs)
+    found = compare_runs(reading, question.target, question.best_of, metric=question.metric, by=question.by)
+    every = {frozenset(group.settings.items()): group for group in groups(runs)}
+    ranked = [every[frozenset(row.settings.items())] for row in found.rows]
+    means = "Numbers are means over the seeds." * any(row.num > 1 for row in found.rows)
+    about = " ".join([f"{len(runs)} runs of {len(every)} settings.", means, *question.guesses(asked, runs)])
+    yield from _headline(found, ranked, question)
+    yield f"<p class='about'>{html.escape(about)}</p>"
+    yield from _list([*map(Finding, found.remarks), *findings(ranked)])
+    ranking = Ranking(reading, found.metric, question.target)
+    label = found.by if question.target is None else f"time to {answers.target_text(found)} [s]"
+    if question.target is None and found.metric is not None:
+        label = label_of(found.metric, [run.result for run in runs])
+    yield from _curves(found, ranked, question, list(figures.over_settings(ranking, keys_in(question.best_of), label)))
+    yield from _table(found, "Settings" if question.best_of else "All settings")
+    if question.best_of:
+        whole = compare_runs(reading, question.target, metric=question.metric, by=question.by)
+        yield f"<details><summary>All {len(every)} settings</summary>{_cells(whole)}</details>"
+    yield from _scenario(ranked[0].runs[0], "Scenario of the first row")
+
+
+def _headline(found: Comparison, ranked: Sequence[Group], question: Question) -> Iterator[str]:
+    """Yield the verdict with its numbers, or a table of them with one row for each value of `by`."""
+    names = [Group(without(group.settings, found.within), ()).name for group in ranked]
+    keys = [key for key in swept_keys(runs_of(ranked)) if key not in keys_in(question.best_of)]
+    if len(found.parts) > 1:
+        numbers = [
+            {what: number for number, what in answers.of_settings(found, answers.leaders(found, part))}
+            for part in found.parts
+        ]
+        labels = list(dict.fromkeys(label for each in numbers for label in each))[:2]
+        rows = [_row([*found.within, "result", *labels], "th")]
+        for part, each in zip(found.parts, numbers, strict=True):
+            values = [found.rows[part[0]].settings.get(key, "") for key in found.within]
+            rows.append(_row([*values, answers.verdict(found, part, names), *(each.get(x, "") for x in labels)], "td"))
+        yield f"<div class='wide'><table class='verdicts'>{''.join(rows)}</table></div>"
+    elif keys and all(map(is_condition, keys)):
+        yield f"<p class='verdict'>One method, over {html.escape(' and '.join(keys))}.</p>"
+        yield from _answers(answers.of_settings(found, found.parts[0]))
+    else:
+        yield f"<p class='verdict'>{html.escape(answers.verdict(found, found.parts[0], names))}</p>"
+        yield from _answers(answers.of_settings(found, answers.leaders(found, found.parts[0])))
+
+
+def _curves(found: Comparison, ranked: Sequence[Group], question: Question, over: list[figures.Plot]) -> Iterator[str]:
+    """Yield the plots over the swept settings, then those of the best ones: of the middle ranking if not all fit."""
+    speedups = list(figures.speedups(runs_of(ranked, *keys_in(question.best_of))))
+    if over or speedups:
+        yield "<h2>Over the swept settings</h2>" + _plots([*over, *speedups], "h3")
+    where = ""
+    if len(ranked) > MAX_CURVES and len(found.parts) > 1:
+        ranked = [ranked[i] for i in found.parts[len(found.parts) // 2]]
+        where = " at " + Group({key: ranked[0].settings.get(key, "") for key in found.within}, ()).name
+        ranked = groups(runs_of(ranked, *found.within))
+    best = ranked[:MAX_CURVES]
+    which = f"The best {len(best)} of {len(ranked)} settings" if len(best) < len(ranked) else "Progress"
+    yield f"<h2>{html.escape(which + where)}</h2>"
+    yield _plots(figures.of_settings(best, question.metric), "h3", styles_of(best))
+
+
+def _answers(found: Iterable[answers.Answer]) -> Iterator[str]:
+    items = [f"<div><dt>{html.escape(what)}</dt><dd>{html.escape(number)}</dd></div>" for number, what in found]
+    yield f"<dl>{''.join(items)}</dl>"
+
+
+def _list(found: Iterable[Finding]) -> Iterator[str]:
+    items = [f"<li>{html.escape(what)} <i>{html.escape(advice)}</i></li>" for what, advice in found]
+    if items:
+        yield f"<ul>{''.join(items)}</ul>"
+
+
+def _plots(found: Iterable[figures.Plot], tag: str, styles: Mapping[str, Style] | None = None) -> str:
+    """Return plots side by side, under their shared legend."""
+    parts = [_legend(styles)]
+    for heading, figure, own in found:
+        data = f"<script type='application/json'>{figure.to_json()}</script>"  # in which plotly has escaped all markup
+        parts.append(f"<section><{tag}>{heading}</{tag}>{_legend(own)}<figure></figure>{data}</section>")
+    return f"<main>{''.join(parts)}</main>"
+
+
+def _legend(styles: Mapping[str, Style] | None) -> str:
+    buttons = [
+        f"<button value='{html.escape(name)}'>{mark(style)} {html.escape(name)}</button>"
+        for name, style in (styles or {}).items()
+    ]
+    return f"<div class='legend'>{''.join(buttons)}</div>" if buttons else ""
+
+
+def _scenario(run: RunResult, heading: str) -> Iterator[str]:
+    """Yield the keys that are not at their defaults, and the whole scenario folded below them."""
+    whole = f"<pre>{html.escape((run.folder / 'scenario.yaml').read_text(encoding='utf-8'))}</pre>"
+    if (identity := read_identity(run.folder)) is not None:
+        keys = [key for key in scenario_data(run.folder) if key in identity.settings]
+        text = "\n".join(f"{key}: {as_yaml(identity.settings[key])}" for key in keys)
+        folded = f"<details><summary>With all defaults</summary>{whole}</details>"
+        whole = f"<pre class='short'>{html.escape(text)}</pre>{folded}"
+    yield f"<h2>{heading}</h2>{whole}"
+
+
+def _table(found: Comparison, what: str) -> Iterator[str]:
+    yield f"<h2>{what}, the best first by {html.escape(found.by.removesuffix(' [s]'))}</h2>{_cells(found)}"
+
+
+def _cells(found: Comparison) -> str:
+    head, *rows = as_cells(found)
+    parts = (f"<tbody>{''.join(_row(rows[i], 'td') for i in part)}</tbody>" for part in found.parts)
+    note = f"<small>{html.escape(footnote(found))}</small>"
+    return f"<div class='wide'><table><thead>{_row(head, 'th')}</thead>{''.join(parts)}</table>{note}</div>"
+
+
+def _row(cells: Sequence[str], tag: str) -> str:
+    return f"<tr>{''.join(f'<{tag}>{html.escape(cell)}</{tag}>' for cell in cells)}</tr>"

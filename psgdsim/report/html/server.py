@@ -1,0 +1,142 @@
+"""A small read-only web server for one user, with a secret token in its URL."""
+
+from __future__ import annotations
+
+import hashlib
+import html
+import ipaddress
+import os
+import secrets
+import socket
+from contextlib import suppress
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+from socketserver import ThreadingTCPServer
+from typing import Final
+from urllib.parse import parse_qs, unquote_to_bytes, urlsplit
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.html import scripts
+from psgdsim.report.html.dashboard import Dashboard
+from psgdsim.report.html.page import plotly, whole
+
+_HEADERS: Final = {
+    "Cache-Control": "no-cache",
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'unsafe-inline'; connect-src 'self'; "
+    "img-src data: blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+}
+
+
+class Server(ThreadingTCPServer):
+    """Serves a dashboard to any client that has its token.
+
+    Args:
+        folder: the folder whose runs and sweeps it shows.
+        host: the address to listen at.
+        port: the port; 0 for a free one.
+
+    Raises:
+        PsgdsimError: it cannot listen there, or plotly is not installed.
+    """
+
+    daemon_threads, allow_reuse_address = True, True
+
+    def __init__(self, folder: Path, host: str = "127.0.0.1", port: int = 0) -> None:
+        plotly()
+        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            super().__init__((host, port), _Handler)
+        except OSError as error:
+            raise PsgdsimError(f"cannot listen at {host}, port {port}: {error.strerror}") from None
+        self.host, self.port, self.token = host, self.server_address[1], secrets.token_urlsafe(24)
+        self._dashboard = Dashboard(folder)
+
+    @property
+    def address(self) -> str:
+        """The URL to open in a browser."""
+        host = socket.gethostname() if self.host in {"0.0.0.0", "::"} else self.host  # noqa: S104 - as the user chose
+        host = f"[{host}]" if ":" in host else host
+        return f"http://{host}:{self.port}/?token={self.token}"
+
+    @property
+    def cookie(self) -> str:
+        """The session cookie. Its name includes the port, because browsers send cookies to all ports of a host."""
+        return f"psgdsim-{self.port}={self.token}"
+
+    def content(self, path: str, query: str = "") -> tuple[str, str] | None:
+        """Return the content type and text at a path, or None if there is nothing."""
+        if path == "/plotly.js":
+            return "text/javascript", plotly()
+        if path == "/page.js":
+            return "text/javascript", scripts.REFRESH + scripts.LISTS + scripts.DRAW
+        page = self._dashboard.page(path, parse_qs(query, errors="surrogateescape"))
+        return None if page is None else ("text/html", page)
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: Server
+    server_version, sys_version = "psgdsim", ""
+    timeout = 30
+
+    def do_GET(self) -> None:
+        place = urlsplit(self.path)
+        token = parse_qs(place.query).get("token", [""])[0]
+        cookies = [cookie.strip() for cookie in self.headers.get("Cookie", "").split(";")]
+        if not self._is_for_us():
+            self._send_text(HTTPStatus.FORBIDDEN, "This dashboard has another address.")
+        elif _is_same(token, self.server.token):
+            # Not a redirect: a browser that comes from another site would not send the cookie along with it.
+            self._answer(HTTPStatus.OK, "text/html", "<meta http-equiv='refresh' content='0;url=/'>", is_welcome=True)
+        elif not any(_is_same(cookie, self.server.cookie) for cookie in cookies):
+            self._send_text(
+                HTTPStatus.FORBIDDEN, "Open the whole address that `psgdsim dashboard` printed, with its token."
+            )
+        else:
+            self._show(os.fsdecode(unquote_to_bytes(place.path)), place.query)
+
+    def _show(self, path: str, query: str) -> None:
+        try:
+            found = self.server.content(path, query)
+        except (PsgdsimError, OSError, ValueError, LookupError) as error:  # files may change while being read
+            self._send_text(HTTPStatus.INTERNAL_SERVER_ERROR, f"This page cannot be shown: {error}")
+            return
+        if found is None:
+            self._send_text(HTTPStatus.NOT_FOUND, "There is no such run.")
+        else:
+            self._answer(HTTPStatus.OK, *found)
+
+    def _is_for_us(self) -> bool:
+        """Whether the Host header names this host, rather than another site that resolves to it (DNS rebinding)."""
+        name = ""
+        with suppress(ValueError):
+            name = urlsplit(f"//{self.headers.get('Host', '')}").hostname or ""
+            return bool(ipaddress.ip_address(name))
+        return name in {"localhost", self.server.host, socket.gethostname()}
+
+    def _send_text(self, status: HTTPStatus, text: str) -> None:
+        body = [f"<p>{html.escape(text)}</p>", "<p><a href='/'>All runs</a></p>"]
+        again = "<meta http-equiv='refresh' content='5'>" if status == HTTPStatus.INTERNAL_SERVER_ERROR else ""
+        self._answer(status, "text/html", whole("psgdsim", body, again))
+
+    def _answer(self, status: HTTPStatus, kind: str, text: str, *, is_welcome: bool = False) -> None:
+        content = text.encode("utf-8", "replace")
+        tag = f'"{hashlib.sha256(content).hexdigest()}"'
+        is_known = status == HTTPStatus.OK and self.headers.get("If-None-Match") == tag
+        self.send_response(HTTPStatus.NOT_MODIFIED if is_known else status)
+        cookie = {"Set-Cookie": f"{self.server.cookie}; HttpOnly; SameSite=Strict; Path=/"} if is_welcome else {}
+        headers = {"Content-Type": f"{kind}; charset=utf-8", "Content-Length": str(len(content)), "ETag": tag}
+        for name, value in {**_HEADERS, **cookie, **({} if is_known else headers)}.items():
+            self.send_header(name, value)
+        with suppress(ConnectionError):  # the browser has gone
+            self.end_headers()
+            self.wfile.write(b"" if is_known else content)
+
+    def log_message(self, *_: object) -> None:
+        """Suppress request logs, so that the URL stays visible in the terminal."""
+
+
+def _is_same(given: str, secret: str) -> bool:
+    return secrets.compare_digest(given.encode("utf-8", "replace"), secret.encode())

@@ -1,0 +1,226 @@
+"""Numbers of runs that plots, comparisons and reports share: throughput, speed-up, metrics over time."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Literal
+
+from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.lazy import np
+
+if TYPE_CHECKING:
+    from psgdsim.runs.results import RunResult
+
+
+Quantity = Literal["time", "bytes", "step", "samples"]
+
+METRICS = {"test_accuracy": "test accuracy", "test_loss": "test loss", "train_loss": "training loss"}
+"""Columns of `evals.csv` and their labels, the most informative first."""
+
+LOSSES = ("test_loss", "train_loss")
+
+
+def rows_per_second(result: RunResult) -> float:
+    """Return a run's throughput in training samples per second (virtual time in `sim`, wall time in `real`).
+
+    This is `samples` divided by `time_s` of its summary. A sample counts once per step and model, however many ranks
+    computed it.
+
+    Args:
+        result: a run of at least one step that took time.
+
+    Raises:
+        PsgdsimError: the run has no step, took no time, or did not record its samples.
+    """
+    from psgdsim.runs.results.progress import samples_of
+
+    steps, time = result.summary["steps"], result.summary["time_s"]
+    if not steps or not time:
+        raise PsgdsimError(f"{result.folder}: {steps} steps in {time} s: expected at least one step that takes time")
+    samples = samples_of(result)
+    if samples is None:
+        raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to get its throughput")
+    return float(samples / time)
+
+
+def speedups(runs: Sequence[RunResult], baseline: RunResult | None = None) -> dict[int, float]:
+    """Return the speed-up of each run: its throughput relative to that of one rank.
+
+    Args:
+        runs: one per world size. A fixed global batch gives strong scaling; a fixed batch per rank gives weak scaling.
+        baseline: the run of one rank; by default the one among `runs`.
+
+    Returns:
+        world size -> speed-up, in the order of the world sizes.
+
+    Raises:
+        PsgdsimError: there is no run of one rank to compare with, or two runs have the same world size.
+    """
+    by_size: dict[int, RunResult] = {}
+    for result in sorted(runs, key=lambda result: int(result.summary["world_size"])):
+        size = result.summary["world_size"]
+        if size in by_size:
+            raise PsgdsimError(
+                f"two runs of world size {size}, {by_size[size].folder} and {result.folder}; expected one of each"
+            )
+        by_size[size] = result
+    reference = by_size.get(1) if baseline is None else baseline
+    if reference is None or reference.summary["world_size"] != 1:
+        raise PsgdsimError(f"speed-up compares with one rank; got runs of world size {list(by_size)} and no baseline")
+    unit = rows_per_second(reference)
+    return {size: rows_per_second(result) / unit for size, result in by_size.items()}
+
+
+def label_of(metric: str, results: Iterable[RunResult] = ()) -> str:
+    """Return the label of a metric of some runs in plots and tables."""
+    return METRICS.get(metric, metric) + whose(result.summary for result in results)
+
+
+def whose(summaries: Iterable[Mapping[str, Any]]) -> str:
+    """Return the end of a metric's label: runs with `timed_as` have the times of another model than their metrics."""
+    return next((f" of {summary['metrics_of']}" for summary in summaries if "metrics_of" in summary), "")
+
+
+def added_metrics(results: Iterable[RunResult]) -> list[str]:
+    """Return the columns of `evals.csv` that the runs' scenarios have added."""
+    return list(dict.fromkeys(name for result in results for name in result.summary.get("metrics", ())))
+
+
+def recorded_metrics(results: Iterable[RunResult]) -> list[str]:
+    """Return the columns of `steps.csv` that can be used like a metric."""
+    from psgdsim.runs.results.progress import step_metrics
+
+    return list(dict.fromkeys(name for result in results for name in step_metrics(result)))
+
+
+def is_evaluated(results: Iterable[RunResult], metric: str) -> bool:
+    """Whether a metric is a column of `evals.csv` in any of the runs, rather than of `steps.csv`."""
+    return metric in METRICS or metric in added_metrics(results)
+
+
+def is_minimised(results: Iterable[RunResult], metric: str) -> bool:
+    """Whether smaller values of a metric are better, as is assumed for the values that strategies record."""
+    goals = (result.summary.get("metrics", {}).get(metric) for result in results)
+    return metric != "test_accuracy" and "max" not in goals
+
+
+def value_of(result: RunResult, metric: str) -> float:
+    """Return the final value of a metric, or the mean over the steps of a recorded value; NaN if there is none."""
+    if is_evaluated([result], metric):
+        value = result.summary["final"].get(metric)
+        return math.nan if value is None else float(value)
+    values = metric_over(result, metric, "step")[1]
+    return float(values.mean()) if len(values) else math.nan
+
+
+def best_value(result: RunResult, metric: str) -> float:
+    """Return the best value that a metric had during a run; NaN if there is none."""
+    best = np.fmin if is_minimised([result], metric) else np.fmax
+    return float(best.reduce(metric_over(result, metric, "step")[1], initial=math.nan))
+
+
+def own_target(results: Iterable[RunResult]) -> tuple[str, float] | None:
+    """Return the metric and the value at which the scenarios of all runs stop; None if they differ or have none."""
+    from psgdsim.runs.results.progress import scenario_data
+
+    found = set()
+    for data in (scenario_data(result.folder) for result in results):
+        target = data.get("target") or {"metric": "test_accuracy", "value": data.get("target_accuracy")}
+        found.add(None if target["value"] is None else (str(target["metric"]), float(target["value"])))
+    return found.pop() if len(found) == 1 else None
+
+
+def first_metric(results: Collection[RunResult], among: Iterable[str] = METRICS) -> str | None:
+    """Return the first of some metrics for which any of the runs has a number."""
+
+    def has(result: RunResult, metric: str) -> bool:
+        if not is_evaluated([result], metric):
+            return metric in recorded_metrics([result]) and bool(np.isfinite(result.steps[metric]).any())
+        return result.summary["final"].get(metric) is not None or any(map(math.isfinite, result.evals.get(metric, ())))
+
+    return next((metric for metric in among if any(has(result, metric) for result in results)), None)
+
+
+def require_metric(results: Collection[RunResult], metric: str, instead: str) -> None:
+    """Raise `PsgdsimError` if no run has the metric; the message suggests `instead` if the runs have a loss."""
+    if not results or first_metric(results, [metric]) is not None:
+        return
+    if metric in METRICS:
+        why = f"have only a loss: use {instead}" if first_metric(results) else "have no evaluation with numbers"
+        raise PsgdsimError(f"expected runs with a {METRICS[metric]}; these {why}")
+    known = [*METRICS, *added_metrics(results), *recorded_metrics(results)]
+    why = "it is empty in all of them" if metric in known else nearest(metric, known)
+    raise PsgdsimError(f"expected runs with the metric {metric!r} in evals.csv or steps.csv; {why}")
+
+
+def middle_run(results: Sequence[RunResult], metric: str) -> RunResult:
+    """Return the run with the median final value of a metric, so that the plotted curve is an actual run."""
+
+    def merit(result: RunResult) -> float:
+        value = value_of(result, metric)
+        return -math.inf if math.isnan(value) else -value if is_minimised(results, metric) else value
+
+    return sorted(results, key=merit)[len(results) // 2]
+
+
+def metric_over(result: RunResult, metric: str, x: Quantity) -> tuple[np.ndarray, np.ndarray]:
+    """Return the quantity and the best model's metric at each evaluation, or a recorded value's mean in each step."""
+    from psgdsim.runs.results.progress import sent_until
+
+    steps, times, values = (_evaluated if is_evaluated([result], metric) else _recorded)(result, metric)
+    if x == "step":
+        return steps, values
+    if x == "time" or not len(steps):
+        return times, values
+    if x == "samples":
+        return _samples_until(result, steps, times), values
+    rows = result.steps
+    if (kept := _only_kept_rank(rows)) is not None:  # assume that the others send at the same pace
+        sent = np.interp(steps, rows["step"][kept], rows["bytes"][kept], 0) / max(1, rows["bytes"][kept].max())
+        return sent * result.summary["bytes"]["total"] / 1e6, values
+    return sent_until(result, steps, times) / 1e6, values
+
+
+def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
+    """Return the training samples up to some steps, counted as in the summary: without redundant or dropped ones."""
+    from psgdsim.runs.results.progress import model_steps, samples_of
+
+    total, rows = samples_of(result), result.steps
+    if total is None:
+        raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to plot over them")
+    share: np.ndarray = steps / max(1, result.summary["steps"])
+    if "samples" in rows and len(rows["step"]) and _only_kept_rank(rows) is None:
+        counts = np.bincount(model_steps(result, steps, times), np.nan_to_num(rows["samples"]), len(steps) + 1)
+        share = share[-1] * counts[:-1].cumsum() / counts[:-1].sum() if counts[:-1].any() else share
+    return np.asarray(total * share)
+
+
+def _evaluated(result: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return the steps, the times [s] and the best model's values of the evaluations."""
+    evals = result.evals
+    steps, column = np.unique(evals["step"]), evals.get(metric, np.full(len(evals["step"]), math.nan))
+    best = np.fmin if is_minimised([result], metric) else np.fmax
+    values = np.asarray([best.reduce(column[evals["step"] == step]) for step in steps])
+    return steps, np.asarray([evals["time"][evals["step"] == step].max() for step in steps]), values
+
+
+def _recorded(result: RunResult, name: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return the steps, the times [s] and the means over ranks of the steps that have a recorded value."""
+    from psgdsim.runs.results.progress import model_steps, step_means, step_times
+
+    if name not in recorded_metrics([result]) or not len(result.steps[name]):
+        return np.zeros(0, int), np.zeros(0), np.zeros(0)
+    steps, times = step_times(result)
+    values = step_means(result, name, model_steps(result, steps, times), len(steps))
+    is_known = np.isfinite(values)
+    return steps[is_known], times[is_known], values[is_known]
+
+
+def _only_kept_rank(rows: Mapping[str, np.ndarray]) -> np.ndarray | None:
+    """Return a mask of the rows of the one rank whose steps `trace: off` keeps; None for other runs."""
+    ranks, counts = np.unique(rows["rank"], return_counts=True)
+    if (counts > 1).sum() != 1:
+        return None
+    kept = rows["rank"] == ranks[counts.argmax()]
+    return kept if (rows["step"][~kept] > 1).any() else None

@@ -1,0 +1,92 @@
+"""The setting that a plan is made over, and its values."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base import units
+from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.scenario.sweep import as_yaml, split_values
+
+PER_DECADE: Final = 2
+"""The number of values that a range gets for each factor of ten."""
+
+_DIMENSIONS: Final = (units.BANDWIDTH, units.TIME, units.SIZE, units.FLOP_RATE, units.THROUGHPUT)
+
+
+class Axis(NamedTuple):
+    """A key of the scenario with several values.
+
+    Attributes:
+        key: such as `topology.bandwidth`; empty for a plan of the scenario as it is.
+        values: as YAML; numbers are in ascending order.
+        numbers: the values in base units; empty unless all are positive numbers or quantities.
+        dimension: of quantities.
+    """
+
+    key: str = ""
+    values: tuple[str, ...] = ("",)
+    numbers: tuple[float, ...] = ()
+    dimension: units.Dimension | None = None
+
+    def setting(self, index: int) -> dict[str, str]:
+        """Return the override for one value."""
+        return {self.key: self.values[index]} if self.key else {}
+
+    def text(self, number: float) -> str:
+        """Return a number between the values, rounded to two digits."""
+        rounded = float(f"{number:.2g}")
+        return f"{rounded:g}" if self.dimension is None else self.dimension.format(rounded)
+
+    def nearest(self, value: Any) -> int:
+        """Return the index of the value that is closest to a scenario's own; the middle one if that is unknown."""
+        text = as_yaml(value)
+        if self.numbers and (own := _numbers([text])[0]):
+            return min(range(len(self.values)), key=lambda i: abs(math.log(self.numbers[i] / own[0])))
+        return self.values.index(text) if text in self.values else len(self.values) // 2
+
+
+def read_axis(key: str, given: str | Sequence[Any]) -> Axis:
+    """Return the axis for a list of values, or for a range, whose values are spaced evenly on a logarithmic scale.
+
+    Raises:
+        ScenarioError: a range does not lead from one positive number to a larger one.
+
+    Example:
+        >>> read_axis("topology.bandwidth", "100 Mbit/s..1 Gbit/s").values, read_axis("world_size", "2..8").values
+        (('100 Mbit/s', '320 Mbit/s', '1 Gbit/s'), ('2', '4', '8'))
+    """
+    if isinstance(given, str) and ".." in given and "," not in given:
+        values = _range(key, *(end.strip() for end in given.split("..", 1)))
+    else:
+        values = split_values(given, key) if isinstance(given, str) else list(map(as_yaml, given))
+    if not values:
+        raise ScenarioError(f"over {key}: expected some values; there are none")
+    numbers, dimension = _numbers(values)
+    by_number = dict(sorted(zip(numbers, values, strict=False)))
+    return Axis(key, tuple(by_number.values() or dict.fromkeys(values)), tuple(by_number), dimension)
+
+
+def _range(key: str, first: str, last: str) -> list[str]:
+    ends, dimension = _numbers([first, last])
+    if not ends or ends[0] >= ends[1]:
+        raise ScenarioError(
+            f"over {key}: expected a range from a positive value to a larger one, such as 10 Mbit/s..10 Gbit/s; got "
+            f"{shown(f'{first}..{last}')}"
+        )
+    is_whole, ratio = first.isdecimal() and last.isdecimal(), ends[1] / ends[0]
+    num = max(1 if is_whole else 2, round(math.log2(ratio) if is_whole else PER_DECADE * math.log10(ratio)))
+    inner = [ends[0] * ratio ** (i / num) for i in range(1, num)]
+    return [first, *(str(round(each)) if is_whole else Axis(dimension=dimension).text(each) for each in inner), last]
+
+
+def _numbers(values: Sequence[str]) -> tuple[list[float], units.Dimension | None]:
+    for dimension in (None, *_DIMENSIONS):
+        with contextlib.suppress(ValueError):
+            numbers = [float(value) if dimension is None else dimension.parse(value) for value in values]
+            if all(0 < number < math.inf for number in numbers):
+                return numbers, dimension
+    return [], None

@@ -1,0 +1,93 @@
+"""A metric over time, steps, samples or bytes: the mean over the seeds, in a band of their range."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.metrics import Quantity
+from psgdsim.report.plots.colours import Style
+from psgdsim.report.plots.curves import finish, label_metric, new_axes
+from psgdsim.report.plots.text import as_typed
+from psgdsim.report.series import AXIS_LABELS, Band, band
+from psgdsim.report.units import bytes_unit, time_unit
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.axis import Axis
+
+    from psgdsim.runs.results import RunResult
+
+_MAX_MARKERS: Final = 12
+_LARGE: Final = 1000
+"""Times [s] and sizes [MB] from this number on get a larger unit."""
+
+
+def plot_bands(
+    results: Mapping[str, Sequence[RunResult]],
+    metric: str,
+    x: Quantity,
+    styles: Mapping[str, Style],
+    *,
+    log: str = "",
+    until: float | None = None,
+    is_scaled: bool = True,
+    title: str | None = None,
+    ax: Axes | None = None,
+) -> Axes:
+    """Draw a curve for each setting, with a band if it has several runs.
+
+    Args:
+        results: name -> the runs of one setting.
+        metric: a column of `evals.csv` or `steps.csv`.
+        x: the quantity on the x axis.
+        styles: name -> style.
+        log: the logarithmic axes: `x`, `y` or `xy`.
+        until: the end of the x axis, in its default unit.
+        is_scaled: whether long times and many bytes get a larger unit than s and MB.
+        title: above the axes.
+        ax: where to draw; by default on a new figure.
+    """
+    axes, runs = new_axes(ax), [run for each in results.values() for run in each]
+    bands = {name: band(each, metric, x) for name, each in results.items()}
+    end = until or max((float(each.x.max(initial=0)) for each in bands.values()), default=0)
+    label, size = _unit(x, end if is_scaled else 0)
+    for name, whole in bands.items():
+        each = Band(*(column[whole.x > 0] for column in whole)) if "x" in log else whole
+        every = 1 + (len(each.x) - 1) // _MAX_MARKERS if len(each.x) else 1
+        axes.plot(each.x / size, each.mean, label=as_typed(name), markevery=every, **styles[name])
+        if len(results[name]) > 1:
+            axes.fill_between(each.x / size, each.low, each.high, color=styles[name]["color"], alpha=0.2, linewidth=0)
+    axes.set_xlabel(label)
+    for name, axis in (("x", axes.xaxis), ("y", axes.yaxis)):
+        if name in log:
+            _make_logarithmic(axes, name, axis, metric)
+    if until is not None:
+        axes.set_xlim(None if "x" in log else 0, until / size)
+    label_metric(axes, metric, runs)
+    return finish(axes, title)
+
+
+def _unit(x: Quantity, end: float) -> tuple[str, float]:
+    """Return the label of the x axis, and the size of its unit in the default unit."""
+    if end < _LARGE or x not in ("time", "bytes"):
+        return AXIS_LABELS[x], 1
+    unit, size = time_unit(end) if x == "time" else bytes_unit(1e6 * end)
+    return f"{AXIS_LABELS[x].partition('[')[0]}[{unit}]", size if x == "time" else size / 1e6
+
+
+def _make_logarithmic(axes: Axes, name: str, axis: Axis, metric: str) -> None:
+    """Use plain numbers as labels, and enough of them also within a factor of ten."""
+    from matplotlib.ticker import LogLocator, MaxNLocator, NullFormatter
+
+    if not math.isfinite(axis.get_minpos()):
+        raise PsgdsimError(f"log: expected positive numbers on the {name} axis of {metric}; there are none")
+    axes.set(**{f"{name}scale": "log"})
+    axes.autoscale_view()
+    low, high = axis.get_view_interval()
+    if high < 300 * low:
+        axis.set_major_locator(MaxNLocator(5) if high < 5 * low else LogLocator(subs=(1, 2, 5)))
+    axis.set_major_formatter("{x:g}")
+    axis.set_minor_formatter(NullFormatter())

@@ -1,0 +1,83 @@
+"""Plots of the ranks' time per activity, and of gradient staleness."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.core.trace import ACTIVITIES
+from psgdsim.report import series
+from psgdsim.report.plots.colours import method_styles
+from psgdsim.report.plots.curves import SHADES, finish, new_axes
+from psgdsim.report.plots.text import as_typed
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+    from psgdsim.runs.results import RunResult
+
+_HATCHES: Final = {"compute": "", "encode": "////", "transfer": "....", "wait": ""}
+_PATTERNS: Final = ("", "////", "....", "xxxx")
+"""Hatches keep the bars distinguishable in greyscale."""
+
+
+def plot_breakdown(
+    results: Mapping[str, Sequence[RunResult]], *, ax: Axes | None = None, title: str | None = None
+) -> Axes:
+    """Draw the share of time that ranks compute, encode, transfer and wait, with one bar per setting.
+
+    Args:
+        results: name -> runs, of which the mean is drawn.
+        ax: where to draw; by default on a new figure.
+        title: above the axes.
+    """
+    axes = new_axes(ax)
+    starts = [0.0] * len(results)
+    for activity, parts in series.breakdown(results.values()).items():
+        axes.barh(
+            range(len(results)), parts, left=starts, height=0.7, label=activity, color=SHADES[activity],
+            hatch=_HATCHES[activity], edgecolor="white", linewidth=0.6,
+        )  # fmt: skip
+        starts = [start + part for start, part in zip(starts, parts, strict=True)]
+    axes.set_yticks(range(len(results)), [as_typed(name) for name in results])
+    axes.set_ylim(len(results) - 0.4, -0.6)
+    axes.set_xlim(0, 100)
+    axes.set_xlabel("part of a rank's time [%]")
+    if ax is None:
+        figure: Any = axes.figure
+        figure.set_figheight(max(figure.get_figheight(), 1 + 0.22 * len(results)))  # room for every name
+    axes.legend(loc="lower right", bbox_to_anchor=(1, 1), ncols=len(ACTIVITIES), frameon=False)
+    return finish(axes, title)
+
+
+def plot_staleness(
+    results: Mapping[str, Sequence[RunResult]], *, ax: Axes | None = None, title: str | None = None
+) -> Axes:
+    """Draw a histogram of gradient staleness, for strategies that do not wait for all ranks.
+
+    Args:
+        results: name -> runs, whose gradients are counted together.
+        ax: where to draw; by default on a new figure.
+        title: above the axes.
+
+    Raises:
+        PsgdsimError: none of the runs has stale gradients.
+    """
+    axes = new_axes(ax)
+    found = {name: series.staleness(runs) for name, runs in results.items()}
+    found = {name: shares for name, shares in found.items() if shares}
+    if not found:
+        raise PsgdsimError("staleness: expected a run whose ranks do not wait for each other; got none")
+    width, styles = 0.8 / len(found), method_styles(found, [results[name][0] for name in found])
+    for i, (name, shares) in enumerate(found.items()):
+        places = [age + width * (i + 0.5) - 0.4 for age in shares]
+        axes.bar(
+            places, list(shares.values()), width, label=as_typed(name), color=styles[name]["color"],
+            hatch=_PATTERNS[i % len(_PATTERNS)], edgecolor="white", linewidth=0,
+        )  # fmt: skip
+    axes.set_xlabel("age of a gradient [updates]")
+    axes.set_ylabel("of all gradients [%]")
+    if len(found) > 1:
+        axes.legend(frameon=False)
+    return finish(axes, title)

@@ -1,0 +1,108 @@
+"""The colour, marker and line style of a method, the same in every plot and in the report.
+
+The first eight colours are colour-blind safe (Okabe and Ito, "Color Universal Design", 2008).
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.report.compare.differences import swept_settings
+from psgdsim.runs.sweeps.table import RECORD
+from psgdsim.scenario.sweep import is_label
+
+if TYPE_CHECKING:
+    from psgdsim.report.compare.groups import Group
+    from psgdsim.runs.results import RunResult
+
+Style = dict[str, Any]
+"""Keywords of matplotlib's `plot`."""
+
+COLOURS: Final = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00", "#56B4E9", "#000000", "#808080")
+MARKERS: Final = ("o", "s", "^", "D", "v", "P", "X", "*")
+STYLES: Final = ("-", "--", "-.", ":")
+
+_PALETTE: Final = (*COLOURS, "#332288", "#999933", "#882255", "#8C510A")
+_NUM_BRIGHT: Final = 6
+_KNOWN: Final = {
+    "all": 0, "ring": 0, "plain": 0, "localsgd": 1, "diloco": 2, "topk": 3, "powersgd": 4, "async": 5, "asgd": 5,
+    "float16": 6, "gossip": 7, "streamingdiloco": 8,
+}  # fmt: skip
+"""The colour of common methods, by the first letters and digits of their names."""
+
+
+def method_styles(names: Iterable[str], results: Iterable[RunResult] = ()) -> dict[str, Style]:
+    """Return the style of each curve of a figure. It follows from the curve's method, not from its position.
+
+    Curves of one method, such as `ring, period=4` and `ring, period=8`, share its colour and differ in marker and line.
+    Two methods whose names ask for the same colour are kept apart, alike in all figures of their sweep.
+
+    Args:
+        names: the labels of all curves; a label's method is its first part that is no `key=value`.
+        results: a run of each curve. The name that a sweep gave the run is its method, whatever the label says.
+
+    Example:
+        >>> method_styles(["DiLoCo", "all-reduce"])["DiLoCo"] == method_styles(["diloco, period 8"])["diloco, period 8"]
+        True
+    """
+    folders, methods = [result.folder for result in results], {name: _method_in(name) for name in names}
+    named, others = [_swept_name(folder) for folder in folders], set[str]()
+    if all(named) and len({*named}) >= min(2, len(methods)):
+        methods = dict(zip(methods, named, strict=True))
+        sweeps = {folder.resolve().parent for folder in folders}
+        others = {_swept_name(record.parent) for sweep in sweeps for record in sweep.glob(f"*/{RECORD}")} - {""}
+    elif len({*methods.values()}) == 1 < len(methods):  # colour is better spent on the variants of the only method
+        methods = {name: name for name in methods}
+    every = {*methods.values(), *others}
+    places = _places(every if len(every) <= len(_PALETTE) else {*methods.values()})
+    styles, seen = {}, Counter[str]()
+    for name in sorted(methods):
+        styles[name] = _style(places[methods[name]], seen[methods[name]])
+        seen[methods[name]] += 1
+    return {name: styles[name] for name in methods}
+
+
+def styles_of(found: Sequence[Group]) -> dict[str, Style]:
+    """Return the `method_styles` of some settings, by their names."""
+    runs = {group.name: group.runs[0] for group in found}
+    return method_styles(runs, runs.values())
+
+
+def _method_in(name: str) -> str:
+    return next((part for part in name.split(", ") if not re.search("=|: ", part)), name)
+
+
+def _swept_name(folder: Path) -> str:
+    return next((value for key, value in (swept_settings(folder) or {}).items() if is_label(key)), "")
+
+
+def _places(methods: Collection[str]) -> dict[str, int]:
+    """Give each method the colour that its name asks for, or else the first free one."""
+    wishes = {}
+    for method in methods:
+        word = re.sub(r"[\W_]", "", method.lower())
+        known = next((place for start, place in _KNOWN.items() if word.startswith(start)), None)
+        place = zlib.crc32(word.encode()) % _NUM_BRIGHT if known is None else known
+        wishes[method] = (known is None, len(word), method), place
+    owners: dict[int, str] = {}
+    for method in sorted(methods, key=wishes.__getitem__):
+        owners.setdefault(wishes[method][1], method)
+    free = (place for place in range(len(methods)) if place not in owners)
+    rest = dict(zip(sorted({*methods} - {*owners.values()}), free, strict=False))
+    return {method: place for place, method in owners.items()} | rest
+
+
+def _style(place: int, variant: int) -> Style:
+    shift = place + place // len(_PALETTE) + variant
+    return {
+        "color": _PALETTE[place % len(_PALETTE)],
+        "marker": MARKERS[shift % len(MARKERS)],
+        "linestyle": STYLES[(shift + variant // len(MARKERS)) % len(STYLES)],
+        "markersize": 5,
+        "linewidth": 1.8,
+    }

@@ -1,0 +1,288 @@
+"""Plots of runs, drawn with matplotlib on new axes or on the caller's.
+
+A curve's method determines its colour, marker and line style (see `colours`), and its name appears at its end.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Mapping, Sequence
+from fractions import Fraction
+from typing import TYPE_CHECKING, Any
+
+from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.report.metrics import LOSSES, Quantity, first_metric, label_of, metric_over, require_metric
+from psgdsim.report.plots.colours import COLOURS, MARKERS, STYLES, Style, method_styles
+from psgdsim.report.plots.text import as_typed
+from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+    from psgdsim.runs.results import RunResult
+
+
+SHADES = {"compute": COLOURS[0], "encode": COLOURS[3], "transfer": COLOURS[4], "wait": "#d9d9d9"}
+
+_KINDS = {"compute": COLOURS[0], "encode": COLOURS[3], "send": COLOURS[4], "receive": COLOURS[2]}
+_GREY = "0.45"
+_DISTURBANCE: dict[str, Any] = {"facecolor": "#fbe3e0", "edgecolor": "#8B0000", "hatch": "////", "linewidth": 0.6}
+
+
+def plot_speedup(
+    curves: Mapping[str, Mapping[int, float]],
+    *,
+    margins: Mapping[str, Mapping[int, float]] | None = None,
+    ax: Axes | None = None,
+    title: str | None = None,
+    styles: Mapping[str, Style] | None = None,
+) -> Axes:
+    """Draw speed-up over ranks on logarithmic axes, beside the ideal line on which N ranks are N times as fast.
+
+    Args:
+        curves: name -> (world size -> speed-up), as `speedups` returns.
+        margins: name -> (world size -> half-width of the confidence interval), drawn as a band around the curve.
+        ax: where to draw; by default on a new figure.
+        title: above the axes.
+        styles: name -> matplotlib's keywords for the curve, with its `color`; by default they follow from the names.
+    """
+    axes, styles = new_axes(ax), styles or method_styles(curves)
+    sizes = sorted({size for curve in curves.values() for size in curve})
+    axes.plot(sizes, sizes, color=_GREY, linewidth=1, zorder=1)
+    axes.axhline(1, color="0.8", linewidth=1, zorder=0)
+    for name, curve in curves.items():
+        axes.plot(list(curve), list(curve.values()), **styles[name])
+        _draw_band(axes, curve, (margins or {}).get(name, {}), styles[name]["color"])
+    axes.set_xscale("log", base=2)
+    axes.set_yscale("log", base=2)
+    ticks = sizes_to_name(sizes)
+    axes.set_xticks(ticks, [str(size) for size in ticks])
+    axes.minorticks_off()
+    axes.yaxis.set_major_formatter(lambda value, _: _ratio(value))
+    axes.set_xlabel("ranks")
+    axes.set_ylabel("speed-up over one rank")
+    ends = {name: (max(curve), curve[max(curve)]) for name, curve in curves.items()}
+    ends = {name: end for name, end in ends.items() if end[1] > 0}
+    _name_ends(axes, {"ideal": (sizes[-1], float(sizes[-1])), **ends}, {"ideal": _GREY, **_colours(styles)})
+    return finish(axes, title)
+
+
+def _draw_band(axes: Axes, curve: Mapping[int, float], margins: Mapping[int, float], colour: str) -> None:
+    """Draw a curve's confidence band, where it is known."""
+    sizes = [size for size in curve if margins.get(size, math.nan) >= 0]
+    low, high = ([curve[size] + sign * margins[size] for size in sizes] for sign in (-1, 1))
+    axes.fill_between(sizes, [max(value, 1e-3) for value in low], high, color=colour, alpha=0.2, linewidth=0)
+
+
+def plot_accuracy(
+    results: Mapping[str, RunResult],
+    *,
+    x: Quantity = "time",
+    ax: Axes | None = None,
+    title: str | None = None,
+    legend: bool = False,
+) -> Axes:
+    """Draw test accuracy over time, bytes or steps; of several models trained at once, the best at each evaluation.
+
+    Args:
+        results: name -> run, of models that classify.
+        x: `time` (virtual or wall seconds), `bytes` (sent by all ranks so far), `step` or `samples`.
+        ax: where to draw; by default on a new figure.
+        title: above the axes.
+        legend: whether a legend names the curves; otherwise their names stand at their ends, where there must be room.
+
+    Raises:
+        PsgdsimError: there is no such quantity.
+    """
+    return finish(_plot_metric(results, "test_accuracy", x, ax, legend=legend), title)
+
+
+def plot_loss(
+    results: Mapping[str, RunResult],
+    *,
+    x: Quantity = "time",
+    ax: Axes | None = None,
+    title: str | None = None,
+    legend: bool = False,
+) -> Axes:
+    """Draw the test loss, or without test samples the training loss; the arguments are those of `plot_accuracy`."""
+    metric = first_metric(results.values(), LOSSES) or "test_loss"
+    return finish(_plot_metric(results, metric, x, ax, legend=legend), title)
+
+
+def plot_metric(
+    results: Mapping[str, RunResult],
+    metric: str,
+    *,
+    x: Quantity = "time",
+    ax: Axes | None = None,
+    title: str | None = None,
+    legend: bool = False,
+) -> Axes:
+    """Draw a column of `evals.csv`, or of `steps.csv` as the mean over the ranks; see `plot_accuracy` for the rest.
+
+    Raises:
+        PsgdsimError: there is no such quantity, or no run has the metric.
+    """
+    require_metric(results.values(), metric, "train_loss")
+    return finish(_plot_metric(results, metric, x, ax, legend=legend), title)
+
+
+def _plot_metric(results: Mapping[str, RunResult], metric: str, x: Quantity, ax: Axes | None, *, legend: bool) -> Axes:
+    if x not in AXIS_LABELS:
+        raise PsgdsimError(f"x: got {x!r}; {nearest(x, AXIS_LABELS)}")
+    axes = new_axes(ax)
+    ends, styles = {}, method_styles(results, results.values())
+    for name, result in results.items():
+        xs, values = metric_over(result, metric, x)
+        axes.plot(xs, values, label=as_typed(name), markevery=0.05 if len(xs) > MAX_POINTS else None, **styles[name])
+        if len(xs):
+            ends[name] = (float(xs[-1]), float(values[-1]))
+    axes.set_xlabel(AXIS_LABELS[x])
+    label_metric(axes, metric, list(results.values()), has_legend=legend)
+    if not legend:
+        _name_ends(axes, ends, _colours(styles))
+    return axes
+
+
+def label_metric(axes: Axes, metric: str, runs: Sequence[RunResult], *, has_legend: bool = True) -> None:
+    """Label the y axis of a metric's curves, and put the legend where it covers the fewest of them."""
+    axes.set_ylabel(as_typed(label_of(metric, runs)))
+    if metric == "test_accuracy":
+        axes.yaxis.set_major_formatter(lambda share, _: f"{100 * share:.4g}%")
+    if has_legend:
+        axes.legend(loc="best", frameon=False)
+
+
+def plot_timeline(
+    result: RunResult, *, until: float | None = None, ax: Axes | None = None, title: str | None = None
+) -> Axes:
+    """Draw what each rank computes, sends and receives over time, from `trace.json`; faults lie behind, hatched.
+
+    Network events get their own row below the ranks.
+
+    Args:
+        result: the run.
+        until: the end of the plot [s]; by default the end of the run.
+        ax: where to draw; by default on a new figure.
+        title: above the axes.
+    """
+    from matplotlib.patches import Patch
+
+    axes = new_axes(ax)
+    try:
+        events = json.loads((result.folder / "trace.json").read_text(encoding="utf-8"))["traceEvents"]
+    except FileNotFoundError:
+        raise PsgdsimError(f"{result.folder}: no trace.json; expected a run that has ended") from None
+    bars = [event for event in events if "cat" in event and event["dur"] > 0]  # the marks of `explain` have no kind
+    num_workers, num_servers = result.summary["world_size"], result.summary.get("num_servers", 0)
+    num_ranks = num_workers + num_servers
+    rows = [f"rank {i}" for i in range(num_workers)] + [f"rank {num_workers + i} (server)" for i in range(num_servers)]
+    rows += ["network"] * any(event["pid"] == num_ranks for event in bars)
+    for kind, colour in _KINDS.items():
+        top = 0.0 if kind in ("compute", "encode") else 0.28 if kind == "send" else 0.56
+        for rank in sorted({event["pid"] for event in bars}):
+            spans = [
+                (event["ts"] / 1e3, event["dur"] / 1e3)
+                for event in bars
+                if event["pid"] == rank and event["cat"] == kind
+            ]
+            axes.broken_barh(spans, (rank - 0.42 + top, 0.26), facecolors=colour, linewidth=0)
+    present = [kind for kind in _KINDS if any(event["cat"] == kind for event in bars)]
+    handles = [Patch(color=_KINDS[kind]) for kind in present]
+    disturbances = [event for event in bars if event["cat"] in ("fault", "change")]
+    if disturbances:
+        _draw_disturbances(axes, disturbances)
+        present.append("fault or change")
+        handles.append(Patch(**_DISTURBANCE))
+    axes.legend(handles, present, loc="lower right", bbox_to_anchor=(1, 1), ncols=len(present) or 1, frameon=False)
+    axes.set_yticks(range(len(rows)), rows)
+    axes.invert_yaxis()
+    axes.set_xlim(0, None if until is None else until * 1e3)
+    axes.set_xlabel("time [ms]")
+    axes.set_title(title or "", loc="left", fontsize="medium")
+    axes.spines[["top", "right"]].set_visible(False)
+    return axes
+
+
+def _draw_disturbances(axes: Axes, events: Sequence[Mapping[str, Any]]) -> None:
+    """Draw faults and changes in the background, with their names."""
+    from matplotlib.patheffects import withStroke
+
+    for event in events:
+        start, row, is_fault = event["ts"] / 1e3, event["pid"], event["cat"] == "fault"
+        axes.broken_barh([(start, event["dur"] / 1e3)], (row - 0.47, 0.94), zorder=0, **_DISTURBANCE)
+        name = axes.annotate(
+            as_typed(event["name"]),
+            (start, row - 0.45 if is_fault else row),
+            xytext=(2, 0),
+            textcoords="offset points",
+            va="bottom" if is_fault else "center",
+            fontsize=8,
+            clip_on=True,
+        )
+        name.set_path_effects([withStroke(linewidth=2.5, foreground="white")])
+
+
+def new_axes(ax: Axes | None) -> Axes:
+    """Return the caller's axes, or axes on a new figure."""
+    if ax is not None:
+        return ax
+    import matplotlib.pyplot as plt
+
+    return plt.subplots(layout="constrained")[1]
+
+
+def curve_style(place: int) -> dict[str, Any]:
+    """Return the style of a curve that is no method, by its place in the legend; the first 256 all differ."""
+    turn = place // len(COLOURS)  # each time the colours repeat, markers and lines are shifted against them
+    return {
+        "color": COLOURS[place % len(COLOURS)],
+        "marker": MARKERS[(place + turn) % len(MARKERS)],
+        "linestyle": STYLES[(place + turn + turn // len(MARKERS)) % len(STYLES)],
+        "markersize": 5,
+        "linewidth": 1.8,
+    }
+
+
+def _colours(styles: Mapping[str, Style]) -> dict[str, str]:
+    return {name: style["color"] for name, style in styles.items()}
+
+
+def _ratio(value: float) -> str:
+    """Format a power of two as a fraction: 4, 1, 1/2."""
+    return str(Fraction(value).limit_denominator(1024))
+
+
+def _name_ends(axes: Axes, ends: Mapping[str, tuple[float, float]], colours: Mapping[str, str]) -> None:
+    """Write each curve's name to the right of its end, moved up where it would stand on another name."""
+    size, pixel = 9.0, 72 / axes.figure.dpi
+    points = {name: pixel * axes.transData.transform(end) for name, end in ends.items()}
+    placed: list[tuple[float, float, float]] = []
+    for name in sorted(points, key=lambda name: float(points[name][1])):
+        left, middle = map(float, points[name])
+        right, height = left + 0.65 * size * len(name), middle
+        for other_left, other_right, other_height in sorted(placed, key=lambda box: box[2]):
+            if left < other_right and other_left < right and height < other_height + 1.25 * size:
+                height = other_height + 1.25 * size
+        placed.append((left, right, height))
+        axes.annotate(
+            as_typed(name),
+            ends[name],
+            xytext=(7, height - middle),
+            textcoords="offset points",
+            va="center",
+            color=colours[name],
+            fontsize=size,
+            annotation_clip=False,
+        )
+
+
+def finish(axes: Axes, title: str | None) -> Axes:
+    """Give axes their title and a light grid."""
+    axes.set_title(title or "", loc="left", fontsize="medium")
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.grid(color="0.92", linewidth=0.8)
+    axes.set_axisbelow(True)
+    return axes

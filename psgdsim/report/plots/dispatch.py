@@ -1,0 +1,160 @@
+"""Plots of runs and sweeps: a curve or a bar for each setting."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.log import logger
+from psgdsim.report.compare.groups import Group, Reading, Run, groups, read_named, runs_of, without
+from psgdsim.report.compare.ranking import Ranking, split
+from psgdsim.report.compare.table import tuned_and_split
+from psgdsim.report.metrics import LOSSES, Quantity, first_metric, label_of, own_target, require_metric
+from psgdsim.report.plots import panels
+from psgdsim.report.plots.colours import styles_of
+from psgdsim.report.plots.kinds import CURVES, KINDS, Request, write_numbers
+from psgdsim.report.series import AXIS_LABELS
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+_FITS: Final = {
+    "target": (("target", "accuracy", "bytes"), "has none"),
+    "over": (("target", "throughput"), "is not drawn over a setting"),
+    "y": (("target", "workers", *CURVES), "draws no metric; expected no kind, or bytes, target or workers"),
+    "x": (("accuracy", "loss"), "has its own x axis; expected no kind, or accuracy or loss"),
+    "log": (CURVES, "chooses its own scales"),
+    "until": (("timeline", "utilisation", "accuracy", "loss"), "has no time axis"),
+    "csv": ([kind for kind in KINDS if KINDS[kind].numbers], "shows a table of the run folder; use that"),
+}
+"""The kinds that take an option, and the error for the others."""
+
+_QUANTITIES: Final[Mapping[str, Quantity]] = {"steps": "step", **{name: name for name in AXIS_LABELS}}
+
+
+def plot(
+    *folders: str | os.PathLike[str],
+    kind: str | None = None,
+    target: float | None = None,
+    over: str | None = None,
+    title: str | None = None,
+    ax: Axes | None = None,
+    y: str | None = None,
+    x: str | None = None,
+    best_of: str | None = None,
+    by: str | None = None,
+    log: str | None = None,
+    until: float | None = None,
+    size: str | None = None,
+    csv: str | os.PathLike[str] | None = None,
+) -> Axes:
+    """Draw runs and sweeps.
+
+    Args:
+        folders: run folders and folders of sweeps.
+        kind: `speedup` over ranks with a band of 95 % confidence over seeds, `accuracy` over time, `bytes` (accuracy
+            over bytes), `loss` over time, `loss-bytes`, `target` (time to a test accuracy), `throughput` (samples
+            per second), `breakdown` of ranks' time, `staleness`, or of a single run `timeline`, `utilisation` or
+            `workers` (a metric for each worker). By default the metric if there is an `x`, else `target` if there is
+            one, else the metric if there is a `y` or a `best_of`, else `speedup`.
+        target: a test accuracy, or a value of `y`. `accuracy` and `bytes` have a line at it.
+        over: the key of a setting such as `topology.bandwidth`, over whose values `target` and `throughput` are drawn;
+            by default the number of ranks.
+        title: above the axes.
+        ax: where to draw; by default on a new figure.
+        y: a column of `evals.csv` or `steps.csv`, drawn instead of the accuracy or the loss.
+        x: `time`, `steps`, `samples` or `bytes`. With `x`, `y`, `best_of` or `by`, a curve is the mean over the seeds
+            in a band of their range; without, it is the median run.
+        best_of: a key such as `optimizer.learning_rate`; each setting is drawn at its best value of this key, by the
+            time to the target, or to the one that ends the runs, or else by the final value of the metric.
+        by: a key such as `topology.bandwidth`; each of its values gets a panel.
+        log: the logarithmic axes of a metric's curves: `x`, `y` or `xy`.
+        until: the end of the time axis [s].
+        size: `column` or `page`, the widths in a paper of two columns, with fonts to match.
+        csv: a file for the plotted numbers.
+
+    Returns:
+        The axes; of several panels, the first.
+
+    Raises:
+        PsgdsimError: there is no such kind, or the runs are not what it needs.
+    """
+    is_default = kind is None
+    kind = kind or default_kind(target, x, y, best_of)
+    _check(kind, {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv})
+    _check_layout(x, log, until, size, has_axes=ax is not None, has_panels=by is not None)
+    reading = read_named(folders)
+    tuned, within = tuned_and_split(reading.runs, best_of, by)
+    metric = y or _metric(reading.runs, kind, is_free=is_default and target is None)
+    if metric is not None and kind != "workers":
+        require_metric([run.result for run in reading.runs], metric, "--kind loss or loss-bytes")
+    found = _tune(reading, tuned, metric, target) if tuned else groups(reading.runs)
+    parts = split(found, within)
+    request = Request(
+        metric, _QUANTITIES[x or CURVES.get(kind, "time")], target, over, log or "", until,
+        has_bands=any(each is not None for each in (x, y, best_of, by)),
+        styles=styles_of(groups(runs_of(found), *tuned, *within)),
+    )  # fmt: skip
+    runs = {label: runs_of(part, *tuned, *within) for label, part in parts.items()}
+    axes = panels.draw(KINDS[kind], runs, request, title, ax, size)
+    if csv is not None:
+        write_numbers(csv, KINDS[kind], parts, request, tuned, within)
+    return axes
+
+
+def default_kind(target: float | None, x: str | None, y: str | None, best_of: str | None) -> str:
+    """Return the kind of plot that the other options ask for."""
+    if x is None and target is not None:
+        return "target"
+    return "speedup" if x is None and y is None and best_of is None else "accuracy"
+
+
+def _check(kind: str, options: Mapping[str, object]) -> None:
+    """Raise `PsgdsimError` if the options do not fit the kind of plot."""
+    if kind not in KINDS:
+        raise PsgdsimError(f"kind: there is no plot {kind!r}; {nearest(kind, KINDS)}")
+    if kind == "target" and options["target"] is None:
+        raise PsgdsimError("target: expected a test accuracy such as 0.9 for this plot; got none")
+    for option, (kinds, why) in _FITS.items():
+        if options[option] is not None and kind not in kinds:
+            raise PsgdsimError(f"{option}: a plot of {kind!r} {why}")
+
+
+def _check_layout(
+    x: str | None, log: str | None, until: float | None, size: str | None, *, has_axes: bool, has_panels: bool
+) -> None:
+    for option, value, valid in (("x", x, _QUANTITIES), ("log", log, ("x", "y", "xy")), ("size", size, panels.WIDTHS)):
+        if value is not None and value not in valid:
+            raise PsgdsimError(f"{option}: got {value!r}; {nearest(value, valid)}")
+    if until is not None and (not until > 0 or x not in (None, "time")):
+        raise PsgdsimError(f"until: expected a positive time on a time axis; got {until:g} s over {x or 'time'}")
+    if has_axes and (has_panels or size is not None):
+        raise PsgdsimError("ax: expected no axes with `by` or `size`, which make their own figure")
+
+
+def _metric(runs: Sequence[Run], kind: str, *, is_free: bool) -> str | None:
+    """Return the metric that a kind of plot draws by default; if it `is_free`, the first that the runs have."""
+    results = [run.result for run in runs]
+    if kind in ("loss", "loss-bytes"):
+        return first_metric(results, LOSSES) or "test_loss"
+    if kind in ("target", *CURVES):
+        return (is_free and first_metric(results)) or "test_accuracy"
+    return None
+
+
+def _tune(reading: Reading, keys: Sequence[str], metric: str | None, target: float | None) -> list[Group]:
+    """Return each setting at its best values of some keys, in the order of the sweep, and log the choice."""
+    results = [run.result for run in reading.runs]
+    if target is None:
+        metric, target = own_target(results) or (metric or first_metric(results), None)
+    ranking, order = Ranking(reading, metric, target), [group.settings for group in groups(reading.runs, *keys)]
+    chosen = sorted(ranking.best_of(keys), key=lambda group: order.index(without(group.settings, keys)))
+    label = "time" if metric is None else label_of(metric, results)
+    criterion = f"final {label}" if target is None else f"time to a {label} of {target:g}"
+    logger.info(f"the best by {criterion}: {'; '.join(group.name for group in chosen)}")
+    for key in keys:
+        for remark in ranking.edge_remarks(chosen, key):
+            logger.info(remark)
+    return chosen

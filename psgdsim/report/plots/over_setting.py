@@ -1,0 +1,145 @@
+"""Curves over the values of a setting, such as the bandwidth or the number of ranks."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.report.compare.differences import SEED
+from psgdsim.report.compare.groups import SIZE, Run, groups
+from psgdsim.report.compare.statistics import Interval, interval, rate
+from psgdsim.report.plots.colours import styles_of
+from psgdsim.report.plots.curves import finish, new_axes
+from psgdsim.report.plots.text import as_typed
+from psgdsim.report.units import magnitude
+from psgdsim.runs.results import RunResult
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+ENDED: Final[dict[str, Any]] = {"linestyle": "", "markerfacecolor": "white", "markersize": 7, "zorder": 4}
+"""The marker style of runs that ended before reaching the target."""
+
+_WIDE: Final = 8
+"""Numbers are drawn on a logarithmic scale if the largest is this many times the smallest."""
+
+
+class Reach(NamedTuple):
+    """The measurements of the runs of one setting.
+
+    Args:
+        mean: the mean over the runs that have a value.
+        ended: the end times of the other runs [s].
+    """
+
+    mean: Interval
+    ended: tuple[float, ...] = ()
+
+    @property
+    def numbers(self) -> list[float]:
+        """All values that are plotted."""
+        return [number for number in (self.mean.mean, *self.ended) if number > 0]
+
+
+def throughput(runs: Sequence[RunResult]) -> Reach:
+    """Return the training samples per second of the runs of one setting."""
+    return Reach(interval(list(map(rate, runs))))
+
+
+def plot_throughput(runs: Sequence[Run], key: str, title: str | None, ax: Axes | None) -> Axes:
+    """Draw the training samples per second over the values of a setting."""
+    axes = new_axes(ax)
+    draw_over(runs, key, throughput, "training samples per second", axes)
+    axes.legend(frameon=False)
+    return finish(axes, title)
+
+
+def draw_over(
+    runs: Sequence[Run], key: str, measure: Callable[[Sequence[RunResult]], Reach], label: str, axes: Axes
+) -> None:
+    """Draw a measure over the values of a setting, a curve for each combination of the others.
+
+    Args:
+        runs: the runs.
+        key: the setting, such as `topology.bandwidth`.
+        measure: of runs that differ in nothing but their seed.
+        label: the label of the y axis.
+        axes: where to draw.
+
+    Raises:
+        PsgdsimError: the runs do not differ in that setting.
+    """
+    places, curves = curves_over(runs, key, measure)
+    styles = styles_of(groups(runs, key))
+    for name, curve in curves.items():
+        _draw(axes, {places[value]: reach for value, reach in curve.items()}, name, styles[name])
+    _scale(axes, places, [number for curve in curves.values() for reach in curve.values() for number in reach.numbers])
+    axes.set_xlabel(key_label(key))
+    axes.set_ylabel(label)
+
+
+def key_label(key: str) -> str:
+    """Return the label of an axis over a setting."""
+    return "ranks" if key == SIZE else key.removesuffix(".kind").rpartition(".")[2].replace("_", " ")
+
+
+def curves_over(
+    runs: Sequence[Run], key: str, measure: Callable[[Sequence[RunResult]], Reach]
+) -> tuple[dict[str, float], dict[str, dict[str, Reach]]]:
+    """Return the axis position of each value of a setting, and for each curve the measure at those values."""
+    places = positions(_value(run, key) for run in runs)
+    if len(places) < 2:
+        keys = dict.fromkeys(name for run in runs for name in run.settings if name != SEED)
+        raise PsgdsimError(f"over: the runs do not differ in {key!r}; {nearest(key, keys)}")
+    curves: dict[str, dict[str, Reach]] = {}
+    for value in sorted(places, key=places.__getitem__):
+        for group in groups([run for run in runs if _value(run, key) == value], key):
+            curves.setdefault(group.name, {})[value] = measure(group.runs)
+    return places, curves
+
+
+def is_wide(numbers: Collection[float]) -> bool:
+    """Whether numbers span so wide a range that they need a logarithmic axis."""
+    return 0 < _WIDE * min(numbers, default=0) <= max(numbers, default=0)
+
+
+def _draw(axes: Axes, curve: Mapping[float, Reach], name: str, style: Mapping[str, Any]) -> None:
+    means, margins = zip(*(reach.mean[:2] for reach in curve.values()), strict=True)
+    axes.plot([*curve], means, label=as_typed(name), **style)
+    axes.errorbar([*curve], means, margins, capsize=4, fmt="none", ecolor=style["color"], elinewidth=1)
+    late = [(place, time) for place, reach in curve.items() for time in reach.ended]
+    axes.plot([place for place, _ in late], [time for _, time in late], marker="^", color=style["color"], **ENDED)
+
+
+def _scale(axes: Axes, places: Mapping[str, float], numbers: Sequence[float]) -> None:
+    """Use log scales for wide ranges. The limits ignore error bars, which may be huge with few seeds."""
+    if is_wide(places.values()):
+        axes.set_xscale("log")
+    axes.set_xticks([*places.values()], [as_typed(value) for value in places], fontsize="small")
+    axes.set_xticks([], minor=True)
+    low, high = min(numbers, default=0), max(numbers, default=0)
+    if is_wide(numbers):
+        axes.set_yscale("log")
+        axes.yaxis.set_major_formatter("{x:g}")
+        axes.set_ylim(low / 1.5, high * 1.5)
+    else:
+        axes.set_ylim(0, 1.2 * high or None)
+
+
+def _value(run: Run, key: str) -> str:
+    return str(run.result.summary[SIZE]) if key == SIZE else run.settings.get(key, "")
+
+
+def positions(values: Iterable[str]) -> dict[str, float]:
+    """Return the axis position of each value: its magnitude, or its index if the values are not quantities.
+
+    Example:
+        >>> positions(["10 ms", "1 s"]), positions(["ring", "tree"])
+        ({'10 ms': 0.01, '1 s': 1.0}, {'ring': 1.0, 'tree': 2.0})
+    """
+    sizes = {value: magnitude(value) for value in values}
+    if all(map(math.isfinite, sizes.values())):
+        return sizes
+    return {value: float(i) for i, value in enumerate(sizes, 1)}

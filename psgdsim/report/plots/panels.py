@@ -1,0 +1,83 @@
+"""The figure around a plot: its panels, and the sizes for a paper."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.report.plots.text import as_typed
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+    from psgdsim.report.compare.groups import Run
+    from psgdsim.report.plots.kinds import Kind, Request
+
+WIDTHS: Final = {"column": 3.25, "page": 6.75}
+"""The widths of one and of two columns in ICML's style [inch]."""
+
+_FONT: Final = 8
+_MAX_COLUMNS: Final = 3
+_THINNER: Final = 0.65
+
+
+def draw(
+    kind: Kind,
+    parts: Mapping[str, Sequence[Run]],
+    request: Request,
+    title: str | None,
+    ax: Axes | None,
+    size: str | None,
+) -> Axes:
+    """Draw the runs of each label in a panel, and return the first; a single panel has the empty label."""
+    import matplotlib as mpl
+
+    if "" in parts and size is None:
+        return kind.draw(parts[""], request, title, ax)
+    with mpl.rc_context({"font.size": _FONT, "legend.fontsize": _FONT - 1} if size else {}):
+        panels = _new_panels(kind, len(parts), size)
+        for axes, (label, runs) in zip(panels, parts.items(), strict=True):
+            kind.draw(runs, request, as_typed(label) or title, axes)
+            if size:
+                _shrink(axes)
+        if title and "" not in parts:
+            panels[0].figure.suptitle(title)
+        if kind.is_shared and len(panels) > 1:
+            _share(panels)
+    return panels[0]
+
+
+def _new_panels(kind: Kind, num: int, size: str | None) -> list[Axes]:
+    import matplotlib.pyplot as plt
+
+    rows = num if kind.is_stacked or size == "column" else math.ceil(num / _MAX_COLUMNS)
+    columns = math.ceil(num / rows)
+    width, height = (WIDTHS[size], 2.3) if size else (max(6.4, 4.2 * columns), 3.6)
+    figure = plt.figure(figsize=(width, rows * height), layout="constrained")
+    return [figure.add_subplot(rows, columns, i + 1) for i in range(num)]
+
+
+def _shrink(axes: Axes) -> None:
+    """Make lines and labels fit a small figure. Ticks are created when it is saved, so they get a fixed size."""
+    axes.tick_params(labelsize=_FONT - 1)
+    legend = axes.get_legend()
+    for line in (*axes.lines, *(legend.get_lines() if legend else ())):
+        line.set(linewidth=_THINNER * line.get_linewidth(), markersize=_THINNER * line.get_markersize())
+    for text in axes.texts:
+        text.set_fontsize(_FONT - 1)
+
+
+def _share(panels: Sequence[Axes]) -> None:
+    """Give the panels one y range, and one legend below them."""
+    figure: Any = panels[0].figure
+    limits, handles = [limit for axes in panels for limit in axes.get_ylim()], dict[object, Any]()
+    for axes in panels:
+        axes.set_ylim(min(limits), max(limits))
+        handles |= {line.get_label(): line for line in axes.get_legend_handles_labels()[0]}
+        axes.legend().remove()
+        if (place := axes.get_subplotspec()) and not place.is_first_col():
+            axes.set_ylabel("")
+    letters = 14 * figure.get_figwidth() * _FONT / panels[0].xaxis.label.get_fontsize()
+    columns = max(1, int(letters / (8 + max(len(str(label)) for label in handles))))
+    figure.legend(handles.values(), handles, loc="outside lower center", ncols=columns, frameon=False)

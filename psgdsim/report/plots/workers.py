@@ -1,0 +1,49 @@
+"""The plot of a metric for each worker over time."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from psgdsim.report.metrics import label_of
+from psgdsim.report.plots.colours import COLOURS
+from psgdsim.report.plots.curves import curve_style, finish, new_axes
+from psgdsim.report.series import AXIS_LABELS, worker_curves
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+    from psgdsim.runs.results import RunResult
+
+
+def plot_workers(
+    result: RunResult, metric: str | None = None, *, ax: Axes | None = None, title: str | None = None
+) -> Axes:
+    """Draw a metric over time for each worker, with the mean and the worst tenth; of several models, the first.
+
+    Args:
+        result: a run with `evaluate.per_worker`.
+        metric: a column of `worker_evals.csv`; by default the test accuracy, or else the test loss.
+        ax: where to draw; by default on a new figure.
+        title: above the axes.
+
+    Raises:
+        PsgdsimError: the run has no such values.
+    """
+    metric = metric or ("test_accuracy" if "test_accuracy" in result.worker_evals else "test_loss")
+    times, each, statistics = worker_curves(result, metric)
+    axes, num = new_axes(ax), each.shape[1]
+    if num <= len(COLOURS):
+        for worker in range(num):
+            axes.plot(times, each[:, worker], color=COLOURS[worker], linewidth=1, marker=".", label=f"worker {worker}")
+    else:
+        lines = axes.plot(times, each, color="0.6", linewidth=0.7, alpha=max(0.1, min(0.7, 20 / num)))
+        lines[0].set_label(f"each of {num} workers")
+    for place, (name, values) in enumerate(statistics.items()):
+        style = curve_style(place)
+        if num <= len(COLOURS):  # the workers have the colours
+            style["color"] = "black"
+        axes.plot(times, values, label=name, markevery=1 + len(times) // 20, **style)
+    axes.set_xlabel(AXIS_LABELS["time"])
+    axes.set_ylabel(label_of(metric, [result]))
+    axes.legend(frameon=False, ncols=1 if num > len(COLOURS) else 2)
+    return finish(axes, title)

@@ -1,0 +1,180 @@
+"""The series that matplotlib and plotly draw, prepared from finished or running runs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.lazy import np
+from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.core.trace import ACTIVITIES, Activity
+from psgdsim.report.compare.groups import SIZE, Group, Run, groups
+from psgdsim.report.compare.statistics import Interval, fastest, interval, speedup
+from psgdsim.report.metrics import Quantity, metric_over
+from psgdsim.runs.results import WORKER_COLUMNS, RunResult
+
+AXIS_LABELS: Final[dict[Quantity, str]] = {
+    "time": "time [s]",
+    "bytes": "bytes sent, all ranks [MB]",
+    "step": "step",
+    "samples": "training samples",
+}
+
+MAX_POINTS: Final = 400
+MAX_SPANS: Final = 40
+
+
+class Band(NamedTuple):
+    """A metric over a quantity: its mean and its range over the seeds, and how many seeds have not ended yet."""
+
+    x: np.ndarray
+    mean: np.ndarray
+    low: np.ndarray
+    high: np.ndarray
+    num: np.ndarray
+
+
+def band(runs: Sequence[RunResult], metric: str, x: Quantity) -> Band:
+    """Return a metric of several seeds at the evaluations of the longest run; the others are interpolated.
+
+    A run that has ended keeps its last value, and one that diverges ends the band. Dropping such runs would make the
+    mean jump to that of the remaining seeds.
+    """
+    curves = [curve for run in runs if len((curve := metric_over(run, metric, x))[0])]
+    if not curves:
+        return Band(*np.zeros((5, 0)))
+    grid = max((xs for xs, _ in curves), key=lambda xs: (xs[-1], len(xs)))
+
+    def on_grid(xs: np.ndarray, values: np.ndarray) -> np.ndarray:
+        values = np.where(np.isfinite(values), values, np.nan)
+        if np.array_equal(xs, grid[: len(xs)]):  # also right where x stands still, as bytes do between two averages
+            return np.pad(values, (0, len(grid) - len(xs)), mode="edge")
+        return np.asarray(np.interp(grid, xs, values))
+
+    has_all = grid >= max(xs[0] for xs, _ in curves)
+    each = np.array([on_grid(*curve) for curve in curves])[:, has_all]
+    num = np.sum([grid[has_all] <= xs[-1] for xs, _ in curves], axis=0)
+    return Band(grid[has_all], each.mean(0), each.min(0), each.max(0), num)
+
+
+def losses(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
+    """Return times [s] and training losses: means over the steps of all ranks that ended around the same time."""
+    rows = run.steps
+    if not len(rows["time"]):
+        return np.zeros(0), np.zeros(0)
+    has_loss = np.isfinite(rows["loss"].astype(float))
+    order = np.argsort(rows["time"][has_loss], kind="stable")
+    times, values = (rows[name][has_loss][order].astype(float) for name in ("time", "loss"))
+    num = min(MAX_POINTS, len(np.unique(rows["step"][has_loss])))
+    if not num:
+        return times, values
+    starts = np.arange(num) * len(times) // num
+    sizes = np.diff([*starts, len(times)])
+    return np.add.reduceat(times, starts) / sizes, np.add.reduceat(values, starts) / sizes
+
+
+def worker_curves(run: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, dict[str, np.ndarray]]:
+    """Return the times [s], a metric of the first model (evaluations x workers), and its statistics by their labels.
+
+    Raises:
+        PsgdsimError: the run has no values of this metric per worker.
+    """
+    table, evals = run.worker_evals, run.evals
+    names = [name for name in table if name not in WORKER_COLUMNS]
+    if metric not in names:
+        raise PsgdsimError(f"{run.folder}: no values per worker of {metric!r}; {nearest(metric, names)}")
+    is_first, of_first = evals["model"] == 0, table["model"] == 0
+    steps = np.intersect1d(evals["step"], table["step"])  # the tables of an active run may differ in length
+    is_first &= np.isin(evals["step"], steps)
+    of_first &= np.isin(table["step"], steps)
+    each = np.full((len(steps), 1 + table["worker"].max()), np.nan)
+    each[np.searchsorted(steps, table["step"][of_first]), table["worker"][of_first]] = table[metric][of_first]
+    statistics = {suffix[1:].replace("_", " "): evals[metric + suffix][is_first] for suffix in SUFFIXES}
+    return evals["time"][is_first], each, statistics
+
+
+def shares(run: RunResult) -> tuple[list[int], dict[Activity, np.ndarray]]:
+    """Return the ranks and each one's share of time [%] per activity; no ranks if steps are missing."""
+    rows = run.steps
+    ranks = np.unique(rows["rank"])
+    num_begun = len(np.unique(rows["rank"][rows["step"] == 1]))
+    if not num_begun or num_begun < len(ranks):  # `trace: off` keeps the last step of most ranks
+        return [], {}
+    sums = {name: np.bincount(rows["rank"], rows[f"{name}_s"])[ranks] for name in ACTIVITIES}
+    total = np.maximum(np.sum(list(sums.values()), axis=0), 1e-300)
+    return ranks.tolist(), {name: 100 * seconds / total for name, seconds in sums.items()}
+
+
+def breakdown(settings: Collection[Sequence[RunResult]]) -> dict[Activity, list[float]]:
+    """Return, for each activity, its share of the ranks' time [%] in each setting: the mean over the setting's runs."""
+
+    def share(run: RunResult, activity: Activity) -> float:
+        seconds = run.summary["seconds"]
+        return float(seconds[activity]) / (sum(seconds.values()) or 1.0)
+
+    return {name: [100 * sum(share(run, name) for run in runs) / len(runs) for runs in settings] for name in ACTIVITIES}
+
+
+def staleness(runs: Sequence[RunResult]) -> dict[int, float]:
+    """Return the share of the runs' gradients [%] with each age [updates]; empty for synchronous runs."""
+    counts = Counter[int]()
+    for run in runs:
+        for age, count in (run.summary["staleness"].get("histogram") or {}).items():
+            counts[round(float(age))] += count
+    total = counts.total()
+    return {age: 100 * count / total for age, count in sorted(counts.items())}
+
+
+def link_utilisation(run: RunResult) -> tuple[np.ndarray, list[str], np.ndarray]:
+    """Return the edges of the time bins [s], the links of a simulated run, and their utilisation (bins x links)."""
+    table = run.link_series
+    names = list(dict.fromkeys(table["name"].tolist()))
+    starts, ends = (table[name].reshape(-1, len(names))[:, 0] for name in ("start", "end"))
+    return np.array([*starts, ends[-1]]), names, table["utilisation"].reshape(-1, len(names))
+
+
+def busiest_links(run: RunResult, num: int) -> tuple[np.ndarray, dict[str, np.ndarray]]:
+    """Return the midpoints of at most `MAX_SPANS` time bins [s], and the utilisation [%] of the busiest links."""
+    edges, names, used = link_utilisation(run)
+    firsts = np.arange(0, len(used), -(-len(used) // MAX_SPANS))
+    wide = edges[[*firsts, -1]]
+    load = 100 * np.add.reduceat(np.diff(edges)[:, None] * used, firsts) / np.diff(wide)[:, None]
+    return (wide[:-1] + wide[1:]) / 2, {name: load[:, names.index(name)] for name in list(run.summary["links"])[:num]}
+
+
+def speedup_curves(runs: Sequence[Run]) -> dict[str, dict[int, Interval]]:
+    """Return the speed-up over ranks of each setting, with its margin over seeds.
+
+    All curves have one baseline, the fastest setting on one rank, so that the higher curve is the faster one.
+
+    Raises:
+        PsgdsimError: there is no run of one rank that took time.
+    """
+    measure = speedup(baseline(runs).runs)
+    curves: dict[str, dict[int, Interval]] = {}
+    for group in groups(runs, SIZE):
+        found: dict[int, list[float]] = {}
+        for run in group.runs:
+            found.setdefault(run.summary[SIZE], []).append(measure(run))
+        curves[group.name] = {size: interval(found[size]) for size in sorted(found)}
+    return curves
+
+
+def baseline(runs: Sequence[Run]) -> Group:
+    """Return the fastest setting on one rank; raise `PsgdsimError` if there is none."""
+    alone = groups([run for run in runs if run.result.summary[SIZE] == 1], SIZE)
+    best = fastest([group.runs for group in alone])
+    if not best:
+        why = "those took no time: give the scenario a `compute`" if alone else "there is no run with world_size=1"
+        raise PsgdsimError(f"speed-up compares with one rank; {why}")
+    return next(group for group in alone if group.runs is best)
+
+
+def sizes_to_name(sizes: Sequence[int]) -> Sequence[int]:
+    """Return the sizes to label on a logarithmic axis: only powers of two if not all fit."""
+    if all(4 * larger >= 5 * smaller for smaller, larger in pairwise(sizes)):
+        return sizes
+    return [2**power for power in range((sizes[0] - 1).bit_length(), sizes[-1].bit_length())]

@@ -1,0 +1,70 @@
+"""Times and sizes with three digits, in the unit that suits them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from psgdsim.base.units import BANDWIDTH, FLOP_RATE, SIZE, THROUGHPUT, TIME
+
+_TIMES: Final = {"days": 86400.0, "h": 3600.0, "min": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6}
+_SIZES: Final = {"PB": 1e15, "TB": 1e12, "GB": 1e9, "MB": 1e6, "kB": 1e3, "B": 1.0}
+
+
+def time_text(seconds: float) -> str:
+    """Return a duration.
+
+    Example:
+        >>> time_text(0.0421), time_text(90), time_text(5 * 3600)
+        ('42.1 ms', '90 s', '5 h')
+    """
+    return _text(seconds, *time_unit(seconds))
+
+
+def bytes_text(nbytes: float) -> str:
+    """Return a size.
+
+    Example:
+        >>> bytes_text(1.394e11)
+        '139 GB'
+    """
+    return _text(nbytes, *bytes_unit(nbytes))
+
+
+def time_unit(seconds: float) -> tuple[str, float]:
+    """Return the unit that suits a duration, and its size [s]."""
+    units = {unit: size for unit, size in _TIMES.items() if size <= 1 or seconds >= 2 * size}
+    return _unit(seconds or 1.0, units)
+
+
+def bytes_unit(nbytes: float) -> tuple[str, float]:
+    """Return the unit that suits a size, and its size [byte]."""
+    return _unit(nbytes, _SIZES)
+
+
+def number_text(value: float, digits: int = 3) -> str:
+    """Return a number with some significant digits, but with all digits before the point, up to a billion.
+
+    Example:
+        >>> number_text(0.012345), number_text(1234567.8), number_text(1.234e31)
+        ('0.0123', '1,234,568', '1.23e+31')
+    """
+    return f"{value:,.0f}" if 10 ** (digits - 1) <= abs(value) < 1e9 else f"{value:.{digits}g}"
+
+
+def magnitude(value: str) -> float:
+    """Return a setting's value as a number in base units; NaN if it is neither a number nor a quantity."""
+    for parse in (float, *(dimension.parse for dimension in (BANDWIDTH, TIME, SIZE, FLOP_RATE, THROUGHPUT))):
+        with suppress(ValueError):
+            return parse(value)
+    return math.nan
+
+
+def _unit(value: float, units: Mapping[str, float]) -> tuple[str, float]:
+    return next((item for item in units.items() if float(f"{value / item[1]:.3g}") >= 1), list(units.items())[-1])
+
+
+def _text(value: float, unit: str, size: float) -> str:
+    return f"{float(f'{value / size:.3g}'):g} {unit}"

@@ -1,0 +1,4 @@
+"""Running scenarios: single runs in either mode, resuming, sweeps, replay, run folders and trackers.
+
+Begin with `run`.
+"""

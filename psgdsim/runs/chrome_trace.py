@@ -1,0 +1,176 @@
+"""The timeline of a run in Chrome's trace format, which Perfetto and chrome://tracing open."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from heapq import heappop, heappush
+from typing import Any, Final, NamedTuple
+
+from psgdsim.core.trace import Event, RankReport
+
+_TRACKS: Final = {"compute": 0, "encode": 0, "send": 100, "receive": 200, "fault": 300, "change": 400}
+_BLOCK: Final = 100
+"""The number of tracks of one kind with consecutive ids; each further block starts 1000 ids later."""
+
+
+_COUNTERS: Final = {"loss": ("training", "loss"), "bytes": ("bytes", "sent"), "staleness": ("staleness", "steps")}
+"""Columns of a step's row, and the two words of their counter's name in Perfetto."""
+
+
+class _Slice(NamedTuple):
+    """An event on its track, in whole nanoseconds (Perfetto's resolution), so that rounding causes no overlap."""
+
+    start: int
+    end: int
+    track: int
+    event: Event
+
+
+def chrome_trace(
+    reports: Sequence[RankReport], network: Sequence[Event] = (), world_size: int | None = None
+) -> dict[str, Any]:
+    """Return a run's trace: one process per rank, with tracks for compute, send, receive and faults, and counters.
+
+    Messages that overlap in time get separate tracks, so that none hides another. Times are whole nanoseconds. Events
+    of one kind share a name without step numbers, and arrows link each send to its receive.
+
+    Args:
+        reports: one per rank.
+        network: the network's events, shown as a separate process after the ranks.
+        world_size: the number of workers, if servers come after them.
+
+    Returns:
+        A JSON-able object in the trace event format; times in microseconds.
+    """
+    rows: list[dict[str, Any]] = []
+    arrows = _Arrows(reports)
+    for report in reports:
+        is_server = world_size is not None and report.rank >= world_size
+        name = f"rank {report.rank}{' (server)' * is_server}{f' on {report.host}' if report.host else ''}"
+        rows += _rows(report.rank, name, report.events, arrows)
+        rows += _counters(report) if report.events else ()
+    if network:
+        rows += _rows(max(len(reports), world_size or 0), "network", network, arrows)
+    rows.sort(key=_order)
+    dropped = sum(report.dropped_events for report in reports)
+    return {"displayTimeUnit": "ms", "otherData": {"dropped_events": dropped}, "traceEvents": rows}
+
+
+def _order(row: Mapping[str, Any]) -> tuple[float, bool]:
+    """Return a row's sort key: metadata first, then by time, with the start of an arrow before its end."""
+    return row.get("ts", -1.0), "flow_in" in row
+
+
+def _counters(report: RankReport) -> Iterator[dict[str, Any]]:
+    """Yield the counter events for a rank's loss, bytes and staleness."""
+    for step in report.rows:
+        for column, (name, unit) in _COUNTERS.items():
+            if (value := step.get(column)) is not None and math.isfinite(value):
+                time = _microseconds(round(step["time"] * 1e9))
+                yield {"ph": "C", "pid": report.rank, "tid": 0, "name": name, "ts": time, "args": {unit: value}}
+
+
+class _Arrows:
+    """The ids of the flow arrows, one per sent message; the arrows of a multicast share their start.
+
+    Args:
+        reports: one per rank.
+    """
+
+    def __init__(self, reports: Sequence[RankReport]) -> None:
+        self._begins: defaultdict[Any, deque[int]] = defaultdict(deque)  # by sender, receiver (-1: several) and tag
+        self._ends: defaultdict[Any, deque[int]] = defaultdict(deque)
+        sent = ((report.rank, event) for report in reports for event in report.events if event.kind == "send")
+        for number, (rank, event) in enumerate(sent, 1):
+            for numbers in (self._begins, self._ends):
+                numbers[rank, event.peer, event.name].append(number)
+
+    def of(self, rank: int, event: Event) -> dict[str, Any]:
+        """Return a slice's fields for the arrow that starts or ends at it."""
+        if event.kind == "send":
+            return {"bind_id": self._begins[rank, event.peer, event.name].popleft(), "flow_out": True}
+        if event.kind != "receive":
+            return {}
+        if numbers := self._ends.get((event.peer, rank, event.name)):
+            return {"bind_id": numbers.popleft(), "flow_in": True}
+        group = self._ends.get((event.peer, -1, event.name))
+        return {"bind_id": group[0], "flow_in": True} if group else {}
+
+
+@lru_cache(4096)
+def _without_numbers(tag: str) -> str:
+    """Return a message's tag without its step and part numbers."""
+    return re.sub(r"[ .]*\d+", "", tag) or tag
+
+
+def _rows(pid: int, process: str, events: Iterable[Event], arrows: _Arrows) -> Iterator[dict[str, Any]]:
+    yield {"ph": "M", "pid": pid, "tid": 0, "name": "process_name", "args": {"name": process}}
+    yield {"ph": "M", "pid": pid, "tid": 0, "name": "process_sort_index", "args": {"sort_index": pid}}
+    named: set[int] = set()
+    for start, end, track, event in _slices(events):
+        if track not in named:
+            named.add(track)
+            name = next(kind for kind, first in _TRACKS.items() if first == track % 1000 // _BLOCK * _BLOCK)
+            yield {"ph": "M", "pid": pid, "tid": track, "name": "thread_name", "args": {"name": name}}
+        yield {
+            "ph": "X",
+            "pid": pid,
+            "tid": track,
+            "cat": event.kind,
+            "name": _without_numbers(event.name) if event.kind in ("send", "receive") else event.name,
+            "ts": _microseconds(start),
+            "dur": _microseconds(end - start),
+            "args": _details(event),
+            **arrows.of(pid, event),
+        }
+
+
+def _microseconds(nanoseconds: int) -> float:
+    """Convert to microseconds such that converting back is exact, whether rounded or truncated (as in Perfetto)."""
+    time = nanoseconds / 1000
+    return time if int(time * 1000) == nanoseconds else math.nextafter(time, math.inf)
+
+
+def _slices(events: Iterable[Event]) -> Iterator[_Slice]:
+    """Assign each event to the first track of its kind that is free when it starts."""
+    timed = ((round(event.start * 1e9), round(event.end * 1e9), event) for event in events)
+    rows = {first: _Rows() for first in _TRACKS.values()}
+    for start, end, event in sorted(timed, key=lambda each: each[:2]):
+        first = _TRACKS[event.kind]
+        block, place = divmod(rows[first].take(start, end), _BLOCK)
+        yield _Slice(start, end, 1000 * block + first + place, event)
+
+
+class _Rows:
+    """The tracks for one kind of event."""
+
+    def __init__(self) -> None:
+        self._num = 0
+        self._free: list[int] = []
+        self._taken: list[tuple[int, int]] = []  # (end time, track)
+
+    def take(self, start: int, end: int) -> int:
+        """Reserve and return the first track that is free at `start`, until `end`; starts must never decrease."""
+        while self._taken and self._taken[0][0] <= start:
+            heappush(self._free, heappop(self._taken)[1])
+        if not self._free:
+            self._free.append(self._num)
+            self._num += 1
+        row = heappop(self._free)
+        heappush(self._taken, (end, row))
+        return row
+
+
+def _details(event: Event) -> dict[str, Any]:
+    details: dict[str, Any] = {"step": event.step} if event.step else {}
+    if event.nbytes:
+        details["nbytes"] = event.nbytes
+    if event.peer >= 0:
+        details["peer"] = event.peer
+    if event.kind in ("send", "receive"):
+        details["tag"] = event.name
+    return details

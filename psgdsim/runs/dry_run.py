@@ -1,0 +1,53 @@
+"""The dry run of `psgdsim check`: load the data and trace the model, without computing anything."""
+
+from __future__ import annotations
+
+from psgdsim.base.errors import PsgdsimError, ScenarioError, place
+from psgdsim.base.lazy import jax, np
+from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.schema import Scenario
+
+
+def is_needed(scenario: Scenario) -> bool:
+    """Whether a scenario can fail for a reason that its file alone does not show."""
+    data, model, strategy = scenario.data.build(), scenario.model.build(), scenario.strategy.build()
+    parts, evaluate = [scenario.codec, scenario.optimizer, scenario.strategy], scenario.evaluate
+    is_plain = (
+        data.known is not None
+        and data.known.targets == model.targets
+        and data.known.num_samples >= scenario.global_rows
+        and scenario.data.partition.kind == "iid"
+        and scenario.target_accuracy is None
+        and not (scenario.target or evaluate.metrics or evaluate.per_worker or evaluate.keep_best)
+        and not (strategy.check_task or strategy.needs_plain_ring or scenario.plugins or scenario.timed_as)
+        and all(spec.part.module.startswith("psgdsim.") for spec in parts)
+        and not (scenario.codec.build().is_structured or scenario.optimizer.build().is_structured)
+    )
+    return not is_plain
+
+
+def dry_run(scenario: Scenario) -> Experiment:
+    """Load the data, and trace the model's gradient on it.
+
+    Raises:
+        PsgdsimError: `run` would refuse the scenario, or fail in its first gradient.
+    """
+    from psgdsim.sim.collectives import check_ring
+
+    experiment = build(scenario, is_timed=False)
+    check_ring(experiment)
+    try:
+        _trace_gradient(experiment)
+    except PsgdsimError as error:
+        raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
+    except Exception as error:  # a user's model may raise anything
+        message = f"{type(error).__name__}: {error}".splitlines()[0]
+        raise ScenarioError(f"scenario {scenario.name!r}: model: {message}{place(error)}") from error
+    return experiment
+
+
+def _trace_gradient(experiment: Experiment) -> None:
+    task = experiment.task
+    ids = np.zeros(max(1, task.global_rows // experiment.world_size), np.int32)
+    batch = task.dataset.train_inputs[ids], task.dataset.train_targets[ids], ids
+    jax.eval_shape(jax.grad(task.model.train_loss), task.backward.shapes, *batch)

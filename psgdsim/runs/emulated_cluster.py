@@ -1,0 +1,167 @@
+"""The simulated cluster behind an emulated run: its ranks mirror the actions that the real ranks report."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from psgdsim.base.errors import PeerLost
+from psgdsim.core.node import Job, Kernel, Message, Node
+from psgdsim.core.task import Task
+from psgdsim.real.control import emulation
+from psgdsim.real.emulation.pacer import OnNotice
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.simulation import Simulation
+from psgdsim.strategies.base import Strategy
+
+_GROUP, _SINGLE = "group", "single"
+
+
+async def _idle(node: Node, _task: Task) -> None:
+    await node.recv(node.rank, tag="never")
+
+
+class StandIn(SimNode):
+    """A simulated rank whose payloads are byte counts and whose kernels only take time."""
+
+    def __init__(self, cluster: SimulatedCluster, rank: int, notify: Callable[[int, emulation.Notice], None]) -> None:
+        super().__init__(cluster, rank)
+        self._cluster, self._notify = cluster, notify
+        self._computation: Job | None = None
+
+    def frame_sizes(self, payload: Any) -> tuple[int, int]:
+        """Return the frame and payload sizes; the payload is its own byte count."""
+        return payload, payload
+
+    def repeat(self, notice: emulation.Notice) -> None:
+        """Mirror an action of the real rank."""
+        match notice:
+            case emulation.Sending():
+                self.spawn(self._send(notice))
+            case emulation.Computing(number, rows, share, continues):
+                kernel = Kernel(
+                    "", tuple, "gradient", lambda: rows, None if share is None else lambda: share, continues
+                )
+                self._computation = self.spawn(self._compute(number, kernel))
+            case emulation.Coding(number, nbytes, is_update):
+                data = np.broadcast_to(np.uint8(0), nbytes)
+                kernel = Kernel("", tuple, "update" if is_update else "codec")
+                self._computation = self.spawn(self._compute(number, kernel, data))
+            case emulation.GivenUp() if self._computation is not None:
+                self._computation.cancel()
+            case emulation.Evicted(peer):
+                self._cluster.faults.evict(self.rank, peer)
+            case emulation.Beginning(step):
+                self._cluster.faults.begin_step(self.rank, step)
+
+    async def _compute(self, number: int, kernel: Kernel, *arguments: Any) -> None:
+        await self.compute(replace(kernel, forwards=()), *arguments)
+        self._notify(self.rank, emulation.Done(number))
+
+    async def _send(self, sending: emulation.Sending) -> None:
+        loss = ""
+        try:
+            if sending.is_group:
+                await self.multicast(sending.dsts, sending.nbytes, tag=_GROUP)
+            else:
+                await self.send(sending.dsts[0], sending.nbytes, tag=_SINGLE)
+        except PeerLost as error:
+            loss = error.cause
+        self._notify(self.rank, emulation.Done(sending.number, loss))
+
+    def lose(self, peer: int, cause: str) -> None:
+        """Mark a peer as lost, and notify the real rank unless the peer crashed, which that rank detects itself."""
+        super().lose(peer, cause)
+        if self._cluster.nodes[peer].is_up:
+            self._notify(self.rank, emulation.Parted(peer, cause))
+
+
+class SimulatedCluster(Simulation):
+    """The machines, links, changes and faults of an experiment, without its programs (see `pacer.Cluster`)."""
+
+    def __init__(self, experiment: Experiment) -> None:
+        num_servers = experiment.strategy.num_servers
+        strategy = Strategy(_idle, server=_idle if num_servers else None, num_servers=num_servers)
+        scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None})
+        super().__init__(replace(experiment, scenario=scenario, strategy=strategy, resumed=None))
+        self.nodes[:] = [StandIn(self, rank, self._notify) for rank in range(experiment.num_ranks)]
+        self._listener: OnNotice = lambda _rank, _notice, _due: None
+        self._finished: set[int] = set()
+
+    def _notify(self, rank: int, notice: emulation.Notice) -> None:
+        self._listener(rank, notice, self.env.now)
+
+    def start(self, on_notice: OnNotice, at: float = 0.0) -> None:
+        """Start at a time [s]; of the faults before it, only those that still last are reported."""
+        if not at:
+            self._listener = on_notice
+        self._start_all()
+        if at:
+            self.advance(at)
+            self._listener = on_notice
+            self._resume()
+
+    def _resume(self) -> None:
+        """Connect the new processes of a resumed run, and stop those that should be down or frozen."""
+        for node in self.nodes:
+            if node.is_up:
+                self.transport.restart(node.rank)
+            if not node.is_up:
+                self._notify(node.rank, emulation.Crash(node.fate, node.is_returning))
+            elif node.thaw is not None:
+                self._notify(node.rank, emulation.Freeze(returns=True))
+        self.partitions.look_again()
+
+    def advance(self, until: float) -> float:
+        """Process all events that are due by `until` [s]; return the time of the next event."""
+        while self.env.peek() <= until:
+            self.env.step()
+        return float(self.env.peek())
+
+    def hear(self, rank: int, notice: emulation.Notice, at: float) -> None:
+        """Schedule a rank's action at time `at` [s], or at the time of the last event if that is later."""
+        node = self.nodes[rank]
+        self.env.at(at, lambda: node.repeat(notice) if node.is_up else None)
+        self.advance(at)  # immediately, so that no later notice of the rank can precede it
+
+    def finish(self, rank: int) -> None:
+        """Record that the program of a real rank has ended."""
+        self._finished.add(rank)
+
+    def bandwidths(self) -> list[float]:
+        """Return the capacity of each link now [bit/s]."""
+        return [self.network.bandwidth(link) for link in range(len(self.topology.links))]
+
+    def is_running(self, rank: int) -> bool:
+        """Whether a rank's program has begun and not ended."""
+        return rank not in self._finished and super().is_running(rank)
+
+    def deliver(self, dst: int, message: Message) -> None:
+        """Notify a rank of a message, and of the messages that overtook it."""
+        super().deliver(dst, message)
+        while self.nodes[dst].mailbox.take(message.src, message.tag) is not None:
+            self._notify(dst, emulation.Arrived(message.src, message.tag == _GROUP))
+
+    def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
+        """Crash a rank."""
+        self._notify(rank, emulation.Crash(cause, returns, at_step))
+        super().crash(rank, cause, returns=returns)
+
+    def freeze(self, rank: int, *, returns: bool) -> None:
+        """Freeze a rank."""
+        self._notify(rank, emulation.Freeze(returns))
+        super().freeze(rank, returns=returns)
+
+    def thaw(self, rank: int) -> None:
+        """Let a frozen rank continue."""
+        self._notify(rank, emulation.Thaw())
+        super().thaw(rank)
+
+    def restart(self, rank: int) -> None:
+        """Restart a rank."""
+        self._notify(rank, emulation.Restart())
+        super().restart(rank)

@@ -1,0 +1,168 @@
+"""Execute a validated run in this process, in either mode."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim import scenario
+from psgdsim.base.errors import CheckpointError, ScenarioError
+from psgdsim.base.log import logger, messages_to
+from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
+from psgdsim.core import run_checkpoints
+from psgdsim.core.trace import Outcome, Progress, Watcher
+from psgdsim.data.report import lines as data_lines
+from psgdsim.real.launchers import devices
+from psgdsim.runs import results
+from psgdsim.runs.folder import Start, create, discard, record_device, write_results
+from psgdsim.runs.judge import check_divergence, judge
+from psgdsim.runs.preflight import Mode, refuse_if_ended
+from psgdsim.runs.results import RunResult
+from psgdsim.runs.results.identity import identify, settings_of
+from psgdsim.runs.results.live import Live
+from psgdsim.runs.retiming import retime, reuse_task
+from psgdsim.scenario import Scenario, placement
+from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.warnings import afterthoughts, remarks
+
+NOT_TIMED: Final = "timed_as has no effect in real mode: times and bytes are those of the model that is trained"
+
+
+def execute(
+    resolved: Scenario,
+    mode: Mode,
+    folder: Path,
+    start: Start,
+    machines: Hosts | None = None,
+    progress: Progress | None = None,
+    stage: Callable[[str], None] | None = None,
+    *,
+    is_named: bool = True,
+) -> RunResult:
+    """Run a scenario from the beginning or from a checkpoint; all that is logged meanwhile goes to its `log.txt`.
+
+    See `psgdsim.run` for the arguments. The folder is announced unless the user has named it.
+    """
+    if stage is not None:
+        stage("reading the data")
+    started = time.perf_counter()
+    if mode == "sim" and devices.gpus():
+        devices.prepare(resolved, is_real=False)
+    use_cache_on_disk()
+    compiled_before = compile_clock().seconds
+    is_timed = mode == "sim" or resolved.real.emulate != "none"
+    identity = start.identity or identify(resolved, mode)  # hash first, so later edits do not count as read
+    effective = resolved
+    if mode == "real" and resolved.timed_as is not None:
+        effective = resolved.model_copy(update={"timed_as": None})
+        start = start._replace(remarks=(*start.remarks, NOT_TIMED))
+    reused = reuse_task(effective, start.source, time.perf_counter)
+    experiment = replace(reused or build(effective, clock=time.perf_counter, is_timed=is_timed), resumed=start.state)
+    refuse_if_ended(folder, experiment)
+    derived = _derived(resolved, experiment.scenario)
+    identity, is_new = replace(identity, derived={**identity.derived, **derived}), not folder.exists()
+    live = create(folder, experiment, identity, start, stage)
+    if isinstance(progress, Watcher):
+        live.on_status = progress.note
+    if not is_named:
+        logger.info(f"run folder: {folder}")
+    try:
+        with messages_to(live.add_line, logging.DEBUG):
+            outcome = _drive(experiment, mode, progress, live, machines, start)
+            record_device(identity, outcome, live)
+            judge(experiment, mode, outcome)
+            compiling = compile_clock().seconds - compiled_before if mode == "sim" else None
+            summary = results.summarize(experiment, mode, outcome, time.perf_counter() - started, compiling)
+            summary |= live.best.summary() | _origin(start, outcome)
+            live.enter("saving")
+        write_results(live, summary, outcome)
+    except ScenarioError:  # nothing was started
+        discard(live, is_new=is_new)
+        raise
+    except BaseException:
+        live.end()
+        raise
+    live.end()
+    return RunResult(folder, summary, outcome.error)
+
+
+def continued(resolved: Scenario, folder: Path, start: Start) -> RunResult | None:
+    """Simulate a scenario from the last checkpoint of `start.source`, a shorter run of it; None if that fails."""
+    assert start.source is not None
+    try:
+        state = run_checkpoints.load(start.source, max(run_checkpoints.saved_steps(start.source), default=0))
+        return execute(resolved, "sim", folder, start._replace(state=state))
+    except (CheckpointError, ScenarioError):
+        return None
+
+
+def _origin(start: Start, outcome: Outcome) -> dict[str, str]:
+    """Return the summary's entry for the other run that this one has taken values from."""
+    if start.source is not None and start.state is not None:
+        return {"continued_from": start.source.name}
+    return {"values_from": outcome.values_from} if outcome.values_from else {}
+
+
+def _derived(resolved: Scenario, built: Scenario) -> dict[str, Any]:
+    """Return the settings that building the experiment has replaced."""
+    before, after = settings_of(resolved), settings_of(built)
+    return {key: after.get(key) for key in before | after if after.get(key) != before.get(key)}
+
+
+def _drive(
+    experiment: Experiment,
+    mode: Mode,
+    progress: Progress | None,
+    live: Live,
+    machines: Hosts | None,
+    start: Start,
+) -> Outcome:
+    """Run an experiment, and report warnings before and after it."""
+    before = [*start.remarks, *remarks(experiment)]
+    before += [] if machines is None else placement.differences(experiment.scenario, machines)
+    for line in [*data_lines(experiment.task.dataset), *experiment.task.model.lines(), *before]:
+        logger.info(line)
+    retimed = retime(experiment, start.source, live) if start.source and start.state is None else None
+    outcome = retimed or _run_in(mode, experiment, progress, live, machines)
+    check_divergence(experiment, outcome)
+    outcome.remarks += afterthoughts(experiment, outcome) if experiment.task.schedule.last_step else ()
+    for line in outcome.remarks:
+        logger.info(line)
+    outcome.remarks[:0] = before
+    return outcome
+
+
+def _run_in(
+    mode: Mode, experiment: Experiment, progress: Progress | None, live: Live, machines: Hosts | None
+) -> Outcome:
+    if experiment.task.schedule.last_step == 0:
+        from psgdsim.sim.run import evaluate_only
+
+        live.enter("evaluating")
+        if mode == "real":
+            logger.info("max_steps is 0: the model is evaluated in this process, and no worker is needed")
+        return evaluate_only(experiment, live)
+    if mode == "sim":
+        from psgdsim.sim.run import run_sim
+
+        live.enter("compiling and simulating")
+        return run_sim(experiment, progress, live)
+
+    from psgdsim.real.coordinator.run import run_real
+    from psgdsim.runs.emulation import group_factory
+
+    text = scenario.dump(experiment.scenario)
+    return run_real(
+        experiment,
+        text,
+        progress=progress,
+        journal=live,
+        hosts=machines,
+        output=live.run_folder / "output",
+        make_group=group_factory(experiment, has_hosts=machines is not None),
+    )

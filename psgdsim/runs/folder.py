@@ -1,0 +1,123 @@
+"""A run's folder from start to end: create it, then write the results or remove it again."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from psgdsim import scenario
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.log import logger
+from psgdsim.core.metrics.base import values_of
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.trace import Outcome
+from psgdsim.runs import results
+from psgdsim.runs.results.identity import AS_WRITTEN, Identity, device_kinds
+from psgdsim.runs.results.identity import FILE as FINGERPRINT
+from psgdsim.runs.results.live import Live
+from psgdsim.runs.results.summary import facts
+from psgdsim.scenario.experiment import Experiment
+
+
+class Start(NamedTuple):
+    """The starting point of a run.
+
+    Attributes:
+        written: its scenario as the user wrote it.
+        state: the checkpoint of a run that is resumed; None for a new one.
+        identity: the identity of a resumed run.
+        spared: steps whose checkpoints must be kept.
+        remarks: warnings about resuming it.
+        source: the folder of another run that `state` is from, or else one that differs only in its clock.
+    """
+
+    written: str
+    state: RunState | None = None
+    identity: Identity | None = None
+    spared: frozenset[int] = frozenset()
+    remarks: tuple[str, ...] = ()
+    source: Path | None = None
+
+
+def create(
+    folder: Path,
+    experiment: Experiment,
+    identity: Identity,
+    start: Start,
+    stage: Callable[[str], None] | None,
+) -> Live:
+    """Create the run folder and write the files that are known before the run."""
+    _make(folder)
+    try:
+        results.write_text(folder / "scenario.yaml", scenario.dump(experiment.scenario))
+        results.write_text(folder / AS_WRITTEN, start.written)
+        identity.write(folder)
+        keeping = experiment.scenario.checkpoint
+        num_kept = 1 if keeping is None else keeping.keep
+        limits = {name: getattr(experiment.task.schedule, name) for name in ("last_step", "max_time")}
+        known = {**facts(experiment, identity.mode), **limits, "is_lock_step": experiment.strategy.is_lock_step}
+        live = Live(folder, known, stage, num_kept)
+    except OSError as error:
+        raise PsgdsimError(f"{folder}: cannot write the run's results: {error.strerror}") from None
+    live.spared.update(start.spared)
+    return live
+
+
+def _make(folder: Path) -> None:
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
+
+
+def discard(live: Live, *, is_new: bool) -> None:
+    """Remove the files of a run that was rejected, and its folder if that was created for it."""
+    live.discard()
+    for name in ("scenario.yaml", AS_WRITTEN, FINGERPRINT):
+        (live.run_folder / name).unlink()
+    if is_new:
+        live.run_folder.rmdir()
+
+
+def record_device(identity: Identity, outcome: Outcome, live: Live) -> None:
+    """Record the kind of device that has computed; warn if a resumed run began on another."""
+    device = device_kinds(outcome.devices) or identity.device
+    if identity.device not in ("", device):
+        outcome.remarks.append(f"the run began on {identity.device} and continued on {device}; they round differently")
+        logger.info(outcome.remarks[-1])
+        device = device_kinds([*identity.device.split(", "), *outcome.devices])
+    with suppress(OSError):  # a full disk is reported with the results
+        replace(identity, device=device).write(live.run_folder)
+
+
+def write_results(live: Live, summary: dict[str, Any], outcome: Outcome) -> None:
+    """Write the final files of a run; mark the outcome as failed if some cannot be written."""
+    folder, lines = live.run_folder, [*live.lines, *_eval_lines(outcome), *_traceback(outcome.error)]
+    missing = results.write_outcome(folder, summary, outcome, lines, live.release)
+    if not missing:
+        return
+    why = next(iter(missing.values())).strerror
+    error = PsgdsimError(f"{folder}: cannot write the run's results: {why} (missing: {', '.join(missing)})")
+    if outcome.error is None:
+        outcome.error = error
+    else:
+        outcome.error.add_note(str(error))
+
+
+def _traceback(error: Exception | None) -> list[str]:
+    """Return the traceback of an unexpected error."""
+    if error is None or error.__cause__ is None:
+        return []
+    return "".join(traceback.format_exception(error.__cause__)).splitlines()
+
+
+def _eval_lines(outcome: Outcome) -> list[str]:
+    return [
+        f"{row['time']:.6f} s  step {row['step']}  model {row['model']}  "
+        + "  ".join(f"{name} {value:.6g}" for name, value in values_of(row).items() if value is not None)
+        for row in outcome.evals
+    ]

@@ -1,0 +1,67 @@
+"""Simulate in a fresh process when jax is unusable in this one after a fork.
+
+jax's threads exist only in the process that started them. A forked child, such as a pool worker, would wait for them
+forever.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from psgdsim import scenario
+from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.log import logger
+from psgdsim.base.processes import start_module
+from psgdsim.base.xla.internals import has_started_backend
+from psgdsim.core.trace import Progress
+from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.worker import FOLLOW, MODULE, Reply, Request
+from psgdsim.scenario import Scenario
+
+_forks: list[bool] = []
+"""For each fork that led to this process, whether jax had started before it."""
+
+
+if hasattr(os, "register_at_fork"):  # not on Windows, where nothing is forked
+    os.register_at_fork(after_in_child=lambda: _forks.append(has_started_backend()))
+
+
+def is_needed() -> bool:
+    """Whether this process is a fork of one in which jax has computed."""
+    return any(_forks)
+
+
+def simulate(
+    resolved: Scenario,
+    written: str,
+    folder: Path,
+    progress: Progress | None,
+    stage: Callable[[str], None] | None,
+) -> RunResult:
+    """Simulate a scenario in a new process, which ends with this one; see `psgdsim.run` for the arguments.
+
+    Raises:
+        PsgdsimError: nothing was simulated. Parts that no plugin registers are not known in the new process.
+    """
+    from psgdsim.real.launchers.devices import environments, kernel_flags
+
+    listeners: dict[str, Callable[..., None] | None] = {"progress": progress, "message": logger.info, "stage": stage}
+    variables = environments(None, 1, kernel_flags(resolved, is_real=False))[0]
+    reply = Reply("the process that was to simulate has died")
+    with start_module(MODULE, FOLLOW, variables=variables) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        process.stdin.write(Request(scenario.dump(resolved), written, "sim", str(folder)).line())
+        process.stdin.close()
+        for sent in map(json.loads, process.stdout):
+            if isinstance(sent, dict):
+                reply = Reply(**sent)
+            elif (listener := listeners[sent[0]]) is not None:
+                listener(*sent[1:])
+    kind = ScenarioError if reply.kind == ScenarioError.__name__ else PsgdsimError
+    if not reply.has_results:
+        raise kind(reply.error)
+    return RunResult(folder, load_run(folder).summary, None if reply.error is None else kind(reply.error))

@@ -1,0 +1,84 @@
+"""Checks that reject a run before anything is started or written."""
+
+from __future__ import annotations
+
+import os
+from datetime import datetime
+from pathlib import Path
+from typing import Literal
+
+from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.real.launchers.ray_cluster import find_hosts
+from psgdsim.scenario import Scenario, placement
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.hosts import Hosts
+
+Mode = Literal["sim", "real"]
+
+
+def check(
+    resolved: Scenario,
+    mode: Mode,
+    out: str | os.PathLike[str] | None,
+    hosts: str | os.PathLike[str] | Hosts | None = None,
+) -> tuple[Path, Hosts | None]:
+    """Validate a new run; return its folder and its machines. See `psgdsim.run` for the arguments."""
+    if mode == "real":
+        _refuse_simulation_only(resolved)
+    machines = read_hosts(hosts, mode, resolved)
+    return _choose_folder(resolved.name, mode, out), machines
+
+
+def read_hosts(path: str | os.PathLike[str] | Hosts | None, mode: Mode, resolved: Scenario) -> Hosts | None:
+    """Return the machines of a hosts file, if given; raise if they cannot hold all ranks."""
+    if path is None:
+        return None
+    if mode != "real":
+        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add --mode real")
+    machines = path if isinstance(path, Hosts) else find_hosts(path)
+    placement.place(resolved, machines)
+    return machines
+
+
+def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
+    """Refuse to resume a run that has met a stop rule."""
+    saved, schedule, resolved = experiment.resumed, experiment.task.schedule, experiment.scenario
+    if saved is not None and schedule.last_step <= saved.step:
+        both = f"; the earlier of epochs={resolved.epochs} and max_steps={resolved.max_steps} ends it"
+        raise ScenarioError(
+            f"{folder}: the run has ended after step {saved.step}; to continue, --set epochs or max_steps"
+            + both * (None not in (resolved.epochs, resolved.max_steps))
+        )
+    if saved is not None and schedule.is_target_met(saved.evals):
+        reached, advice = f"target_accuracy={resolved.target_accuracy}", "a higher one or target_accuracy=null"
+        if resolved.target is not None:
+            reached, advice = f"{resolved.target.metric} {resolved.target.value:g}", "target.value or target=null"
+        raise ScenarioError(
+            f"{folder}: the run has reached {reached} by step {saved.step}; to continue, --set {advice}"
+        )
+
+
+def _refuse_simulation_only(resolved: Scenario) -> None:
+    for key in ("changes", "faults"):
+        if any(spec.kind != "byzantine" for spec in getattr(resolved, key)) and resolved.real.emulate == "none":
+            raise ScenarioError(
+                f"{key}: real mode cannot carry these out; got {len(getattr(resolved, key))} in scenario "
+                f"{resolved.name!r}: use --emulate user, --mode sim, or --set {key}=[]"
+            )
+    if not resolved.model.build().has_values:
+        raise ScenarioError(
+            f"model: {resolved.model.kind!r} has no values that could be trained for real: use --mode sim"
+        )
+
+
+def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> Path:
+    """Return the folder for a run; raise `PsgdsimError` if it is not empty."""
+    stamp = datetime.now().astimezone().strftime("%Y%m%d-%H%M%S-%f")[:-3]
+    folder = Path("runs") / f"{name}-{mode}-{stamp}" if out is None else Path(out)
+    try:
+        is_taken = folder.exists() and any(folder.iterdir())
+    except OSError as error:
+        raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
+    if is_taken:
+        raise PsgdsimError(f"{folder}: not empty; a run never overwrites: choose another --out or remove it")
+    return folder

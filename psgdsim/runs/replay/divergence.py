@@ -1,0 +1,25 @@
+"""Detect where a replay first differs from its record."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from psgdsim.base import trees
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.real import record_format
+
+
+class Divergence(PsgdsimError):
+    """A replay's results or actions differ from those of the recorded run."""
+
+
+def difference(tree: Any, recorded: Sequence[int]) -> str | None:
+    """Describe the first array of a pytree whose hash differs from the recorded one; return None if all match."""
+    found = record_format.hashes(tree)
+    if found == recorded:
+        return None
+    if len(found) != len(recorded):
+        return f"expected {len(recorded)} arrays; got {len(found)}"
+    rows = zip(trees.named_leaves(tree), recorded, found, strict=True)
+    return next(f"array {name}: expected crc32 {old:08x}; got {new:08x}" for (name, _), old, new in rows if old != new)

@@ -1,0 +1,323 @@
+"""The node of a replay: each call blocks until its entry in the record supplies the result.
+
+The record alone decides scheduling, timeouts and cancellation. Calls are numbered as in `real.worker.recorder`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import itertools
+from asyncio import CancelledError
+from collections import Counter
+from collections.abc import Coroutine, Generator, Iterator, Sequence
+from dataclasses import dataclass
+from types import FrameType
+from typing import Any, Final
+
+from psgdsim.base import trees
+from psgdsim.base.errors import CodecError, PeerLost, ProgramError, PsgdsimError, RecvTimeout, told
+from psgdsim.core import run_checkpoints
+from psgdsim.core.node import ANY, Kernel, Message, Node, snapshot
+from psgdsim.core.views.protocol import Request
+from psgdsim.real import fingerprint
+from psgdsim.real.record_format import Call, Entry
+from psgdsim.runs.replay.divergence import Divergence, difference
+from psgdsim.runs.replay.post import Post
+from psgdsim.scenario.experiment import Experiment
+
+MAX_CANCELS: Final = 100
+"""The maximum number of attempts to cancel a coroutine that keeps awaiting."""
+
+_REBUILT: Final[dict[str, type[BaseException]]] = {
+    kind.__name__: kind for kind in (CancelledError, PeerLost, RecvTimeout, CodecError, ProgramError)
+}
+"""Exceptions that are rebuilt from the record. Others come from programs and kernels, which raise them again."""
+
+
+@dataclass
+class Pending:
+    """A call that waits for its entry; `detail` is its tag or its kernel."""
+
+    call: Call
+    detail: str = ""
+
+    def __await__(self) -> Generator[Pending, Entry, Entry]:
+        return (yield self)
+
+    def __str__(self) -> str:
+        return f"{self.call} {self.detail!r}" if self.detail else self.call
+
+
+@dataclass
+class Strand:
+    """A `Job` for one coroutine: the program itself, or a coroutine that it spawned or gathers."""
+
+    coroutine: Coroutine[Any, Any, Any]
+    pending: Pending
+    result: Any = None
+    error: Exception | None = None
+
+    def cancel(self) -> None:
+        """Do nothing: the record determines where the cancellation is delivered."""
+
+    async def wait(self) -> Any:
+        """Return its result, or raise its error."""
+        await _answered("wait", strands=[self])
+        return self.result
+
+    def close(self) -> None:
+        """Close the coroutine; a `finally` block that awaits is cut short."""
+        held = [value for frame in self.frames() for value in frame.f_locals.values() if inspect.iscoroutine(value)]
+        with contextlib.suppress(Exception, CancelledError):
+            for _ in range(MAX_CANCELS):
+                self.coroutine.throw(CancelledError())
+        for coroutine in held:  # Python would warn that they were never awaited
+            if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+                coroutine.close()
+
+    def frames(self) -> Iterator[FrameType]:
+        """Yield the program's suspended frames, the outermost first."""
+        coroutine: Any = self.coroutine
+        while (frame := getattr(coroutine, "cr_frame", None)) is not None and frame.f_globals is not globals():
+            yield frame
+            coroutine = coroutine.cr_await
+
+
+async def _answered(call: Call, detail: str = "", strands: Sequence[Strand] = ()) -> Any:
+    """Wait for a call's entry; return its answer or raise its error, which may come from one of `strands`."""
+    entry = await Pending(call, detail)
+    if entry.error is None:
+        return entry.answer
+    name, [text] = entry.error
+    alike = [strand.error for strand in strands if strand.error and type(strand.error).__name__ == name]
+    raise min(alike, key=lambda error: str(error) != text, default=PsgdsimError(text))
+
+
+class ReplayNode(Node):
+    """One process of a recorded run.
+
+    Args:
+        experiment: the recorded experiment.
+        rank: the rank of the process.
+        incarnation: the number of this process among those with the same rank.
+        entries: its record, after `begin`.
+        post: the in-flight messages of all ranks.
+
+    Attributes:
+        upcoming: the next entry; None at the end of the record.
+        waiting: the coroutines that have not ended, by the number of the call in which they wait.
+        step: the last step that it finished.
+        models: the models last passed to `checkpoint`.
+        state: the state last passed to `checkpoint`.
+        kernels: the number of calls of each kernel.
+        num_hashed: the number of kernel results that were compared with hashes.
+        num_messages: the number of messages received.
+        has_ended: whether its program has finished.
+    """
+
+    def __init__(
+        self, experiment: Experiment, rank: int, incarnation: int, entries: Iterator[Entry], post: Post
+    ) -> None:
+        self.rank, self.world_size, self.num_servers = rank, experiment.world_size, experiment.strategy.num_servers
+        self.incarnation, self._entries, self._post = incarnation, entries, post
+        self.upcoming = next(entries, None)
+        self.waiting: dict[int, Strand] = {}
+        self.step = experiment.task.first_step - 1 if rank in experiment.leaders else 0
+        self.models: Sequence[Any] = ()
+        self.state: Any = None
+        self.kernels: Counter[str] = Counter()
+        self.num_hashed = self.num_messages = 0
+        self.has_ended = False
+        self._numbers = itertools.count(1)
+        self._divergence: Divergence | None = None
+        self._error: Exception | None = None  # the last error that ended a coroutine
+        self._program = self.spawn(experiment.strategy.program(rank, self.world_size)(self, experiment.task))
+
+    @property
+    def name(self) -> str:
+        """The name of the process in error messages."""
+        return f"rank {self.rank}" + (f" (incarnation {self.incarnation})" if self.incarnation > 1 else "")
+
+    @property
+    def error(self) -> Exception | None:
+        """The error that ended its program, if any."""
+        return self._program.error
+
+    @property
+    def missing(self) -> tuple[int, str]:
+        """The sender and the tag of the message that `advance` is waiting for."""
+        assert self.upcoming is not None
+        return self.upcoming.answer[0], self.waiting[self.upcoming.number].pending.detail
+
+    # --- the record -------------------------------------------------------------------------------------------
+
+    def advance(self) -> bool:
+        """Execute the next entry; return False if it needs a message that is not sent yet.
+
+        Raises:
+            Divergence: the program's actions or results differ from the record.
+        """
+        entry = self.upcoming
+        assert entry is not None
+        if entry.call == "end":
+            self._end(entry)
+            return True
+        strand = self.waiting.get(entry.number)
+        if strand is None or strand.pending.call != entry.call:
+            raise self._astray(entry.call, "no such call" if strand is None else strand.pending)
+        if entry.call == "recv" and entry.error is None:
+            src, group, checksum = entry.answer
+            message = self._post.take(src, self.rank, strand.pending.detail, group, checksum)
+            if message is None:
+                return False
+            entry.answer = message
+        self.upcoming = next(self._entries, None)
+        self._resume(self.waiting.pop(entry.number), entry)
+        if self._divergence is not None:  # even if the program has caught it
+            raise self._divergence
+        return True
+
+    def _resume(self, strand: Strand, entry: Entry) -> None:
+        """Run a coroutine until it waits again."""
+        if entry.call == "start" and entry.error is not None:
+            strand.close()
+            return
+        try:
+            if entry.error is not None and entry.error[0] in _REBUILT:
+                strand.pending = strand.coroutine.throw(_REBUILT[entry.error[0]](*entry.error[1]))
+            else:
+                strand.pending = strand.coroutine.send(None if entry.call == "start" else entry)
+        except StopIteration as end:
+            strand.result = end.value
+        except CancelledError:
+            return
+        except Exception as error:
+            strand.error = self._error = error
+        else:
+            self.waiting[next(self._numbers)] = strand
+            if not isinstance(strand.pending, Pending):
+                raise ProgramError(f"{self.name} awaits something that is not its node's, and so is in no record")
+
+    def _end(self, entry: Entry) -> None:
+        if how := difference(self.models[0] if len(self.models) == 1 else self.models, entry.answer):
+            raise Divergence(f"the replay diverges in the final parameters of {self.name}, {how}")
+        self.upcoming, self.has_ended = None, True
+
+    def diverge(self, what: str) -> Divergence:
+        """Return the error for a mismatch with the record; the first mismatch is kept."""
+        where = f"{self.name}, step {self.step + 1}"
+        self._divergence = self._divergence or Divergence(f"the replay diverges at {where}: {what}")
+        return self._divergence
+
+    def _astray(self, expected: str, got: object) -> Divergence:
+        failure = "" if self._error is None else f", after {told(self._error)}"
+        return self.diverge(f"the program takes another way: expected {expected}; got {got}{failure}")
+
+    def close(self) -> None:
+        """Close all waiting coroutines."""
+        while self.waiting:
+            self.waiting.popitem()[1].close()
+
+    # --- what programs call -----------------------------------------------------------------------------------
+
+    @property
+    def now(self) -> float:
+        """The recorded time of this clock reading [s]."""
+        entry = self.upcoming
+        if entry is None or entry.call != "now":
+            raise self._astray("nothing" if entry is None else entry.call, "now")
+        self.upcoming = next(self._entries, None)
+        return entry.time
+
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        """Run a kernel, unless it was cancelled, and compare its result if there are hashes."""
+        arguments = snapshot(arguments)
+        entry = await Pending("compute", kernel.name)
+        result = _call(kernel, arguments)
+        if entry.error is not None:
+            raise self._astray(f"{entry.error[0]} of kernel {kernel.name!r}", "a result")
+        self.kernels[kernel.name] += 1
+        if entry.answer is not None:
+            self.num_hashed += 1
+            if how := difference(result, entry.answer):
+                what = "update" if kernel.kind == "update" else "call"
+                raise self.diverge(f"{what} {self.kernels[kernel.name]} of kernel {kernel.name!r}, {how}")
+        return result
+
+    async def read(self, value: Any) -> Any:
+        """Return the numbers behind a value."""
+        value = snapshot(value)
+        await _answered("read")
+        return trees.numbers(value)
+
+    async def send(self, dst: int, payload: Any, *, tag: str) -> None:
+        """Send to one rank."""
+        await self.multicast([dst], payload, tag=tag)
+
+    async def multicast(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
+        """Send to several ranks; their records say whether it arrived."""
+        with contextlib.suppress(CodecError):  # the error is in the record
+            self._post.put(self.rank, dsts, tag, payload)
+        await _answered("send", tag)
+
+    async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:  # noqa: ARG002 - in the record
+        """Return the message that the real run got here."""
+        message: Message = await _answered("recv", tag)
+        if src not in (ANY, message.src):
+            raise self._astray(f"recv from rank {message.src}", f"recv from rank {src}")
+        self.num_messages += 1
+        return message
+
+    async def sleep(self, seconds: float) -> None:  # noqa: ARG002 - in the record
+        """Yield to the coroutines that ran first in the real run."""
+        await _answered("sleep")
+
+    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
+        """Run coroutines concurrently, in the recorded order."""
+        strands = [self.spawn(coroutine) for coroutine in coroutines]
+        await _answered("gather", strands=strands)
+        return [strand.result for strand in strands]
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Strand:
+        """Register a coroutine, which waits for its recorded start."""
+        strand = self.waiting[next(self._numbers)] = Strand(coroutine, Pending("start"))
+        return strand
+
+    def record(self, **values: Any) -> None:
+        """Do nothing: the run folder already has the rows."""
+
+    async def restore(self, state: Any) -> Any:
+        """Return the state that the process started with."""
+        saved = await _answered("restore")
+        return state if saved is None else run_checkpoints.restored(run_checkpoints.loads("the record", saved), state)
+
+    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
+        """End a step; return whether the run continued."""
+        self.step, self.models, self.state = step, models, state
+        return bool(await _answered("checkpoint"))
+
+    async def is_last(self, step: int) -> bool:  # noqa: ARG002 - in the record
+        """Return whether the time limit ended the run at this step."""
+        return bool(await _answered("is_last"))
+
+    async def consult(self, request: Request) -> Any:
+        """Return the coordinator's answer."""
+        return await _answered("consult", request.kind)
+
+    def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002 - the run has its rows
+        """End a step."""
+        self.step = step
+
+
+def _call(kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+    """Call a kernel through the same code path as real mode."""
+    if kernel.on_host is not None and fingerprint.is_on_host():
+        result = kernel.on_host(*arguments)
+        if result is not NotImplemented:
+            return result
+    if kernel.judge is None:
+        return kernel.function(*arguments)
+    result, mark = kernel.function(*arguments)
+    kernel.judge(*arguments)(mark)
+    return result

@@ -1,0 +1,206 @@
+"""Replay a run: the entries of all processes in the order of their times, each message sent before it is received."""
+
+from __future__ import annotations
+
+import contextlib
+import heapq
+import os
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import chain, groupby
+from numbers import Integral
+from typing import Any
+
+from psgdsim import scenario
+from psgdsim.base import trees
+from psgdsim.base.errors import PsgdsimError, ScenarioError, shown
+from psgdsim.base.xla.jit import use_cache_on_disk
+from psgdsim.core.node import Message
+from psgdsim.real import record_format
+from psgdsim.runs.replay.divergence import Divergence
+from psgdsim.runs.replay.node import ReplayNode
+from psgdsim.runs.replay.post import Post
+from psgdsim.runs.replay.views import Process, view
+from psgdsim.runs.results import RunResult, load_run, versions
+from psgdsim.scenario.experiment import Experiment, build
+
+Turn = tuple[float, int, ReplayNode]
+"""The time of a rank's next entry, the rank, and its process."""
+
+
+@dataclass(frozen=True)
+class Replay:
+    """The state of a run at the point where its replay stopped.
+
+    Attributes:
+        step: the last step of the first leader rank.
+        time: the time in the real run [s].
+        params_sha256: the hash of `models`, as in `summary.json`.
+        is_complete: whether this is the end of a completed run; the parameters are then the run's, bit for bit.
+        kernels: the number of calls of each kernel, by name.
+        num_hashed: the number of kernel results that were compared with recorded hashes; all were equal.
+        num_messages: the number of messages received; all had their recorded checksums.
+        metrics: an evaluation of each model.
+        models: the parameters of the first leader rank, as pytrees of numpy arrays.
+        processes: each with `rank`, `incarnation`, `status`, `step`, `state` and `waits`.
+        unread: by rank, the messages that were sent to it and not received.
+    """
+
+    step: int
+    time: float
+    params_sha256: str
+    is_complete: bool
+    kernels: dict[str, int]
+    num_hashed: int
+    num_messages: int
+    metrics: list[dict[str, float | None]]
+    models: list[Any] = field(repr=False)
+    processes: list[Process] = field(repr=False)
+    unread: dict[int, list[Message]] = field(repr=False)
+
+
+def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Replay:
+    """Replay a recorded real run in this process, in the same order and bit for bit.
+
+    Args:
+        folder: the run folder of a run with `real.record`; nothing in it is changed.
+        until: stop when the first leader rank has finished this step; by default at the end of the record.
+
+    Returns:
+        The state of the run at that point.
+
+    Raises:
+        PsgdsimError: there is no record, it is damaged or has no such step, or the replay differs from it.
+    """
+    run = load_run(folder)
+    experiment, post = _experiment(run), Post()
+    _check_step(until, experiment.task.first_step, run)
+    with _nodes(run, experiment, post) as nodes:
+        leading = nodes
+        if experiment.strategy.elasticity is None:
+            leading = [next(node for node in nodes if node.rank == experiment.leaders[0])]
+        is_complete = until is None and run.summary["status"] == "completed"
+        try:
+            time, stuck = _play(nodes, lambda: until is not None and any(node.step >= until for node in leading))
+            leader = max(leading, key=lambda node: (node.step, node.has_ended))
+            if until is None or leader.step < until:
+                _check_end(leader, _why_stuck(stuck, nodes, post), run, until)
+        except Divergence as error:
+            error.add_note(_advice(run, experiment))
+            raise
+        models = trees.numbers(list(leader.models))
+        return Replay(
+            step=leader.step,
+            time=time,
+            params_sha256=trees.digest(models),
+            is_complete=is_complete,
+            kernels=dict(sum((node.kernels for node in nodes), Counter[str]()).most_common()),
+            num_hashed=sum(node.num_hashed for node in nodes),
+            num_messages=sum(node.num_messages for node in nodes),
+            metrics=[experiment.task.evaluate(model) for model in models],
+            models=models,
+            processes=[view(node) for node in nodes],
+            unread={rank: post.unread(rank) for rank in range(experiment.num_ranks)},
+        )
+
+
+def _experiment(run: RunResult) -> Experiment:
+    """Return the recorded experiment, starting at the first step of the record."""
+    files = record_format.files(run.folder)
+    if not files:
+        raise ScenarioError(f"{run.folder}: no record; expected a run of `psgdsim run FILE --mode real --record`")
+    use_cache_on_disk()
+    experiment = build(scenario.load(run.folder / "scenario.yaml"), is_timed=False)
+    leader = experiment.leaders[0]
+    begin = next(record_format.read(files[leader, 1]), None) if (leader, 1) in files else None
+    if begin is None:
+        raise PsgdsimError(f"{run.folder / record_format.FOLDER}: nothing of rank {leader}, which leads the run")
+    if begin.call != "begin" or begin.answer[0] != record_format.FORMAT:
+        raise PsgdsimError(f"{files[leader, 1]}: expected format {record_format.FORMAT}: use the psgdsim that wrote it")
+    return replace(experiment, task=replace(experiment.task, first_step=begin.answer[1]))
+
+
+def _check_step(until: object, first: int, run: RunResult) -> None:
+    last = run.summary["steps"] if run.summary["status"] == "completed" else None
+    if until is not None and not (isinstance(until, Integral) and first <= int(until) <= (last or int(until))):
+        raise ScenarioError(f"until: expected a step from {first} {f'to {last}' if last else 'on'}; got {shown(until)}")
+
+
+@contextlib.contextmanager
+def _nodes(run: RunResult, experiment: Experiment, post: Post) -> Iterator[list[ReplayNode]]:
+    """Create a node for each process, and close their programs on exit."""
+    nodes = []
+    try:
+        for (rank, incarnation), path in record_format.files(run.folder).items():
+            entries = record_format.read(path)
+            begin = next(entries, None)
+            nodes.append(ReplayNode(experiment, rank, incarnation, entries, post))
+            nodes[-1].fuses_steps = begin is not None and begin.call == "begin" and any(begin.answer[2:])
+        yield nodes
+    finally:
+        for node in nodes:
+            node.close()
+
+
+def _play(nodes: Sequence[ReplayNode], is_there: Callable[[], bool]) -> tuple[float, list[ReplayNode]]:
+    """Advance the node with the earliest entry until all are blocked or the stopping point is reached.
+
+    Returns:
+        The time [s], and the nodes that wait for an unsent message, the earliest first.
+    """
+    lives = {rank: list(group) for rank, group in groupby(nodes, lambda node: node.rank)}
+    queue: list[Turn] = []
+    early = defaultdict[int, list[Turn]](list)  # keyed by the awaited rank; needed because clocks differ slightly
+
+    def enqueue(rank: int) -> None:
+        for node in lives[rank]:  # incarnations run in sequence
+            if node.upcoming is not None:
+                heapq.heappush(queue, (node.upcoming.time, rank, node))
+                return
+
+    for rank in lives:
+        enqueue(rank)
+    now = 0.0
+    while queue and not is_there():
+        time, rank, node = turn = heapq.heappop(queue)
+        if not node.advance():
+            early[node.missing[0]].append(turn)
+            continue
+        now = max(now, time)
+        enqueue(rank)
+        for turn in early.pop(rank, []):
+            heapq.heappush(queue, turn)
+    return now, [node for _, _, node in sorted(chain(*early.values()))]
+
+
+def _why_stuck(stuck: Sequence[ReplayNode], nodes: Sequence[ReplayNode], post: Post) -> str:
+    """Describe what the record lacks, if anything; raise `Divergence` if a message has the wrong checksum."""
+    whole = {node.rank for node in nodes if node.upcoming is not None or node.has_ended}
+    wanted = [(node, *node.missing) for node in stuck]
+    cut_short = [(node, src, tag) for node, src, tag in wanted if src not in whole]  # others may wait for these
+    for node, src, tag in () if cut_short else wanted:
+        if post.has_any(src, node.rank, tag):
+            raise node.diverge(f"message {tag!r} from rank {src} has another checksum")
+    return "".join(f": it lacks how rank {src} came to send {tag!r}" for _, src, tag in (cut_short or wanted)[:1])
+
+
+def _check_end(leader: ReplayNode, lack: str, run: RunResult, until: int | None) -> None:
+    """Raise unless an exhausted replay has reached the expected step and the run's final parameters."""
+    is_completed = run.summary["status"] == "completed"
+    if until is not None or (is_completed and (lack or not leader.has_ended)):
+        expected = f"expected step {until or run.summary['steps']}"
+        raise PsgdsimError(f"{run.folder}: {expected}; the record ends after step {leader.step}{lack}")
+    found = trees.digest(trees.numbers(list(leader.models)))
+    if is_completed and found != run.summary["params_sha256"]:
+        raise Divergence(f"the replay ends with params_sha256 {found}; the run with {run.summary['params_sha256']}")
+
+
+def _advice(run: RunResult, experiment: Experiment) -> str:
+    """Return the possible causes of a divergence."""
+    then, now = run.summary.get("versions", {}), versions()
+    lines = ["a replay needs the run's scenario, data and code, and a machine that rounds alike"]
+    lines += [f"{name} was {then[name]}, and is {now[name]}" for name in now if then.get(name, now[name]) != now[name]]
+    if experiment.scenario.real.record != "hashes":
+        lines.append("of a run with --set real.record=hashes, it names the first update and array that differ")
+    return "\n".join(lines)

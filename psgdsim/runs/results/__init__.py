@@ -1,0 +1,142 @@
+"""Run folders: the results of a run as plain files, written atomically and read back as tables.
+
+scenario.yaml   the scenario with every default filled in
+as_written.yaml the scenario with its overrides, and no default filled in
+fingerprint.json the settings and inputs that determine the results
+summary.json    the run in one page
+steps.csv       one row per rank and step
+evals.csv       one row per evaluation and model
+worker_evals.csv one row per evaluation, model and worker, with `evaluate.per_worker`
+links.csv       one row per link of the simulated network
+link_series.csv one row per span of time and link
+trace.json      the timeline, for Perfetto or chrome://tracing
+params.npz      the final parameters, by name
+log.txt         the messages of the run
+live/           partial results while the run is active
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from psgdsim.base import trees
+from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.csv_files import plain_text, table_text
+from psgdsim.base.lazy import np
+from psgdsim.core.trace import Event, LinkBin, LinkReport, Outcome
+from psgdsim.runs.chrome_trace import chrome_trace
+from psgdsim.runs.results.read import RunResult as RunResult
+from psgdsim.runs.results.read import load_run as load_run
+from psgdsim.runs.results.summary import (
+    EVAL_COLUMNS,
+    FINAL,
+    MAX_LINKS,
+    STEP_COLUMNS,
+    WORKER_COLUMNS,
+    eval_rows,
+    worker_rows,
+)
+from psgdsim.runs.results.summary import summarize as summarize
+from psgdsim.runs.results.summary import versions as versions
+
+__all__ = [
+    "EVAL_COLUMNS",
+    "FINAL",
+    "MAX_LINKS",
+    "STEP_COLUMNS",
+    "WORKER_COLUMNS",
+    "RunResult",
+    "load_run",
+    "named_params",
+    "summarize",
+    "versions",
+    "write_outcome",
+    "write_text",
+]
+
+
+def write_text(path: Path, text: str) -> None:
+    """Write a text file atomically."""
+    write_whole(path, lambda file: file.write(text.encode("utf-8")))
+
+
+def write_outcome(
+    folder: Path,
+    summary: dict[str, Any],
+    outcome: Outcome,
+    log: Sequence[str],
+    written: Callable[[str], None] = lambda _: None,
+) -> dict[str, OSError]:
+    """Write all results except `scenario.yaml`: small, valuable files first and `summary.json` last.
+
+    Args:
+        folder: the run folder.
+        summary: the content of `summary.json`. If a file cannot be written, the summary is updated to name it and to
+            mark the run as failed.
+        outcome: the driver's result.
+        log: the lines of `log.txt`.
+        written: called with the name of each file once it is written.
+
+    Returns:
+        The error for each file that could not be written, by file name.
+    """
+    missing: dict[str, OSError] = {}
+    for name, write in _writers(summary, outcome, log).items():
+        try:
+            write(folder / name)
+        except OSError as error:
+            missing[name] = error
+        else:
+            written(name)
+    if missing:
+        why = {name: error.strerror or str(error) for name, error in missing.items()}
+        summary.setdefault("error", {"type": "OSError", "message": f"could not be written: {', '.join(why)}"})
+        summary |= {"status": "failed", "missing": why}
+    try:
+        write_text(folder / "summary.json", json.dumps(summary, indent=2, allow_nan=False, default=str) + "\n")
+    except OSError as error:
+        missing["summary.json"] = error
+    return missing
+
+
+def _writers(summary: dict[str, Any], outcome: Outcome, log: Sequence[str]) -> dict[str, Callable[[Path], None]]:
+    """Return a writer for each file except the summary, in writing order."""
+
+    def write_params(path: Path) -> None:
+        named = {name: trees.for_numpy(array) for name, array in named_params(outcome.models)}
+        write_whole(path, lambda file: np.savez(file, **named))
+
+    def write_steps(path: Path) -> None:
+        rows = sorted(outcome.rows, key=lambda row: (row["step"], row["rank"]))
+        write_text(path, table_text(STEP_COLUMNS, rows))
+
+    def write_timeline(path: Path) -> None:
+        absences = () if outcome.membership is None else outcome.membership.absences(outcome.time)
+        views = [Event("change", f"without {str(ranks)[1:-1]}", start, end, 0) for start, end, ranks in absences]
+        trace = chrome_trace(outcome.reports, [*outcome.network_events, *views], summary["world_size"])
+        write_text(path, json.dumps(trace))
+
+    def write_workers(path: Path) -> None:
+        write_text(path, table_text(WORKER_COLUMNS, of_workers))
+
+    of_workers = list(worker_rows(outcome.evals))
+    return {
+        **({"params.npz": write_params} if outcome.models else {}),
+        "evals.csv": lambda path: write_text(path, table_text(EVAL_COLUMNS, eval_rows(outcome.evals))),
+        **({"worker_evals.csv": write_workers} if of_workers else {}),
+        "links.csv": lambda path: write_text(path, plain_text(LinkReport._fields, outcome.links)),
+        "steps.csv": write_steps,
+        "link_series.csv": lambda path: write_text(path, plain_text(LinkBin._fields, outcome.link_bins)),
+        "trace.json": write_timeline,
+        "log.txt": lambda path: write_text(path, "".join(f"{line}\n" for line in log)),
+    }
+
+
+def named_params(models: Sequence[Any]) -> list[tuple[str, Any]]:
+    """Return the arrays of some models with their names in `params.npz`."""
+    if len(models) == 1:
+        return trees.named_leaves(models[0])
+    return [(f"model{i}/{name}", leaf) for i, model in enumerate(models) for name, leaf in trees.named_leaves(model)]

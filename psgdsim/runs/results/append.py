@@ -1,0 +1,126 @@
+"""Files that can be read while they are written, and that show whether their writer is alive."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.csv_files import plain_text
+from psgdsim.runs.results.liveness import Heartbeat, try_lock
+
+_WRITE: Final = os.O_WRONLY | getattr(os, "O_BINARY", 0)  # otherwise Windows translates line endings
+
+
+class GrowingFile:
+    """An append-only file of whole lines. If the disk is full, lines are buffered until there is space.
+
+    Flushed lines survive a crash of this process; the file is not synced to disk.
+
+    Args:
+        path: the file; must not exist.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._handle = os.open(path, _WRITE | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
+        self._size, self._rest = 0, b""
+
+    @property
+    def has_rest(self) -> bool:
+        """Whether some lines are still buffered."""
+        return bool(self._rest)
+
+    def add(self, text: str) -> None:
+        """Add lines; they are in the file after the next `flush`."""
+        self._rest += text.encode("utf-8")
+
+    def flush(self) -> None:
+        """Pass the buffered lines to the operating system."""
+        if not self._rest or not self._may_grow():
+            return
+        written = 0
+        with contextlib.suppress(OSError):
+            written = os.write(self._handle, self._rest)
+        if written == len(self._rest):
+            self._size, self._rest = self._size + written, b""
+        elif written:
+            os.ftruncate(self._handle, self._size)
+
+    def _may_grow(self) -> bool:
+        """Whether the free space is at least the file's size; the final results need space too."""
+        with contextlib.suppress(OSError):
+            return self._size + len(self._rest) <= shutil.disk_usage(self.path.parent).free
+        return False
+
+    def close(self) -> None:
+        """Close the file."""
+        os.close(self._handle)
+
+
+class Note:
+    """A short text file that is overwritten in place, which needs no new disk space and no sync.
+
+    Other processes can check whether its writer is alive (see `liveness.is_alive`).
+
+    Args:
+        path: the file; must not exist.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._handle = os.open(path, _WRITE | os.O_CREAT | os.O_EXCL, 0o600)
+        self._size = 0
+        try_lock(self._handle)
+        self._heartbeat = Heartbeat(path)
+
+    def write(self, text: str) -> None:
+        """Replace the text, padded with spaces to the length of the previous one."""
+        data = text.encode("utf-8").ljust(self._size)
+        with contextlib.suppress(OSError):
+            os.lseek(self._handle, 0, os.SEEK_SET)
+            os.write(self._handle, data)
+            self._size = len(data)
+
+    def close(self) -> None:
+        """Stop the heartbeat and close the file."""
+        self._heartbeat.stop()
+        os.close(self._handle)
+
+
+class GrowingTable(GrowingFile):
+    """A CSV file to which rows are added.
+
+    Args:
+        path: the file; must not exist.
+        columns: the initial columns.
+    """
+
+    def __init__(self, path: Path, columns: Sequence[str]) -> None:
+        super().__init__(path)
+        self._columns = list(columns)
+        self.add(plain_text(columns, []))
+        self.flush()
+
+    def add_rows(self, rows: Sequence[Mapping[str, Any]]) -> None:
+        """Append rows, which may introduce new columns."""
+        new = set[str]().union(*rows).difference(self._columns)
+        if new:
+            self._widen([*self._columns, *sorted(new)])
+        text = plain_text((), ([row.get(name) for name in self._columns] for row in rows))
+        self.add(text.partition("\n")[2])
+
+    def _widen(self, columns: list[str]) -> None:
+        """Rewrite the file with empty cells for the new columns; leave it unchanged if the disk is full."""
+        rows = (self.path.read_bytes() + self._rest).partition(b"\n")[2]
+        end = b"," * (len(columns) - len(self._columns)) + b"\n"
+        text = plain_text(columns, []).encode("utf-8") + rows.replace(b"\n", end)
+        self.close()  # Windows cannot replace an open file
+        with contextlib.suppress(OSError):
+            write_whole(self.path, lambda file: file.write(text), is_lasting=False)
+            self._columns, self._size, self._rest = columns, len(text), b""
+        self._handle = os.open(self.path, _WRITE | os.O_APPEND | os.O_CREAT, 0o600)

@@ -1,0 +1,58 @@
+"""The best evaluated model of a run: `checkpoints/best.safetensors`.
+
+The file's metadata says which model it holds, so a resumed run replaces it only by a better one.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.errors import CheckpointError
+from psgdsim.base.io import checkpoint
+from psgdsim.base.log import logger
+from psgdsim.base.types import Params
+from psgdsim.core import run_checkpoints
+from psgdsim.core.metrics.base import Best
+
+FILE: Final = Path(run_checkpoints.FOLDER, "best.safetensors")
+
+
+class BestModel:
+    """The writer of a run folder's best model."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / FILE
+        self._best: Best | None = None
+        try:
+            if self._path.exists():
+                self._best = Best(**json.loads(checkpoint.read(self._path).metadata["best"]))
+        except (CheckpointError, KeyError, TypeError, ValueError) as error:
+            logger.info(f"{self._path}: the earlier best model cannot be read, and will be replaced: {error}")
+        self._is_resumed = self._best is not None
+
+    def offer(self, best: Best, params: Params) -> None:
+        """Save a model if it beats the saved one; if that fails, warn and continue."""
+        if not best.beats(self._best):
+            return
+        try:
+            self._path.parent.mkdir(exist_ok=True)
+            checkpoint.save(self._path, params, {"best": json.dumps(best._asdict())})
+        except (OSError, CheckpointError) as error:
+            logger.info(f"the best model is not saved: {error}; the run continues")
+        else:
+            self._best = best
+
+    def discard(self) -> None:
+        """Remove the model of an abandoned attempt, unless the run had one before."""
+        if self._best is not None and not self._is_resumed:
+            self._best = None
+            with suppress(OSError):
+                self._path.unlink()
+                self._path.parent.rmdir()
+
+    def summary(self) -> dict[str, Any]:
+        """Return the entry for `summary.json`, if a model is saved."""
+        return {} if self._best is None else {"best": self._best._asdict()}

@@ -1,0 +1,79 @@
+"""Tables as pandas data frames, with units in the column names, and as Parquet files, which need no pandas."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.csv_files import unguarded
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+NAMES: Final = {"time": "time_s", "start": "start_s", "end": "end_s", "nbytes": "bytes"}
+"""New names for the columns whose names lack a unit."""
+
+TYPES: Final = {"error": "string", "test_accuracy": "double", "test_loss": "double", "train_loss": "double"}
+"""The pyarrow types of the sweep columns that may be empty in every row."""
+
+
+def data_frame(table: Mapping[str, Any] | Iterable[Mapping[str, Any]]) -> pd.DataFrame:
+    """Return columns, or rows, as a data frame.
+
+    Raises:
+        PsgdsimError: pandas is not installed.
+    """
+    return _pandas().DataFrame(table).rename(columns=NAMES)
+
+
+def read_frame(path: str | os.PathLike[str], texts: Mapping[str, Any] | None = None) -> pd.DataFrame:
+    """Read a CSV file into a data frame; pandas infers the types, except for the columns in `texts`.
+
+    Raises:
+        PsgdsimError: pandas is not installed.
+    """
+    return _pandas().read_csv(path).assign(**(texts or {})).rename(columns=NAMES)
+
+
+def _pandas() -> Any:
+    try:
+        import pandas as pd
+    except ModuleNotFoundError:
+        raise PsgdsimError('to_pandas needs pandas: pip install -e ".[pandas]"') from None
+    return pd
+
+
+def write_parquet(path: Path, text: str, texts: Iterable[str] = ()) -> None:
+    """Write a CSV table as a Parquet file with typed numbers, booleans and missing values.
+
+    Without pyarrow, an existing Parquet file is removed so that it is not mistaken for the current table.
+
+    Args:
+        path: the file.
+        text: the table, as in the CSV file.
+        texts: the columns that are text, whatever they look like.
+    """
+    try:
+        import pyarrow as pa
+        from pyarrow import csv, parquet
+    except ModuleNotFoundError:
+        with suppress(FileNotFoundError):
+            path.unlink()
+        return
+    types = {name: pa.type_for_alias(alias) for name, alias in TYPES.items()} | dict.fromkeys(texts, pa.string())
+    table = csv.read_csv(
+        io.BytesIO(text.encode("utf-8")),
+        parse_options=csv.ParseOptions(newlines_in_values=True),
+        convert_options=csv.ConvertOptions(column_types=types, strings_can_be_null=True, null_values=[""]),
+    )
+    for i, column in enumerate(table.columns):
+        if column.type == pa.string():  # Parquet needs no escaping of spreadsheet formulas
+            cells = [cell and unguarded(cell) for cell in column.to_pylist()]
+            table = table.set_column(i, table.field(i), pa.array(cells, pa.string()))
+    write_whole(path, lambda file: parquet.write_table(table, file))

@@ -1,0 +1,132 @@
+"""The fingerprint of a run: its settings, the content of its inputs, its mode and its kind of device.
+
+Settings at their defaults are left out, so a key that a later version adds does not change a fingerprint.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, field, fields
+from pathlib import Path
+from typing import Any, Final
+
+from pydantic import BaseModel
+
+from psgdsim.base.io.atomic import write_whole
+from psgdsim.runs.results.inputs import content_hash, input_files, plugin_folders
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.families import import_plugin
+from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
+
+FILE: Final = "fingerprint.json"
+
+AS_WRITTEN: Final = "as_written.yaml"
+"""The scenario with its overrides and includes, but without any default filled in."""
+
+NO_EFFECT: Final = ("name", "sweep")
+"""Keys of a scenario that do not affect the results of a run."""
+
+
+@dataclass(frozen=True)
+class Identity:
+    """Everything that the results of a run depend on.
+
+    Attributes:
+        settings: the scenario without its defaults.
+        inputs: a hash of each file, folder and plugin, by its name in the scenario.
+        mode: `sim` or `real`.
+        device: the kinds of device that computed; empty while unknown.
+        derived: settings that were replaced when the run began, such as a measured `compute`; not in the fingerprint.
+        plugin_folders: where each plugin was found; not in the fingerprint.
+    """
+
+    settings: Mapping[str, Any]
+    inputs: Mapping[str, str]
+    mode: str
+    device: str = ""
+    derived: Mapping[str, Any] = field(default_factory=dict)
+    plugin_folders: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def key(self) -> str:
+        """A hash of everything except the device, which is known only on the machine that computes."""
+        return _hash([self.settings, self.inputs, self.mode])
+
+    @property
+    def fingerprint(self) -> str:
+        """A hash of the key and the device."""
+        return _hash([self.key, self.device])
+
+    def write(self, folder: Path) -> None:
+        """Write `fingerprint.json` to a run folder."""
+        text = json.dumps({"fingerprint": self.fingerprint, **asdict(self)}, indent=2) + "\n"
+        write_whole(folder / FILE, lambda file: file.write(text.encode("utf-8")))
+
+    def import_plugins(self) -> None:
+        """Import the run's plugins, including those that were next to its scenario file."""
+        for module in self.settings.get("plugins", ()):
+            import_plugin(module, Path(self.plugin_folders.get(module, "")))
+
+
+def identify(scenario: Scenario, mode: str) -> Identity:
+    """Return the identity of a run that is about to start; this reads all its inputs."""
+    inputs = {name: content_hash(files) for name, files in input_files(scenario).items()}
+    return Identity(settings_of(scenario), inputs, mode, plugin_folders=plugin_folders(scenario))
+
+
+def read_identity(folder: Path) -> Identity | None:
+    """Return the identity of the run in a folder, or None if it has none (version 0.1.0)."""
+    try:
+        found = json.loads((folder / FILE).read_bytes())
+        return Identity(**{each.name: found[each.name] for each in fields(Identity)})
+    except (OSError, ValueError, LookupError, TypeError):
+        return None
+
+
+def device_kinds(devices: Iterable[str]) -> str:
+    """Return the kinds of some devices, without their numbers.
+
+    Example:
+        >>> device_kinds(["gpu 0 (NVIDIA A100)", "gpu 1 (NVIDIA A100)", "cpu"])
+        'cpu, gpu (NVIDIA A100)'
+    """
+    return ", ".join(
+        sorted({re.sub(r"^(\w+)[^(]*", r"\1 ", device).strip() for device in {*devices} - {"", "unknown"}})
+    )
+
+
+def settings_of(scenario: Scenario) -> dict[str, Any]:
+    """Return a scenario as plain data, without its defaults and the keys that have no effect."""
+    found = _without_defaults(scenario, scenario.model_dump(mode="json"))
+    return {key: value for key, value in found.items() if key not in NO_EFFECT}
+
+
+def _without_defaults(value: Any, data: Any) -> Any:
+    """Return `data`, the plain form of `value`, without the keys that are at their defaults."""
+    if isinstance(value, PartSpec):
+        given = {**value.parameters, **({PARTITION: value.partition} if isinstance(value, DataSpec) else {})}
+        return {"kind": value.kind, **_changed_fields(parameters_model(value.part), given, data)}
+    if isinstance(value, BaseModel) and isinstance(data, dict):
+        return _changed_fields(type(value), dict(value), data)
+    if isinstance(value, list | tuple) and isinstance(data, list):
+        return [_without_defaults(*pair) for pair in zip(value, data, strict=True)]
+    if isinstance(value, dict) and isinstance(data, dict):
+        return {key: _without_defaults(item, data[key]) for key, item in zip(data, value.values(), strict=True)}
+    return data
+
+
+def _changed_fields(model: type[BaseModel], values: Mapping[str, Any], data: Mapping[str, Any]) -> dict[str, Any]:
+    changed = {}
+    for name, value in sorted(values.items()):  # a later version may declare them in another order
+        default = model.model_fields[name].get_default(call_default_factory=True)
+        if name in data and default not in (value, data[name]):  # a default may be written with its unit
+            changed[name] = _without_defaults(value, data[name])
+    return changed
+
+
+def _hash(data: Any) -> str:
+    """Return a hash of plain data; key order matters because the first pattern of a `layers` codec wins."""
+    return hashlib.sha256(json.dumps(data).encode()).hexdigest()

@@ -1,0 +1,165 @@
+"""The files that a scenario reads, plugins included, and hashes of their content."""
+
+from __future__ import annotations
+
+import ast
+import glob
+import hashlib
+import importlib.util
+import os
+import re
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.data.files import is_visible
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.model_building import model_files
+from psgdsim.scenario.spec import DataSpec, PartSpec
+
+SETTLED: Final = 2.0
+"""Seconds after which another change to a file is sure to change its time stamps, on any file system."""
+
+_PATH_KEY: Final = re.compile(r"(.*_)?(path|file|folder|dir|directory|tokenizer)s?")
+_IMPORTED: Final = re.compile(rb"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+\S+|import[ \t](?:.*\\\r?\n)*.*)")
+_RESULTS: Final = frozenset({"fingerprint.json", "link_series.csv", "sweep.csv"})
+"""Files that mark a folder as results rather than input, even inside the data folder."""
+
+Files = Mapping[str, Path]
+"""The files of one input, by their names within it."""
+
+
+def input_files(scenario: Scenario) -> dict[str, Files]:
+    """Return the files of each input, keyed by its path as written in the scenario or by `plugin NAME`."""
+    specs = list(_specs([*dict(scenario).values(), scenario.evaluate.metrics]))
+    paths = {path: _files(path) for spec in specs for path in _paths(spec)}
+    paths |= {name: _named(name, files) for name, files in model_files(scenario).items()}
+    modules = {module.partition(".")[0] for module in (*scenario.plugins, *(spec.part.module for spec in specs))}
+    plugins = {f"plugin {module}": _sources(module) for module in sorted(modules - {"psgdsim", "__main__"})}
+    return {**dict(sorted(paths.items())), **plugins}
+
+
+def content_hash(files: Files) -> str:
+    """Return a hash of the names and the content of some files."""
+    found = hashlib.sha256()
+    for name, file in sorted(files.items()):
+        found.update(os.fsencode(f"{name}\0{file_hash(file)}\0"))
+    return found.hexdigest()
+
+
+def file_hash(file: Path) -> str:
+    """Return the SHA-256 of a file, empty if it cannot be read; an unchanged file is read once per process."""
+    try:
+        status = file.stat()
+        is_settled = time.time() - max(status.st_mtime, status.st_ctime) > SETTLED
+        stamp = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+        return (_file_hash if is_settled else _file_hash.__wrapped__)(file.absolute(), stamp)
+    except OSError:
+        return ""
+
+
+@lru_cache(maxsize=2**16)
+def _file_hash(file: Path, _stamp: tuple[int, ...]) -> str:
+    with file.open("rb") as stream:
+        return hashlib.file_digest(stream, "sha256").hexdigest()
+
+
+def plugin_folders(scenario: Scenario) -> dict[str, str]:
+    """Return the folder from which each plugin was imported."""
+    places = {module: _place(module.partition(".")[0]) for module in scenario.plugins}
+    return {module: str(place.parent) for module, place in places.items() if place is not None}
+
+
+def _specs(value: Any) -> Iterator[PartSpec]:
+    if isinstance(value, PartSpec):
+        yield value
+        value = [*value.parameters.values(), value.partition if isinstance(value, DataSpec) else None]
+    if isinstance(value, list | tuple | Mapping):
+        for each in value.values() if isinstance(value, Mapping) else value:
+            yield from _specs(each)
+
+
+def _paths(spec: PartSpec) -> Iterator[str]:
+    """Yield the parameters of a part that name files; a plugin's data set may use any parameter name."""
+    is_foreign_data = isinstance(spec, DataSpec) and not spec.part.module.startswith("psgdsim.")
+    for key, value in spec.parameters.items():
+        for each in value if isinstance(value, list | tuple) else [value]:
+            is_text = isinstance(each, str | Path) and str(each)
+            if is_text and (_PATH_KEY.fullmatch(key) or (is_foreign_data and _is_named_file(str(each)))):
+                yield str(each)
+
+
+def _is_named_file(text: str) -> bool:
+    return any(map(str.isalnum, text)) and os.path.exists(text)  # noqa: PTH110 - any text, without an error
+
+
+def _files(text: str) -> Files:
+    """Return the regular files at a path or pattern. Pipes are excluded because they can be read only once."""
+    path = os.path.expanduser(text)  # noqa: PTH111 - likewise
+    if os.path.isdir(path):  # noqa: PTH112 - likewise
+        return {file.relative_to(path).as_posix(): file for file in _walk(Path(path))}
+    if os.path.isfile(path):  # noqa: PTH113 - likewise
+        return {"": Path(path)}
+    matches = [] if "\0" in path else map(Path, glob.glob(path))  # noqa: PTH207 - the pattern may be absolute
+    return {file.name: file for file in matches if file.is_file()}
+
+
+def _named(text: str, files: Sequence[Path]) -> Files:
+    return {"" if file == Path(text) else file.name: file for file in files}
+
+
+def _walk(top: Path) -> Iterator[Path]:
+    seen = set[Path]()
+    for folder, below, names in os.walk(top, followlinks=True):
+        place = Path(folder).resolve()
+        if place in seen or (seen and _RESULTS.intersection(names)):
+            below.clear()
+            continue
+        seen.add(place)
+        below[:] = sorted(name for name in below if is_visible(name) and name != "__pycache__")
+        yield from filter(Path.is_file, (Path(folder, name) for name in names if is_visible(name)))
+
+
+def _place(module: str) -> Path | None:
+    """Return the file of a top-level module, or the folder of a package."""
+    with suppress(ImportError, ValueError):
+        found = importlib.util.find_spec(module)
+        if found is not None and found.submodule_search_locations:
+            return Path(next(iter(found.submodule_search_locations)))
+        if found is not None and found.origin is not None:
+            return Path(found.origin)
+    return None
+
+
+def _sources(module: str) -> Files:
+    """Return the source files of a plugin and of the sibling modules that it imports."""
+    place = _place(module)
+    if place is None:
+        return {}
+    home, todo, found = place.parent, [place], dict[str, Path]()
+    while todo:
+        place = todo.pop()
+        for file in place.rglob("*.py") if place.is_dir() else [place]:
+            name = file.relative_to(home).as_posix()
+            if name not in found and file.is_file():
+                found[name] = file
+                todo += [] if home.name.endswith("-packages") else _imported_from(home, file)
+    return found
+
+
+def _imported_from(home: Path, file: Path) -> list[Path]:
+    def siblings(names: Iterable[str]) -> list[Path]:
+        tops = {name.partition(".")[0] for name in names} - {"psgdsim"}
+        return [place for top in tops for place in (home / f"{top}.py", home / top) if place.exists()]
+
+    try:
+        source = file.read_bytes()
+        words = re.findall(r"\w[\w.]*", b" ".join(_IMPORTED.findall(source)).decode(errors="replace"))
+        nodes = list(ast.walk(ast.parse(source))) if siblings(words) else []  # parsing a large package takes seconds
+    except (OSError, SyntaxError, ValueError):
+        return []
+    names = [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
+    return siblings(names + [n.module for n in nodes if isinstance(n, ast.ImportFrom) and n.module and not n.level])

@@ -1,0 +1,246 @@
+"""The partial results of an active run: `live/` in its run folder.
+
+Steps, evaluations and log lines are appended to separate files, and `status.json` holds the progress, so the process
+can be killed at any time. Writing takes at most 1 % of the run's time. If writing every step would take longer, only
+every second, fourth, ... step is written.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import socket
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from time import monotonic
+from typing import Any, Final
+
+from psgdsim.base.errors import CheckpointError
+from psgdsim.base.log import logger
+from psgdsim.base.types import Params
+from psgdsim.core import run_checkpoints
+from psgdsim.core.metrics.base import Best
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.trace import Findings
+from psgdsim.runs.results.append import GrowingFile, GrowingTable, Note
+from psgdsim.runs.results.best import BestModel
+from psgdsim.runs.results.pid import this_process
+from psgdsim.runs.results.summary import (
+    EVAL_COLUMNS,
+    STEP_COLUMNS,
+    WORKER_COLUMNS,
+    eval_rows,
+    final_metrics,
+    finite,
+    worker_rows,
+)
+
+SHARE: Final = 0.005
+"""The fraction of a run's time budgeted for writing: half of the 1 % limit, as a write may be slower than planned."""
+
+INTERVAL: Final = 1.0
+"""The minimum interval between two writes [s]."""
+
+FIRST_SECONDS: Final = 0.002
+"""The initial time budget for writing, which even the shortest run gets [s]."""
+
+ROW_SECONDS: Final = 5e-5
+"""The initial estimate of the time to write one step's row [s]."""
+
+
+class Live:
+    """Writes `live/` during a run, and forwards messages to the user.
+
+    Args:
+        folder: the run folder.
+        facts: the entries of `summary.json` that are known at the start.
+        stage: called with the name of each stage.
+        num_checkpoints: the number of checkpoints to keep.
+
+    Attributes:
+        on_status: called with the content of `status.json` whenever there are new results.
+        spared: steps whose checkpoints are never removed and do not count towards `num_checkpoints`.
+        best: the best model that has been saved.
+        lines: all log lines so far.
+        seconds: the time spent writing [s].
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        facts: Mapping[str, Any],
+        stage: Callable[[str], None] | None = None,
+        num_checkpoints: int = 1,
+    ) -> None:
+        self.on_status: Callable[[Mapping[str, Any]], None] = lambda _: None
+        self.spared: set[int] = set()
+        self.best = BestModel(folder)
+        self.lines: list[str] = []
+        self.seconds = 0.0
+        state = {
+            "machine": socket.gethostname(),
+            "process": this_process(),
+            "steps": 0,
+            "time_s": 0.0,
+            "bytes": {"total": 0},
+            "final": final_metrics([]),
+        }
+        self._folder, self._facts = folder / "live", {"status": "running", **facts, **state}
+        self._stage, self._num_checkpoints = stage, num_checkpoints
+        self._begin = monotonic()
+        self._next = self._begin + INTERVAL
+        self._row_seconds, self._num_rows = 100 * ROW_SECONDS, 100
+        self._num_evals, self._is_full = 0, False
+        self._folder.mkdir()
+        self._files: dict[str, GrowingFile] = {"log.txt": GrowingFile(self._folder / "log.txt")}
+        self._steps, self._evals = self._new_tables()
+        self._status = Note(self._folder / "status.json")
+        self._write_status()
+
+    def _new_tables(self) -> tuple[GrowingTable, GrowingTable]:
+        columns = {"steps.csv": STEP_COLUMNS, "evals.csv": EVAL_COLUMNS}
+        steps, evals = (GrowingTable(self._folder / name, names) for name, names in columns.items())
+        self._files |= {"steps.csv": steps, "evals.csv": evals}
+        return steps, evals
+
+    @property
+    def run_folder(self) -> Path:
+        """The run folder."""
+        return self._folder.parent
+
+    # --- during the run ---------------------------------------------------------------------------------------
+
+    @property
+    def _allowance(self) -> float:
+        """The remaining time budget for writing [s]."""
+        return FIRST_SECONDS + SHARE * (monotonic() - self._begin) - self.seconds
+
+    @contextmanager
+    def _counted(self) -> Iterator[None]:
+        """Count the duration of a block as time spent writing."""
+        begin = monotonic()
+        yield
+        self.seconds += monotonic() - begin
+
+    def add_line(self, line: str) -> None:
+        """Log a line; flush it immediately unless the time budget is used up."""
+        self.lines.append(line)
+        with self._counted():
+            file = self._files["log.txt"]
+            file.add(f"{line}\n")
+            if self._allowance > 0:
+                file.flush()
+
+    def enter(self, stage: str) -> None:
+        """Report the run's current stage."""
+        self._facts["stage"] = stage
+        self._write_status()
+        self._warn_if_full()
+        if self._stage is not None:
+            self._stage(stage)
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it is time to write something."""
+        return monotonic() >= self._next
+
+    def write(self, findings: Findings) -> None:
+        """Write the results that are new since the last call."""
+        evals, num_rows = findings.evals(), findings.num_rows()  # may compute, which does not count as writing
+        with self._counted():
+            self._write_evals(evals[self._num_evals :])
+            self._num_evals = len(evals)
+            self._write_steps(findings, num_rows)
+            for file in self._files.values():
+                file.flush()
+            self._facts |= findings.state()
+            if evals:
+                self._facts["final"] = final_metrics(evals)
+            self._write_status()
+        self._warn_if_full()
+        self.on_status(self._facts)
+        self._next = monotonic() + INTERVAL
+
+    def _write_evals(self, evals: Sequence[dict[str, Any]]) -> None:
+        self._evals.add_rows(eval_rows(evals))
+        if rows := list(worker_rows(evals)):
+            table = self._files.get("worker_evals.csv")
+            if not isinstance(table, GrowingTable):
+                table = self._files["worker_evals.csv"] = GrowingTable(
+                    self._folder / "worker_evals.csv", WORKER_COLUMNS
+                )
+            table.add_rows(rows)
+
+    def _write_steps(self, findings: Findings, num: int) -> None:
+        """Write the rows of as many steps as the time budget allows."""
+        affordable = self._allowance * self._num_rows / self._row_seconds
+        if affordable < 1:
+            return
+        begin, every = monotonic(), 1
+        while num > every * affordable:
+            every *= 2
+        rows = list(findings.rows(every))
+        self._steps.add_rows(rows)
+        self._num_rows += len(rows)
+        self._row_seconds += monotonic() - begin
+        if rows:
+            self._facts["rows_of_every"] = max(every, self._facts.get("rows_of_every", 1))
+
+    def save(self, state: RunState) -> None:
+        """Save a checkpoint; if that fails, warn and continue."""
+        try:
+            run_checkpoints.save(self._folder.parent, state, self._num_checkpoints, self.spared)
+            self.spared.discard(state.step)
+        except CheckpointError as error:
+            logger.info(f"{error}; the run continues")
+
+    def keep_best(self, best: Best, params: Params) -> None:
+        """Save a model if it is the best one so far."""
+        self.best.offer(best, params)
+
+    def begin_again(self) -> None:
+        """Discard all steps and evaluations because the run restarts from the beginning."""
+        self._num_evals = 0
+        self.best.discard()
+        for name in ("steps.csv", "evals.csv", "worker_evals.csv"):
+            self.release(name)
+        self._steps, self._evals = self._new_tables()
+
+    def _write_status(self) -> None:
+        status = finite({**self._facts, "wall_s": monotonic() - self._begin})
+        self._status.write(json.dumps(status, indent=2) + "\n")
+
+    def _warn_if_full(self) -> None:
+        if not self._is_full and any(file.has_rest for file in self._files.values()):
+            self._is_full = True
+            logger.info(f"{self._folder.parent}: no disk space for live results; the run continues")
+
+    # --- the end of the run -----------------------------------------------------------------------------------
+
+    def release(self, name: str) -> None:
+        """Remove a live file that is no longer needed."""
+        if name in self._files:
+            file = self._files.pop(name)
+            file.close()
+            file.path.unlink()
+
+    def end(self) -> None:
+        """Close the remaining files, and remove `live/` if the final results supersede all of it."""
+        for file in self._files.values():
+            file.flush()
+            file.close()
+        has_summary = (self._folder.parent / "summary.json").exists()
+        if not has_summary:
+            self._facts["status"] = "failed"
+            self._write_status()
+        self._status.close()
+        if has_summary and not self._files:
+            self._status.path.unlink()
+            self._folder.rmdir()
+
+    def discard(self) -> None:
+        """Remove `live/` because the run never started."""
+        self.end()
+        self.best.discard()
+        shutil.rmtree(self._folder)

@@ -1,0 +1,119 @@
+"""Tell whether the process that writes a run or a sweep is still alive, also from another machine.
+
+A visible lock gives an immediate answer. Shared file systems may have no locks or only per-machine locks, so the writer
+also touches its file every few seconds as a heartbeat.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from threading import Event, Thread
+from typing import IO, Any, Final
+
+from psgdsim.runs.results.pid import is_running
+
+BEAT: Final = 2.0
+"""The interval between heartbeats [s]."""
+
+SILENCE: Final = 60.0
+"""The heartbeat timeout [s]; generous because clocks differ between machines and file system clients cache."""
+
+
+class Heartbeat:
+    """A thread that touches a file until it is stopped."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self._stopped = path.absolute(), Event()
+        self._thread = Thread(target=self._beat, name="heartbeat", daemon=True)
+        self._thread.start()
+
+    def _beat(self) -> None:
+        while not self._stopped.wait(BEAT):
+            with suppress(OSError):
+                os.utime(self._path)
+
+    def stop(self) -> None:
+        """End the thread."""
+        self._stopped.set()
+        self._thread.join()
+
+
+def try_lock(file: int | IO[Any], *, is_shared: bool = False) -> bool | None:
+    """Lock an open file until it is closed; return False if another process holds it, None if locks are unsupported."""
+    try:
+        import fcntl
+
+        fcntl.flock(file, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    except (ImportError, OSError):
+        return None
+    return True
+
+
+def is_alive(path: Path) -> bool:
+    """Whether the process that a file names (`live/status.json`, or the lock of a sweep) still holds it."""
+    try:
+        with path.open("rb") as file:
+            is_free = try_lock(file, is_shared=True)
+    except OSError:
+        return False
+    return is_free is False or seems_alive(path, has_locks=bool(is_free))
+
+
+def seems_alive(path: Path, *, has_locks: bool) -> bool:
+    """Whether the process that a file names is alive although this machine sees no lock on the file."""
+    writer = _writer(path)
+    if writer is None:
+        return False
+    if writer.get("machine", socket.gethostname()) == socket.gethostname():
+        known = False if has_locks else is_running(writer)
+        if known is not None:
+            return known
+    return time.time() - _touched(path) < SILENCE
+
+
+def await_silence(path: Path, *, has_locks: bool | None = None) -> bool:
+    """Wait for a process's heartbeat or for the timeout; return whether the process is dead.
+
+    Args:
+        path: the file that identifies the process.
+        has_locks: whether the file system has locks, if the caller has tried to take this one.
+    """
+    if has_locks is None:
+        with suppress(OSError), path.open("rb") as file:
+            has_locks = try_lock(file, is_shared=True)
+        if has_locks is False:
+            return False
+    first, end = _touched(path), time.monotonic() + SILENCE
+    while seems_alive(path, has_locks=bool(has_locks)) and time.monotonic() < end:
+        if _touched(path) != first:
+            return False
+        time.sleep(BEAT / 10)
+    return True
+
+
+def _writer(path: Path) -> Mapping[str, Any] | None:
+    """Return the description of the process in a file, or None if it has none."""
+    try:
+        text = path.read_bytes()
+    except OSError:
+        return None
+    with suppress(ValueError, AttributeError):
+        found = json.loads(text)
+        return {**found, **(found.get("process") or {})} if found else {}
+    return {"machine": None} if text.startswith(b"{") else None  # it is being written
+
+
+def _touched(path: Path) -> float:
+    try:
+        with path.open("rb") as file:  # opening forces an NFS client to revalidate its cache
+            return os.fstat(file.fileno()).st_mtime
+    except OSError:
+        return 0.0

@@ -1,0 +1,145 @@
+"""A run's progress in samples and bytes, whether or not its ranks are in lock step."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.base.lazy import np
+from psgdsim.scenario.yaml.reader import parse
+
+if TYPE_CHECKING:
+    from psgdsim.core.trace import Outcome, RankReport
+    from psgdsim.runs.results.read import RunResult
+    from psgdsim.scenario.experiment import Experiment
+
+
+NO_METRICS: Final = frozenset({"rank", "step", "time", "bytes", "samples", "partner", "incarnation"})
+"""Columns of `steps.csv` whose mean over ranks is meaningless."""
+
+
+def step_metrics(run: RunResult) -> list[str]:
+    """Return the columns of `steps.csv` that can be averaged over ranks."""
+    return [name for name, column in run.steps.items() if column.dtype.kind in "iuf" and name not in NO_METRICS]
+
+
+def count_samples(experiment: Experiment, outcome: Outcome, steps: int, num_models: int) -> int:
+    """Return the training samples that the workers have computed gradients on by the time of the final model.
+
+    Redundant and dropped gradients do not count: if there are any, a step counts at most one global batch per model.
+    Only the last row of each rank is read, so the result is the same at every level of `trace`.
+    """
+    counted = round(sum(_until(report, outcome.time) for report in outcome.reports))
+    counted += sum(row.get("samples", 0) for row in outcome.lost_rows)
+    saved, strategy = experiment.resumed, experiment.strategy
+    if saved is not None and not outcome.way and not _has_counts(saved.ranks, experiment.world_size):
+        counted = round(counted * steps / max(1, steps - saved.step))  # extrapolate to the earlier steps
+    has_waste = any(
+        report.has_several_blocks or (report.rows and report.rows[-1].get("dropped")) for report in outcome.reports
+    )
+    if not strategy.has_epochs and (has_waste or strategy.as_they_come is not None):
+        return min(counted, steps * experiment.task.global_rows * num_models)
+    return counted
+
+
+def _until(report: RankReport, time: float) -> float:
+    """Return a rank's sample count at `time` [s], interpolated at its mean rate if it computed for longer."""
+    end = report.rows[-1]["time"] - report.rows[-1]["transfer_s"] if report.rows else 0.0
+    return report.samples * time / end if end > time else report.samples
+
+
+def _has_counts(ranks: Mapping[int, Any], world_size: int) -> bool:
+    """Whether the checkpoint of a real run has the samples of all workers."""
+    return all("samples" in ranks.get(rank, {}).get("log", {}) for rank in range(world_size))
+
+
+def samples_of(run: RunResult) -> float | None:
+    """Return a run's number of training samples, or None if an old run folder does not record it."""
+    summary = run.summary
+    if "samples" in summary:
+        return float(summary["samples"])
+    scenario = scenario_data(run.folder)
+    if "local_epochs" in scenario["strategy"]:
+        return None
+    rows = scenario.get("global_batch_size") or scenario["batch_size"] * scenario["world_size"]
+    if is_lock_step(run) or "num_servers" in summary:
+        return float(rows * summary["steps"] * len(summary.get("models", [None])))
+    return float(rows * sum(summary["staleness"]["histogram"].values()) / summary["world_size"])
+
+
+def scenario_data(folder: Path) -> Mapping[str, Any]:
+    """Return the `scenario.yaml` of a run as plain data, which needs neither its plugins nor its files."""
+    return _parsed((folder / "scenario.yaml").read_text(encoding="utf-8"))
+
+
+@lru_cache(maxsize=10_000)
+def _parsed(text: str) -> Mapping[str, Any]:
+    return dict(parse(text, "scenario.yaml").data)
+
+
+def is_lock_step(run: RunResult) -> bool:
+    """Whether all ranks of a run count the same steps."""
+    return bool(run.summary.get("is_lock_step", "histogram" not in run.summary.get("staleness", {})))
+
+
+def step_times(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
+    """Return the steps of the evaluated model and their completion times [s]; times never decrease."""
+    rows, evals = run.steps, run.evals
+    first = run.summary["world_size"] if "num_servers" in run.summary and not is_lock_step(run) else 0
+    leading = np.flatnonzero(rows["rank"] >= first)
+    leading = leading[np.argsort(rows["rank"][leading], kind="stable")]
+    steps, places = np.unique(np.concatenate([evals["step"], rows["step"][leading]]), return_index=True)
+    times = np.concatenate([evals["time"], rows["time"][leading]])[places].astype(float)
+    is_evaluated = places < len(evals["step"])
+    next_evaluation = np.minimum.accumulate(np.where(is_evaluated, times, np.inf)[::-1])[::-1]
+    return steps.astype(int), np.minimum(np.maximum.accumulate(times), np.where(is_evaluated, times, next_evaluation))
+
+
+def model_steps(run: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
+    """Map each row of `steps.csv` to the index of its model step, or to `len(steps)` if it has none.
+
+    Args:
+        run: the run.
+        steps: some steps of the model, ascending.
+        times: their completion times [s].
+    """
+    rows = run.steps
+    if not is_lock_step(run):
+        return np.searchsorted(times, rows["time"])
+    places = np.searchsorted(steps, rows["step"])
+    if "incarnation" in rows and "members" not in rows:  # a rank that was restarted counts from 1 again
+        return np.where(rows["incarnation"] > 1, np.searchsorted(times, rows["time"]), places)
+    return places
+
+
+def step_means(run: RunResult, name: str, places: np.ndarray, num_steps: int) -> np.ndarray:
+    """Return the mean of a column of `steps.csv` in each step of the model; NaN for steps without a value.
+
+    The mean is over the workers, or over the servers if only they record the value.
+
+    Args:
+        run: the run.
+        name: a column of numbers.
+        places: the result of `model_steps`.
+        num_steps: the number of steps that it was given.
+    """
+    values = run.steps[name].astype(float)
+    is_known = np.isfinite(values)
+    of_workers = is_known & (run.steps["rank"] < run.summary["world_size"])
+    counts = of_workers if of_workers.any() else is_known
+    sums, nums = (np.bincount(places[counts], each, num_steps + 1) for each in (values[counts], None))
+    with np.errstate(invalid="ignore"):  # 0 / 0 for steps without values
+        return sums[:-1] / nums[:-1]
+
+
+def sent_until(run: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
+    """Return the bytes that all ranks had sent by some steps of the model; arguments as in `model_steps`."""
+    rows = run.steps
+    order = np.lexsort([rows["time"], rows["rank"]])
+    ranks, nbytes = rows["rank"][order], rows["bytes"][order]
+    sent = np.diff(nbytes, prepend=0)
+    is_first = (np.diff(ranks, prepend=-1) > 0) | (sent < 0)  # a new process counts from 0
+    sent[is_first] = nbytes[is_first]
+    return np.cumsum(np.bincount(model_steps(run, steps, times)[order], sent, len(steps) + 1))[: len(steps)]

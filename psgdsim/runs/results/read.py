@@ -1,0 +1,185 @@
+"""Read run folders as tables, including those of active or killed runs."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.base import trees
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io import checkpoint
+from psgdsim.base.io.csv_files import read_table
+from psgdsim.base.lazy import np
+from psgdsim.runs.results import best
+from psgdsim.runs.results.frames import data_frame
+from psgdsim.runs.results.liveness import is_alive
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+TABLES: Final = ("steps", "evals", "worker_evals", "links", "link_series")
+
+
+class MissingFile(PsgdsimError, FileNotFoundError):
+    """A file is missing from a run folder."""
+
+
+class MissingKey(PsgdsimError, KeyError):
+    """A key is missing from the summary of an unfinished run."""
+
+    __str__ = Exception.__str__
+
+
+class _PartOfSummary(dict[str, Any]):
+    """The summary of an unfinished run; looking up a missing key raises an error that explains why."""
+
+    def __missing__(self, key: str) -> Any:
+        raise MissingKey(
+            f"{key}: not known of run {self.get('scenario')!r}, which is {self['status']}: it has not ended"
+        )
+
+
+@dataclass(frozen=True)
+class RunResult:
+    """The results of a run: all of them, or those so far if it is still running or was killed.
+
+    Tables are read from the run folder on first use. A table that does not exist raises a `PsgdsimError`.
+
+    Attributes:
+        folder: the run folder.
+        summary: the content of `summary.json`. Of a run whose `status` is `running` or `killed`, some keys are missing.
+        error: the error that ended the run, if `run` has just returned it.
+    """
+
+    folder: Path
+    summary: dict[str, Any]
+    error: Exception | None = None
+
+    def __repr__(self) -> str:
+        """Return a one-line description of the run."""
+        known = {name: self.summary.get(name) for name in ("status", "mode", "steps", "time_s")}
+        accuracy = (self.summary.get("final") or {}).get("test_accuracy")
+        facts = {"folder": str(self.folder), **known, "test_accuracy": accuracy}
+        parts = (
+            f"{name}={value:.6g}" if isinstance(value, float) else f"{name}={value!r}"
+            for name, value in facts.items()
+            if value is not None
+        )
+        return f"RunResult({', '.join(parts)})"
+
+    @cached_property
+    def steps(self) -> dict[str, np.ndarray]:
+        """The columns of `steps.csv`, one row per rank and step."""
+        return self._table("steps.csv")
+
+    @cached_property
+    def evals(self) -> dict[str, np.ndarray]:
+        """The columns of `evals.csv`, one row per evaluation and model."""
+        return self._table("evals.csv")
+
+    @cached_property
+    def worker_evals(self) -> dict[str, np.ndarray]:
+        """The columns of `worker_evals.csv`, one row per evaluation, model and worker; needs `evaluate.per_worker`."""
+        if "test_loss_mean" not in self.summary.get("metrics", ()):
+            raise MissingFile(f"{self.folder}: no values per worker; expected a run with evaluate.per_worker: true")
+        return self._table("worker_evals.csv")
+
+    @cached_property
+    def links(self) -> dict[str, np.ndarray]:
+        """The columns of `links.csv`, one row per link of the simulated network."""
+        return self._table("links.csv")
+
+    @cached_property
+    def link_series(self) -> dict[str, np.ndarray]:
+        """The columns of `link_series.csv`: what each link did over time, one row per span of time and link."""
+        return self._table("link_series.csv")
+
+    @cached_property
+    def params(self) -> dict[str, np.ndarray]:
+        """The final parameters by name; those of several models are called `model0/...`, `model1/...`."""
+        try:
+            with np.load(self.folder / "params.npz", allow_pickle=False) as archive:
+                return {name: trees.from_numpy(array) for name, array in archive.items()}
+        except FileNotFoundError:
+            raise self._missing("params.npz") from None
+
+    @cached_property
+    def best_params(self) -> dict[str, np.ndarray]:
+        """The parameters of the best evaluated model, by name; needs `evaluate.keep_best`."""
+        if not (self.folder / best.FILE).exists():
+            raise MissingFile(f"{self.folder / best.FILE}: no such file; expected a run with evaluate.keep_best")
+        return dict(checkpoint.read(self.folder / best.FILE).tree)
+
+    def to_pandas(self) -> dict[str, pd.DataFrame]:
+        """Return the available tables as data frames, by name: `steps`, `evals`, `links` and so on.
+
+        Columns have the same names as in the files, except `time_s`, `start_s`, `end_s` and `bytes`, which include
+        their unit.
+
+        Raises:
+            PsgdsimError: pandas is not installed.
+
+        Example:
+            >>> import psgdsim
+            >>> frames = psgdsim.load_run("runs/ring").to_pandas()  # doctest: +SKIP
+            >>> frames["steps"].groupby("step").loss.mean()  # doctest: +SKIP
+        """
+        frames = {}
+        for name in TABLES:
+            with suppress(MissingFile):
+                frames[name] = data_frame(getattr(self, name))
+        return frames
+
+    def _table(self, name: str) -> dict[str, np.ndarray]:
+        """Read the final table, or else the partial one in `live/`."""
+        for _ in range(2):  # the run may end meanwhile
+            if (self.folder / name).exists():
+                return read_table(self.folder / name)
+            try:
+                table = read_table(self.folder / "live" / name, is_growing=True)
+            except FileNotFoundError:
+                continue
+            order = np.lexsort([table[key] for key in ("worker", "model", "rank", "step") if key in table])
+            return {key: column[order] for key, column in table.items()}
+        raise self._missing(name)
+
+    def _missing(self, name: str) -> MissingFile:
+        status = self.summary.get("status", "ended")
+        why = {
+            "running": "the run is still running",
+            "killed": "the run was killed before its end",
+            "stopped": "the run was stopped",
+        }
+        return MissingFile(f"{self.folder / name}: no such file: {why.get(status, f'the run has {status}')}")
+
+
+def load_run(folder: str | os.PathLike[str]) -> RunResult:
+    """Open a run folder; the run may still be running (see `summary["status"]`).
+
+    Args:
+        folder: the run folder.
+
+    Raises:
+        PsgdsimError: the folder contains no run.
+    """
+    path, damage = Path(folder), ""
+    for name in ("summary.json", "live/status.json") * 3:  # the run may end meanwhile, or be writing its status
+        try:
+            summary = json.loads((path / name).read_text(encoding="utf-8"))
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except ValueError as error:
+            damage = f"{path / name}: not valid JSON: {error}"
+            continue
+        if summary.get("status") == "running" and not is_alive(path / name):
+            if name != "summary.json" and (path / "summary.json").exists():  # it has just ended
+                continue
+            summary["status"] = "killed"
+        return RunResult(path, summary if name == "summary.json" else _PartOfSummary(summary))
+    hint = "; name one of its runs; psgdsim.sweeps.load_sweep opens a sweep" if (path / "sweep.csv").exists() else ""
+    raise PsgdsimError(damage or f"{path}: no run here: expected a folder with summary.json{hint}")

@@ -1,0 +1,218 @@
+"""The summary of a run: the content of `summary.json`."""
+
+from __future__ import annotations
+
+import math
+import platform
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import asdict
+from importlib import metadata
+from typing import Any, Final, Literal
+
+from psgdsim._version import __version__
+from psgdsim.base import trees
+from psgdsim.base.errors import Interrupted
+from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
+from psgdsim.core.trace import ACTIVITIES, Outcome
+from psgdsim.data.report import describe
+from psgdsim.runs.results.progress import count_samples
+from psgdsim.scenario.experiment import Experiment
+
+Status = Literal["running", "completed", "stopped", "failed", "killed"]
+"""A run's status: running, or ended by the scenario, by the user, by an error, or killed before it could report."""
+
+STEP_COLUMNS: Final = ("rank", "step", "time", "loss", "bytes", "staleness", *(f"{name}_s" for name in ACTIVITIES))
+EVAL_COLUMNS: Final = ("time", "step", "model", "train_loss", "test_loss", "test_accuracy")
+WORKER_COLUMNS: Final = ("time", "step", "model", "worker", "samples")
+FINAL: Final = ("train_loss", "test_loss", "test_accuracy")
+
+ENGINES: Final = {
+    "rank by rank": "event-driven",
+    "as one": "vectorized",
+    "as they come": "arrivals first",
+    "without values": "time only",
+}
+"""The name of the simulation engine for each `Outcome.way`."""
+
+MAX_LOSS: Final = 700.0
+"""The cap on the loss when computing perplexity, which would otherwise overflow."""
+
+MAX_LINKS: Final = 20
+"""The number of links, the busiest first, that the summary lists."""
+
+
+def facts(experiment: Experiment, mode: str) -> dict[str, Any]:
+    """Return the summary entries that are known before a run starts.
+
+    Args:
+        experiment: the experiment.
+        mode: `sim` or `real`.
+    """
+    scenario, num_servers = experiment.scenario, experiment.strategy.num_servers
+    goals = experiment.task.measures.goals
+    return {
+        "mode": mode,
+        "scenario": scenario.name,
+        "seed": scenario.seed,
+        "world_size": scenario.world_size,
+        **({"num_servers": num_servers} if num_servers else {}),
+        **({"metrics": goals} if goals else {}),
+        **({"timed_as": asdict(experiment.large), "metrics_of": "the small model"} if experiment.large else {}),
+    }
+
+
+def summarize(
+    experiment: Experiment, mode: str, outcome: Outcome, wall: float, compiling: float | None = None
+) -> dict[str, Any]:
+    """Return the content of `summary.json`.
+
+    Args:
+        experiment: the experiment.
+        mode: `sim` or `real`.
+        outcome: the driver's result.
+        wall: the wall time from the validated scenario to the results [s].
+        compiling: the part of `wall` spent compiling [s], or None if unknown.
+    """
+    scenario = experiment.scenario
+    rows = outcome.rows
+    steps = experiment.num_steps(rows)
+    finals = _finals(outcome.evals)
+    staleness: Counter[int | float] = Counter()
+    for report in outcome.reports:
+        staleness.update(report.staleness if report.rank < scenario.world_size else {})
+    summary: dict[str, Any] = {
+        "status": _status(outcome.error),
+        **facts(experiment, mode),
+        **({"way": outcome.way, "engine": ENGINES[outcome.way]} if outcome.way else {}),
+        "data": describe(experiment.task.dataset),
+        "steps": steps,
+        "samples": count_samples(experiment, outcome, steps, max(1, len(finals), len(outcome.models))),
+        **({"ended_by": _ended_by(experiment, outcome, steps)} if outcome.error is None else {}),
+        "time_s": outcome.time,
+        "wall_s": wall,
+        "compile_s": compiling,
+        "bytes": _bytes(outcome),
+        "links": _links(outcome),
+        "final": final_metrics(outcome.evals),
+        "params_sha256": trees.digest(outcome.models) if outcome.models else None,
+        "seconds": _seconds(outcome),
+        "staleness": experiment.strategy.staleness(staleness),
+        **({} if outcome.membership is None else {"membership": outcome.membership.summary()}),
+        "versions": versions(),
+    }
+    if experiment.task.model.is_language and (loss := summary["final"]["test_loss"]) is not None:
+        summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
+    if experiment.task.model.stateful_apply is not None:
+        summary["model_state"] = experiment.task.model.state
+    summary |= _parameters(experiment)
+    if num_replaced := sum(report.num_replaced for report in outcome.reports):
+        summary["skipped_updates"] = num_replaced
+    if outcome.machines:
+        summary["machines"] = outcome.machines
+    if outcome.devices:
+        summary["devices"] = outcome.devices
+    if outcome.remarks:
+        summary["remarks"] = outcome.remarks
+    if len(finals) > 1:
+        summary["models"] = [{"model": row["model"], **values_of(row)} for row in finals]
+    if outcome.error is not None:
+        summary["error"] = {"type": type(outcome.error).__name__, "message": str(outcome.error)}
+    summary |= experiment.strategy.summarize(scenario.world_size, rows)
+    plain: dict[str, Any] = finite(summary)
+    return plain
+
+
+def _parameters(experiment: Experiment) -> dict[str, Any]:
+    model = experiment.task.model.prepared
+    return {} if model is None else {"parameters": {"trained": model.num_trained, "frozen": model.num_frozen}}
+
+
+def _status(error: Exception | None) -> Status:
+    if error is None:
+        return "completed"
+    return "stopped" if isinstance(error, Interrupted) else "failed"
+
+
+def _ended_by(experiment: Experiment, outcome: Outcome, steps: int) -> str:
+    """Return the scenario key of the stop rule that ended a completed run."""
+    schedule = experiment.task.schedule
+    if schedule.is_target_met(outcome.evals):
+        return "target_accuracy" if schedule.target is None else "target"
+    if steps < schedule.last_step:
+        return "max_time"
+    return "max_steps" if schedule.last_step == experiment.scenario.max_steps else "epochs"
+
+
+def _finals(evals: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the rows of the last evaluation."""
+    return [row for row in evals if row["step"] == evals[-1]["step"]]
+
+
+def final_metrics(evals: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Return the metrics of the last evaluation, for the best model if there are several."""
+    return values_of(max(_finals(evals), key=_merit, default=dict.fromkeys(FINAL)))
+
+
+def eval_rows(evals: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the rows of `evals.csv`."""
+    return [{name: value for name, value in row.items() if name not in (WORKERS, PROBLEM)} for row in evals]
+
+
+def worker_rows(evals: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    """Yield the rows of `worker_evals.csv`."""
+    for row in evals:
+        start, table = {name: row[name] for name in ("time", "step", "model")}, row.get(WORKERS, {})
+        for worker, values in enumerate(zip(*table.values(), strict=True)):
+            yield {**start, "worker": worker, **dict(zip(table, values, strict=True))}
+
+
+def _merit(row: dict[str, Any]) -> tuple[float, float]:
+    """Rank a model by its test accuracy, then by its training loss; one that diverged comes last."""
+    accuracy, loss = row["test_accuracy"], row["train_loss"]
+    return -1.0 if accuracy is None else accuracy, -loss if math.isfinite(loss) else -math.inf
+
+
+def finite(value: Any) -> Any:
+    """Replace NaN and infinities in plain data with None, because JSON cannot represent them."""
+    if isinstance(value, dict):
+        return {key: finite(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [finite(item) for item in value]
+    return None if isinstance(value, float) and not math.isfinite(value) else value
+
+
+def _bytes(outcome: Outcome) -> dict[str, Any]:
+    told, lost = {report.rank: report.sent_nbytes for report in outcome.reports}, outcome.lost_nbytes
+    sent = [told.get(rank, 0) + lost.get(rank, 0) for rank in sorted(told | lost)]
+    return {
+        "sent": sent,
+        "total": sum(sent),
+        "payload_total": sum(report.payload_nbytes for report in outcome.reports),
+        "control_total": sum(report.control_nbytes for report in outcome.reports),
+        "relay_total": sum(report.relay_nbytes for report in outcome.reports),
+    }
+
+
+def _links(outcome: Outcome) -> dict[str, Any]:
+    """Return the busiest links; ties in utilisation are broken by bytes carried."""
+    busiest = sorted(outcome.links, key=lambda link: (-link.utilisation, -link.nbytes))[:MAX_LINKS]
+    return {link.name: {"nbytes": link.nbytes, "utilisation": link.utilisation} for link in busiest if link.nbytes}
+
+
+def _seconds(outcome: Outcome) -> dict[str, float]:
+    """Return the mean over ranks of the seconds spent on each activity; they add up to a rank's time."""
+    num = max(1, len(outcome.reports))
+    return {name: math.fsum(report.seconds[name] for report in outcome.reports) / num for name in ACTIVITIES}
+
+
+def versions() -> dict[str, str]:
+    """Return the versions that a result may depend on."""
+    names = ("jax", "jaxlib", "numpy", "optax", "simpy")
+    installed = {name: metadata.version(name) for name in names}
+    return {
+        "psgdsim": __version__,
+        "python": platform.python_version(),
+        **installed,
+        "platform": platform.platform(),
+    }

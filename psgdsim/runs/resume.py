@@ -1,0 +1,314 @@
+"""Resume runs from their checkpoints."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import os
+import socket
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim import scenario
+from psgdsim.base.errors import CheckpointError, PeerLost, PsgdsimError, RankFailed, ScenarioError
+from psgdsim.base.io.atomic import occupy_standard_streams
+from psgdsim.base.log import logger, messages_to
+from psgdsim.core import run_checkpoints
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.trace import Progress
+from psgdsim.runs import fork_guard
+from psgdsim.runs.execute import execute
+from psgdsim.runs.folder import Start
+from psgdsim.runs.preflight import read_hosts
+from psgdsim.runs.results import RunResult, backup, liveness, load_run, write_text
+from psgdsim.runs.results.identity import AS_WRITTEN, Identity, identify, read_identity, settings_of
+from psgdsim.runs.results.inputs import input_files
+from psgdsim.runs.results.progress import step_times
+from psgdsim.runs.run import checked
+from psgdsim.scenario import PartSpec, Scenario
+from psgdsim.scenario.sweep import as_yaml
+from psgdsim.scenario.yaml.reader import parse
+from psgdsim.scenario.yaml.writer import write
+
+CHANGEABLE: Final = frozenset({"epochs", "max_steps", "max_time", "target", "target_accuracy", "checkpoint", "real"})
+"""The scenario keys that may change on resume: the stop rules, checkpointing and the settings of real mode."""
+
+LOSSES: Final = Path(run_checkpoints.FOLDER, "resumed.json")
+"""The file in which a real run records the work lost to each interruption; a simulation loses nothing."""
+
+
+def resume(
+    folder: str | os.PathLike[str],
+    *,
+    overrides: str | Sequence[str] = (),
+    hosts: str | os.PathLike[str] | None = None,
+    progress: Progress | None = None,
+    announce: Callable[[str], None] | None = None,
+    stage: Callable[[str], None] | None = None,
+    check: bool = True,
+) -> RunResult:
+    """Resume a run from its last checkpoint, in the same folder; the scenario's `checkpoint` sets when it is saved.
+
+    A run whose ranks are in lock step gives the same result as an uninterrupted run, bit for bit.
+
+    Args:
+        folder: the folder of a run that was killed, was stopped or failed, or of a completed run to extend.
+        overrides: changes to the stop rules, such as `"epochs=20"`: one or a list.
+        hosts: as in `psgdsim.run`.
+        progress: likewise.
+        announce: likewise.
+        stage: likewise.
+        check: likewise.
+
+    Returns:
+        The run, read from its folder. An attempt that fails does not replace completed results: it is kept in
+        `failed_resume/` in the run folder.
+
+    Raises:
+        PsgdsimError: there is no checkpoint, the run is still running, its scenario or data has changed, or it failed
+            again.
+    """
+    with messages_to(announce):
+        result = _resume(Path(folder), [overrides] if isinstance(overrides, str) else overrides, hosts, progress, stage)
+    return checked(result, check=check)
+
+
+def _resume(
+    path: Path,
+    overrides: Sequence[str],
+    hosts: str | os.PathLike[str] | None,
+    progress: Progress | None,
+    stage: Callable[[str], None] | None,
+) -> RunResult:
+    backup.recover(path)
+    before = load_run(path)
+    if before.summary["status"] == "running":
+        before = _await_end(before)
+    state, reached, damaged = _last_state(before)
+    resolved, start = _continuation(before, state, overrides)
+    mode = before.summary["mode"]
+    machines = read_hosts(hosts, mode, resolved)
+    if fork_guard.is_needed():
+        raise PsgdsimError("resume: jax has computed in the process that this one is a fork of; start a new process")
+    occupy_standard_streams()
+    logger.info(f"{path}: resumes after step {state.step}")
+    start = start._replace(spared=damaged | ({state.step} if before.summary["status"] == "completed" else set()))
+    earlier = _earlier_losses(path)
+    losses = [*earlier, _loss(before, state, reached, resolved)] if mode == "real" else []
+    backup.set_aside(path)
+    _note_losses(path, losses)  # write now, because this process may be killed too
+    try:
+        result = execute(resolved, mode, path, start, machines, progress, stage)
+    except BaseException:
+        backup.settle(path)
+        _note_losses(path, earlier)
+        raise
+    if losses:
+        result.summary["resumed"] = losses
+        with contextlib.suppress(OSError):  # on a full disk, the summary stays as it is
+            write_text(path / "summary.json", json.dumps(result.summary, indent=2, default=str) + "\n")
+    result = replace(result, folder=backup.settle(path))
+    if result.error is None and resolved.checkpoint is not None:
+        still = [step for step in damaged if not run_checkpoints.is_whole(path, step)]
+        run_checkpoints.prune(path, result.summary["steps"], resolved.checkpoint.keep, still)
+    elif result.error is not None and result.folder != path:
+        result.error.add_note(f"{path} keeps its earlier results; the same command continues from its last checkpoint")
+    return result
+
+
+def _await_end(run: RunResult) -> RunResult:
+    """Wait for the heartbeat of a run that appears active: raise if one arrives, else return the run as killed."""
+    machine = run.summary.get("machine")
+    if machine not in (None, socket.gethostname()):
+        logger.info(f"{run.folder}: waiting up to {liveness.SILENCE:g} s for a heartbeat from {machine}")
+    if not liveness.await_silence(run.folder / "live" / "status.json"):
+        raise PsgdsimError(f"{run.folder}: the run is still running")
+    run = load_run(run.folder)
+    if run.summary["status"] == "running":  # the writer's clock is ahead
+        run.summary["status"] = "killed"
+    return run
+
+
+def restart(
+    result: RunResult,
+    num: int,
+    *,
+    hosts: str | os.PathLike[str] | None = None,
+    progress: Progress | None = None,
+    announce: Callable[[str], None] | None = None,
+    stage: Callable[[str], None] | None = None,
+) -> RunResult:
+    """Resume a run that lost a rank from its last checkpoint, at most `num` times.
+
+    Args:
+        result: the run's result; returned unchanged unless the run lost a rank.
+        num: the maximum number of restarts.
+        hosts: as in `psgdsim.run`.
+        progress: likewise.
+        announce: likewise.
+        stage: likewise.
+    """
+    folder = result.folder
+    for left in range(num, 0, -1):
+        if not isinstance(result.error, PeerLost | RankFailed) or not run_checkpoints.saved_steps(folder):
+            break
+        with messages_to(announce):
+            logger.info(f"{result.error}\nthe run resumes from its last checkpoint; restarts left: {left - 1}")
+            result = _resume(folder, (), hosts, progress, stage)
+    return result
+
+
+def _last_state(run: RunResult) -> tuple[RunState, int, frozenset[int]]:
+    """Return the state to resume from, the last step known to have finished, and the steps of damaged checkpoints."""
+    state, reached = _last_checkpoint(run.folder), 0
+    damaged = frozenset(step for step in run_checkpoints.saved_steps(run.folder) if state is None or step > state.step)
+    if run.summary["mode"] == "real":
+        from psgdsim.real import last_steps
+
+        state, reached = last_steps.gather(run.folder, state)
+    if state is None:
+        advice = "a scenario with `checkpoint: {every: 100 steps}` saves its runs"
+        raise PsgdsimError(f"{run.folder}: no checkpoint to resume from; {advice}")
+    return state, max(state.step, reached, run.summary["steps"]), damaged - {state.step}
+
+
+def _last_checkpoint(folder: Path) -> RunState | None:
+    """Return the latest intact checkpoint."""
+    for step in reversed(run_checkpoints.saved_steps(folder)):
+        try:
+            return run_checkpoints.load(folder, step)
+        except CheckpointError as error:
+            logger.info(f"{error}; the one before is used")
+    return None
+
+
+def _loss(run: RunResult, state: RunState, reached: int, resolved: Scenario) -> dict[str, Any]:
+    """Describe the steps and ranks that a real run loses by resuming from `state`."""
+    return {
+        "was": run.summary["status"],
+        "after_step": state.step,
+        "lost_steps": reached - state.step,
+        "lost_ranks": [rank for rank in range(resolved.num_ranks) if rank not in state.ranks],
+    }
+
+
+def _earlier_losses(folder: Path) -> list[Any]:
+    try:
+        return list(json.loads((folder / LOSSES).read_bytes()))
+    except (OSError, TypeError, ValueError):
+        return []
+
+
+def _note_losses(folder: Path, losses: list[Any]) -> None:
+    with contextlib.suppress(OSError):
+        if losses:
+            write_text(folder / LOSSES, json.dumps(losses))
+        else:
+            (folder / LOSSES).unlink()
+
+
+def _continuation(run: RunResult, state: RunState, overrides: Sequence[str]) -> tuple[Scenario, Start]:
+    """Return the scenario with its new stop rules, and the starting point.
+
+    Raises:
+        ScenarioError: the run would not be the one that was saved.
+    """
+    began = read_identity(run.folder)
+    if began is not None:
+        began.import_plugins()
+    before, now = (scenario.read(run.folder / "scenario.yaml", changes) for changes in ((), overrides))
+    for key in type(now).model_fields:
+        if key not in CHANGEABLE and getattr(now, key) != getattr(before, key):
+            raise ScenarioError(
+                f"{key}: a resumed run keeps its settings; expected a change of {', '.join(sorted(CHANGEABLE))} at most"
+            )
+    if run.summary["status"] == "completed" or now.max_time != before.max_time:
+        _refuse_if_late(run, state, now)
+    identity = identify(now, run.summary["mode"])
+    remarks = [*_schedule_remarks(before, now)]
+    if began is None:
+        remarks += _newer_inputs(run.folder, now)
+    else:
+        _refuse_edits(run.folder, began, before)
+        remarks += _changed_plugins(run.folder, began, identity)
+        identity = _continued(began, identity)
+    return now, Start(_as_written(run.folder, began, now), state, identity, remarks=tuple(remarks))
+
+
+def _refuse_edits(folder: Path, began: Identity, stored: Scenario) -> None:
+    """Refuse a `scenario.yaml` that is not the one that the run began with."""
+    old, new = {**began.settings, **began.derived}, settings_of(stored)
+    for key in sorted({*old, *new} - CHANGEABLE):
+        if old.get(key) != new.get(key):
+            was, got = (as_yaml(each[key]) if key in each else "its default" for each in (old, new))
+            raise ScenarioError(f"{folder / 'scenario.yaml'}: {key}: expected {was}, as the run began; got {got}")
+
+
+def _changed_plugins(folder: Path, began: Identity, now: Identity) -> Iterator[str]:
+    """Refuse data that has changed; warn of a changed plugin, which may be the fix that the run needs."""
+    for name, digest in now.inputs.items():
+        if began.inputs.get(name, digest).rpartition("+")[2] == digest:
+            continue
+        if not name.startswith("plugin "):
+            how = "has changed since the run began" if Path(name).exists() else f"is not found from {Path.cwd()}"
+            raise ScenarioError(f"{folder}: the input {name} {how}; a run continues only with the same data")
+        yield f"{name} has changed since the run began; the results mix both versions"
+
+
+def _continued(began: Identity, now: Identity) -> Identity:
+    """Return the identity of a resumed run, which equals that of an uninterrupted run unless a plugin has changed."""
+    kept = {key: value for key, value in began.settings.items() if key not in CHANGEABLE}
+    settings = kept | {key: value for key, value in now.settings.items() if key in CHANGEABLE}
+    inputs = dict(began.inputs)
+    for name, digest in now.inputs.items():
+        if not inputs.setdefault(name, digest).endswith(digest):
+            inputs[name] += f"+{digest}"
+    return replace(began, settings=dict(sorted(settings.items())), inputs=inputs, plugin_folders=now.plugin_folders)
+
+
+def _newer_inputs(folder: Path, resolved: Scenario) -> Iterator[str]:
+    """Warn of inputs that may have changed, in a run without a fingerprint."""
+    began = (folder / "scenario.yaml").stat().st_mtime
+    for name, files in input_files(resolved).items():
+        if any(file.stat().st_mtime > began for file in files.values()):
+            yield f"the input {name} is newer than the run; if its data has changed, the results mix both versions"
+
+
+def _refuse_if_late(run: RunResult, state: RunState, resolved: Scenario) -> None:
+    if resolved.max_time is None:
+        return
+    time = run.summary["time_s"] if run.summary["steps"] <= state.step else 0.0
+    with contextlib.suppress(PsgdsimError):  # a run that was killed early has no tables
+        steps, times = step_times(run)
+        time = max(time, times[steps <= state.step].max(initial=0.0))
+    if time >= resolved.max_time:
+        raise ScenarioError(
+            f"{run.folder}: max_time counts from the start of the run: expected more than the {time:g} s that it has "
+            f"had by step {state.step}; got {resolved.max_time:g} s"
+        )
+
+
+def _schedule_remarks(before: Scenario, now: Scenario) -> Iterator[str]:
+    """Warn when extending a run whose learning rate schedule has a fixed length."""
+    schedule = now.optimizer.parameters.get("schedule")
+    total = schedule.parameters.get("total_steps") if isinstance(schedule, PartSpec) else None
+    is_extended = any(getattr(now, key) != getattr(before, key) for key in CHANGEABLE - {"checkpoint", "real"})
+    if isinstance(schedule, PartSpec) and total and is_extended and (now.max_steps or math.inf) > total:
+        factor = schedule.parameters.get("final_factor")
+        rate = "is 0, so they do not train" if factor == 0 else "stays at its last value"
+        yield f"optimizer.schedule ends after step {total} (total_steps); in later steps the learning rate {rate}"
+
+
+def _as_written(folder: Path, began: Identity | None, now: Scenario) -> str:
+    """Return the scenario as the user wrote it, with its new stop rules."""
+    file = folder / AS_WRITTEN
+    new = settings_of(now)
+    if began is None or not file.exists():
+        return write({"name": now.name, **new})
+    text = file.read_text(encoding="utf-8")
+    changed = {key: new.get(key) for key in sorted(CHANGEABLE) if new.get(key) != began.settings.get(key)}
+    data = {key: value for key, value in (parse(text, str(file)).data | changed).items() if value is not None}
+    return write(data) if changed else text

@@ -1,0 +1,133 @@
+"""Give a run the values of a finished one that differs only in its clock, and simulate only the time."""
+
+from __future__ import annotations
+
+import csv
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io import checkpoint
+from psgdsim.base.lazy import jax
+from psgdsim.core.metrics.base import WORKERS, Best
+from psgdsim.core.trace import Journal, Outcome
+from psgdsim.runs.results import WORKER_COLUMNS, RunResult, best, load_run, named_params
+from psgdsim.runs.results.identity import settings_of
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.calibration import Clock
+from psgdsim.scenario.experiment import Experiment, with_clock
+
+if TYPE_CHECKING:
+    from psgdsim.sim.values.shapes import Shapes
+
+TIME_KEYS: Final = frozenset({"topology", "hosts", "network", "changes", "compute", "codec_rate", "server_rate"})
+"""The keys of a scenario that affect only the clock, unless the clock affects the values."""
+
+_WORDS: Final = {"": None, "True": True, "False": False}
+
+
+class _Retimed(NamedTuple):
+    """A run that has taken its values from `source`, with its data, its kernels and their traces."""
+
+    source: Path
+    experiment: Experiment
+    shapes: Shapes
+
+
+_latest: Final[list[_Retimed]] = []
+"""The previous run of this process, if it was retimed; loading and tracing take longer than simulating a clock."""
+
+
+def untimed_settings(scenario: Scenario) -> dict[str, Any]:
+    """Return the keys of a scenario that are neither at their defaults nor `TIME_KEYS`."""
+    return {name: value for name, value in settings_of(scenario).items() if name not in TIME_KEYS}
+
+
+def reuse_task(scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:
+    """Return an experiment with the task of the previous run, if that had the same values; otherwise free that task."""
+    for latest in _latest:
+        if latest.source == source and untimed_settings(latest.experiment.scenario) == untimed_settings(scenario):
+            return with_clock(latest.experiment, scenario, clock)
+    _latest.clear()
+    return None
+
+
+def is_time_free(scenario: Scenario) -> bool:
+    """Whether a scenario's values are the same whatever its `TIME_KEYS` are."""
+    return not (scenario.strategy.build().depends_on_time or scenario.faults or scenario.max_time is not None)
+
+
+def retime(experiment: Experiment, source: Path, journal: Journal) -> Outcome | None:
+    """Return the outcome of a simulation with the values in a run folder; None if the clock needs the values.
+
+    That is so where message sizes depend on the values, or the source has replaced non-finite updates.
+    """
+    from psgdsim.sim.run import FEW_RANKS
+    from psgdsim.sim.simulation import Simulation
+    from psgdsim.sim.values.shapes import Shapes
+
+    shapes = next((each.shapes for each in _latest if each.experiment.task is experiment.task), Shapes())
+    _latest.clear()  # after a failure the task trains, and may then have a state
+    try:
+        run = load_run(source)
+        evals = _evals(run)
+        is_vectorized = run.summary["way"] != "rank by rank" and experiment.num_ranks > FEW_RANKS
+        if is_vectorized or "skipped_updates" in run.summary:  # with many ranks, that engine beats the clock alone
+            return None
+        times = {0: 0.0}
+
+        def verdict(step: int, time: float) -> float | None:
+            times[step] = time
+            return experiment.task.schedule.score(evals.get(step, ()))
+
+        outcome = Simulation(experiment, values=shapes, verdict=verdict).run()
+        if outcome.error is not None or times.keys() != {0, *evals}:
+            return None
+        outcome.evals = [row | {"time": times[step]} for step, rows in evals.items() for row in rows]
+        _fill(outcome, experiment, run, journal)
+    except (PsgdsimError, OSError, LookupError, ValueError):  # the source is damaged
+        return None
+    _latest.append(_Retimed(source, experiment, shapes))
+    return outcome
+
+
+def _fill(outcome: Outcome, experiment: Experiment, run: RunResult, journal: Journal) -> None:
+    """Put a run's recorded values and parameters in the place of an outcome's blank ones."""
+    recorded = {(row["rank"], row["step"]): row for row in _rows(run.folder / "steps.csv")}
+    for row in outcome.rows:
+        row |= {name: recorded[row["rank"], row["step"]][name] for name, value in row.items() if value is None}
+    shapes = [experiment.task.backward.shapes] * len({row["model"] for row in outcome.evals})
+    outcome.models = jax.tree.unflatten(
+        jax.tree.structure(shapes), [run.params[name] for name, _ in named_params(shapes)]
+    )
+    outcome.way, outcome.devices = run.summary["way"], run.summary["devices"]
+    outcome.values_from = run.folder.name
+    if "best" in run.summary:
+        journal.keep_best(Best(**run.summary["best"]), checkpoint.read(run.folder / best.FILE).tree)
+
+
+def _evals(run: RunResult) -> dict[int, list[dict[str, Any]]]:
+    """Return the rows of a run's evaluations by step, as in `Outcome.evals`."""
+    evals: dict[int, list[dict[str, Any]]] = {}
+    for row in _rows(run.folder / "evals.csv"):
+        evals.setdefault(row["step"], []).append(row)
+    for row in _rows(file) if (file := run.folder / "worker_evals.csv").exists() else ():
+        table = evals[row["step"]][row["model"]].setdefault(WORKERS, {})
+        for name, value in row.items():
+            if name not in WORKER_COLUMNS[:-1]:
+                table.setdefault(name, []).append(value)
+    return evals
+
+
+def _rows(path: Path) -> Iterator[dict[str, Any]]:
+    """Yield the rows of a table with the types that they were written from, which its columns would lose."""
+    with path.open(newline="", encoding="utf-8") as file:
+        for row in csv.DictReader(file):
+            yield {name: _value(cell) for name, cell in row.items()}
+
+
+def _value(cell: str) -> Any:
+    if cell in _WORDS:
+        return _WORDS[cell]
+    return int(cell) if cell.lstrip("-").isdecimal() else float(cell)

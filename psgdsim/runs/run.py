@@ -1,0 +1,95 @@
+"""The entry point for both modes: run a scenario and write a run folder."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from psgdsim import scenario
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.atomic import occupy_standard_streams
+from psgdsim.base.log import messages_to
+from psgdsim.core.trace import Progress
+from psgdsim.runs import fork_guard, preflight
+from psgdsim.runs.execute import execute
+from psgdsim.runs.folder import Start
+from psgdsim.runs.preflight import Mode
+from psgdsim.runs.results import RunResult
+from psgdsim.runs.tracking.beside import tracked
+from psgdsim.runs.tracking.trackers import check as check_trackers
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.hosts import Hosts
+
+
+def run(
+    source: Scenario | Mapping[str, Any] | str | os.PathLike[str],
+    *,
+    mode: Mode = "sim",
+    out: str | os.PathLike[str] | None = None,
+    overrides: str | Sequence[str] = (),
+    seed: int | None = None,
+    progress: Progress | None = None,
+    announce: Callable[[str], None] | None = None,
+    stage: Callable[[str], None] | None = None,
+    track: str | Sequence[str] = (),
+    hosts: str | os.PathLike[str] | Hosts | None = None,
+    check: bool = True,
+) -> RunResult:
+    """Run a scenario and write its run folder.
+
+    Args:
+        source: a scenario, the path of a scenario file, or a mapping with a file's content.
+        mode: `sim`, simulated; `real`, as processes connected by TCP.
+        out: the run folder, new or empty; by default `runs/NAME-MODE-TIMESTAMP`.
+        overrides: changes of settings, such as `"strategy.redundancy=3"`: one or a list.
+        seed: replaces the scenario's seed.
+        progress: called after every step of the first leader rank.
+        announce: called with messages for the user, such as the address that workers should connect to, or the run
+            folder if `out` is not given.
+        stage: called with the name of each stage, such as `compiling`.
+        track: experiment trackers to feed during the run: `tensorboard`, `mlflow`, `wandb`, or several of them.
+        hosts: a file with the machines on which the ranks of real mode are started by ssh; by default this one.
+        check: whether to raise an error if the run fails; the run folder is written either way.
+
+    Returns:
+        The run, read from its folder.
+
+    Raises:
+        ScenarioError: the scenario is not valid, or has changes or faults in real mode; nothing was started or written.
+        PsgdsimError: the run failed.
+
+    Example:
+        >>> import psgdsim, tempfile
+        >>> tiny = {"name": "tiny", "world_size": 2, "batch_size": 1, "max_steps": 3,
+        ...         "model": {"kind": "quadratic", "dim": 2}, "data": {"kind": "none"},
+        ...         "optimizer": {"kind": "sgd", "learning_rate": 0.1}, "strategy": {"kind": "all_reduce"},
+        ...         "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"}}
+        >>> with tempfile.TemporaryDirectory() as folder:
+        ...     psgdsim.run(tiny, out=folder + "/run").summary["steps"]
+        3
+    """
+    if mode not in ("sim", "real"):
+        raise PsgdsimError(f"mode: expected 'sim' or 'real'; got {mode!r}")
+    given = [overrides] if isinstance(overrides, str) else overrides
+    changes = [*given, *([] if seed is None else [f"seed={seed}"])]
+    resolved, written = scenario.read_as_written(source, changes)
+    folder, machines = preflight.check(resolved, mode, out, hosts)
+    trackers = check_trackers(track)
+    occupy_standard_streams()
+    with messages_to(announce), tracked(folder, trackers):
+        if mode == "sim" and fork_guard.is_needed():
+            result = fork_guard.simulate(resolved, written, folder, progress, stage)
+        else:
+            result = execute(
+                resolved, mode, folder, Start(written), machines, progress, stage, is_named=out is not None
+            )
+    return checked(result, check=check)
+
+
+def checked(result: RunResult, *, check: bool) -> RunResult:
+    """Return a result, or raise its error if it failed and `check` is set."""
+    if check and result.error is not None:
+        result.error.add_note(f"partial results are in {result.folder}")
+        raise result.error
+    return result

@@ -1,0 +1,9 @@
+"""Many runs of one scenario: every combination of some settings, in one folder with one table.
+
+sweep.csv       a row for each run: its settings and its results
+SETTING,.../    its run folder
+"""
+
+from psgdsim.runs.sweeps.run import SweepResult as SweepResult
+from psgdsim.runs.sweeps.run import load_sweep as load_sweep
+from psgdsim.runs.sweeps.run import sweep as sweep

@@ -1,0 +1,86 @@
+"""Executors, which determine where the workers of a sweep run."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import IO, Final, NamedTuple
+
+from psgdsim import scenario
+from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.real.launchers import devices
+from psgdsim.real.launchers.cores import num_cores
+from psgdsim.runs.sweeps.plan import Job
+from psgdsim.runs.sweeps.tasks import TaskWorker, connect
+from psgdsim.runs.sweeps.workers import ProcessWorker, Worker
+
+DASK: Final = "dask"
+
+PREFIXES: Final[dict[str, tuple[str, ...]]] = {
+    "local": (),
+    "slurm": ("srun", "--quiet", "--nodes=1", "--ntasks=1", "--job-name=psgdsim"),
+}
+"""The prefix of a worker's command, by executor."""
+
+WORKERS_PER_GPU: Final = 4
+"""The default limit of workers per GPU: each needs a few hundred MB of GPU memory even when idle."""
+
+
+class Executor(NamedTuple):
+    """A factory of workers.
+
+    Args:
+        num_cores: the default number of concurrent runs.
+        worker: creates a worker, given the lock file of the sweep's folder.
+        is_here: whether the workers compute on this machine.
+    """
+
+    num_cores: int
+    worker: Callable[[IO[str]], Worker]
+    is_here: bool = False
+
+
+class _Processes:
+    """The worker processes of one sweep; local ones are assigned to GPUs round-robin and share their memory."""
+
+    def __init__(self, prefix: Sequence[str]) -> None:
+        self._prefix, self._num = prefix, 0
+
+    def add(self, lock: IO[str]) -> Worker:
+        """Create a worker."""
+        self._num += 1
+        return ProcessWorker(self._prefix, lock, partial(self._variables, self._num - 1))
+
+    def _variables(self, number: int, job: Job, mode: str) -> dict[str, str]:
+        if self._prefix or mode == "real":  # Slurm assigns the GPU, or a real run does so for each rank
+            return devices.environments(None, 1)[0]
+        flags = devices.kernel_flags(scenario.loads(job.text), is_real=False) if devices.gpus() else []
+        return devices.environments([], self._num, flags)[number]
+
+
+def _num_local() -> int:
+    num_gpus = len(devices.gpus())
+    return min(num_cores(), WORKERS_PER_GPU * num_gpus) if num_gpus and devices.has_cuda() else num_cores()
+
+
+@contextmanager
+def use_executor(name: str) -> Iterator[Executor]:
+    """Connect to an executor for the duration of a block.
+
+    Raises:
+        PsgdsimError: there is none of this name, or it cannot be reached.
+    """
+    if name == DASK:
+        with connect() as client:
+            yield Executor(sum(client.nthreads().values()) or 1, partial(TaskWorker, client))
+    elif name == "slurm" and "SLURM_JOB_ID" in os.environ:  # without --exact, each step takes all cores of its node
+        tasks = os.environ.get("SLURM_NTASKS", "")
+        yield Executor(int(tasks) if tasks.isdecimal() else num_cores(), _Processes([*PREFIXES[name], "--exact"]).add)
+    elif name in PREFIXES:
+        yield Executor(
+            num_cores() if PREFIXES[name] else _num_local(), _Processes(PREFIXES[name]).add, not PREFIXES[name]
+        )
+    else:
+        raise PsgdsimError(f"no executor is called {name!r}; {nearest(name, [*PREFIXES, DASK])}")

@@ -1,0 +1,48 @@
+"""Concurrent real runs on disjoint groups of the machines in a hosts file.
+
+No machine is in two groups: runs that shared its cores, devices and link would distort each other's timings.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from statistics import fmean
+
+from psgdsim import scenario
+from psgdsim.real.control.peering import NUM_PORTS
+from psgdsim.runs.sweeps.plan import Job
+from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.placement import place
+
+
+def next_job(hosts: Hosts, waiting: Iterable[Job], running: Iterable[Job]) -> Job | None:
+    """Return the first waiting job that fits on the free machines, with its machines assigned; None if none fits."""
+    busy = {host.name for job in running if job.hosts is not None for host in job.hosts.hosts}
+    if hosts.is_pinned:  # every run wants the same machines
+        return None if busy else next((job._replace(hosts=hosts) for job in waiting), None)
+    free = replace(hosts, hosts=tuple(host for host in hosts.hosts if host.name not in busy))
+    room = sum(host.room for host in free.hosts)
+    job = next((job for job in waiting if job.num_ranks <= room), None)
+    if job is None:
+        return None
+    names = {host.name for host in place(scenario.loads(job.text), free)}
+    group = replace(free, hosts=tuple(host for host in free.hosts if host.name in names))
+    return job._replace(hosts=group, text=_with_ports(job.text))
+
+
+def num_at_once(hosts: Hosts, jobs: Sequence[Job]) -> float:
+    """Estimate how many of these jobs run concurrently."""
+    if hosts.is_pinned:
+        return 1.0
+    return sum(host.room for host in hosts.hosts) / fmean(job.num_ranks for job in jobs)
+
+
+def _with_ports(text: str) -> str:
+    """Give the coordinator the same port range as its ranks, because all coordinators run on this machine."""
+    data = json.loads(text)
+    port = data["real"]["port"]
+    if isinstance(port, int) and port:
+        data["real"]["port"] = f"{port}..{min(port + NUM_PORTS, 2**16) - 1}"
+    return json.dumps(data, ensure_ascii=False)

@@ -1,0 +1,201 @@
+"""Plan the runs of a sweep: the settings, scenario, folder and lookup key of each."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from psgdsim import scenario
+from psgdsim.base.errors import ScenarioError
+from psgdsim.runs.results.identity import Identity, identify, settings_of
+from psgdsim.runs.retiming import is_time_free, untimed_settings
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.placement import place
+from psgdsim.scenario.sweep import MAX_SETTINGS, Setting, as_overrides, combinations, telling_keys
+from psgdsim.scenario.sweep_section import Sweep
+
+MAX_NAME: Final = 100
+"""The maximum length of a folder's name [byte]."""
+
+
+class Job(NamedTuple):
+    """One run of a sweep.
+
+    Args:
+        name: the name of its folder.
+        settings: its overrides of the scenario, including `seed`.
+        text: the whole scenario, as JSON, which is YAML, too.
+        key: the key of its fingerprint (see `results.identity`).
+        inputs: a hash of each file, folder and plugin that it reads.
+        num_ranks: the number of workers and servers.
+        resolved: its scenario.
+        written: the scenario as the user wrote it, with all settings applied except the seed.
+        hosts: the machines assigned to it, if any.
+        values_key: the same for jobs that differ only in their clock, and so have the same values; else empty.
+        source: the folder of a finished run with its values; or, if it has checkpoints, with the first of its steps.
+    """
+
+    name: str
+    settings: Setting
+    text: str
+    key: str
+    inputs: Mapping[str, str]
+    num_ranks: int
+    resolved: Scenario
+    written: str
+    hosts: Hosts | None = None
+    values_key: str = ""
+    source: Path | None = None
+
+    def change(self) -> str | None:
+        """Return which file has changed since the sweep was planned, None if none has."""
+        now = identify(self.resolved, "").inputs if self.inputs else {}
+        file = next((name for name, digest in self.inputs.items() if now.get(name) != digest), None)
+        return None if file is None else f"{file} has changed since the sweep began; repeat the sweep"
+
+
+class Refused(NamedTuple):
+    """An invalid combination of settings, and the reason."""
+
+    settings: Setting
+    why: str
+
+
+Source = Scenario | Mapping[str, Any] | str | Path
+
+
+def plan(
+    source: Source, axes: Mapping[str, Sequence[str]], seeds: int | None, mode: str, hosts: Hosts | None = None
+) -> tuple[list[Job], list[Refused]]:
+    """Return the runs of a sweep, and the combinations that are refused.
+
+    Args:
+        source: the base scenario; its `sweep` section also applies.
+        axes: key -> values; each combination is run. These replace the section's values for the same keys.
+        seeds: the number of seeds, counted from the scenario's seed; None for the section's value.
+        mode: `sim` or `real`.
+        hosts: the machines of real mode; combinations that do not fit on them are refused.
+
+    Raises:
+        ScenarioError: there are too many combinations, or none is valid.
+    """
+    of_section = {key: [",".join(values)] for key, values in axes.items() if key.partition(".")[0] == "sweep"}
+    section = _section(source, {**axes, **of_section})
+    settings = list(combinations(section, {key: values for key, values in axes.items() if key not in of_section}))
+    num = len(settings) * (seeds or section.seeds)
+    if num > MAX_SETTINGS:
+        raise ScenarioError(f"sweep: expected at most {MAX_SETTINGS} runs; got {num}")
+    jobs: dict[tuple[str, ...], Job] = {}
+    refused: list[Refused] = []
+    how = mode if hosts is None else f"{mode} on hosts"  # omit their names, so that a machine can be replaced
+    for setting in settings:
+        try:
+            overrides = _general_first(as_overrides(section, setting))
+            found, written = scenario.read_as_written(source, [*overrides, "sweep=null"])
+            if hosts is not None:
+                place(found, hosts)
+            for job in _jobs(found, written, setting, range(seeds or section.seeds), how):
+                jobs[job.key, *job.settings.values()] = job  # deduplicate, in case the seed is also a setting
+        except ScenarioError as error:
+            refused.append(Refused(setting, str(error).partition("\n")[0]))
+    if not jobs:
+        raise _none_is_valid(why for _, why in refused)
+    return list(named(list(jobs.values()))), refused
+
+
+def _section(source: Source, axes: Mapping[str, Sequence[str]]) -> Sweep:
+    """Return the `sweep` section of a scenario, which need not be valid without what the sweep sets."""
+    errors = []
+    for values in itertools.product(*axes.values()):
+        try:
+            overrides = (f"{key}={value}" for key, value in zip(axes, values, strict=True))
+            found = scenario.read(source, _general_first(overrides))
+        except ScenarioError as error:
+            errors.append(error)
+        else:
+            return found.sweep or Sweep()
+    raise errors[0] if len(errors) == 1 else _none_is_valid(str(error).partition("\n")[0] for error in errors)
+
+
+def _none_is_valid(reasons: Iterable[str]) -> ScenarioError:
+    return ScenarioError("sweep: no combination is a valid scenario:\n" + "\n".join(dict.fromkeys(reasons)))
+
+
+def _jobs(found: Scenario, written: str, setting: Setting, seeds: Iterable[int], mode: str) -> Iterator[Job]:
+    data, identity = found.model_dump(mode="json"), identify(found, mode)
+    shares_values = (
+        mode == "sim" and found.checkpoint is None and found.model.build().has_values and is_time_free(found)
+    )
+    for number in seeds:
+        seed = found.seed + number
+        text = json.dumps({**data, "seed": seed}, ensure_ascii=False)
+        seeded = found.model_copy(update={"seed": seed})
+        key = replace(identity, settings=settings_of(seeded)).key
+        job = Job("", {**setting, "seed": str(seed)}, text, key, identity.inputs, found.num_ranks, seeded, written)
+        yield job._replace(values_key=_values_key(identity, untimed_settings(seeded))) if shares_values else job
+
+
+def _values_key(identity: Identity, untimed: Mapping[str, Any]) -> str:
+    """Return the key of a run without its clock, and without the files that only the clock reads."""
+    text = json.dumps(untimed)
+    is_read = {name: name.startswith("plugin ") or json.dumps(name) in text for name in identity.inputs}
+    inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}
+    return replace(identity, settings=untimed, inputs=inputs).key
+
+
+def job_of(source: Source, setting: Setting, shown: Setting, seed: int) -> Job:
+    """Return the simulation of a scenario with some changes; `shown` are its settings in the sweep's table."""
+    found, written = scenario.read_as_written(source, as_assignments(setting))
+    return next(_jobs(found, written, shown, [seed], "sim"))
+
+
+def as_assignments(setting: Setting) -> list[str]:
+    """Return a setting without labels as overrides."""
+    return _general_first(f"{key}={value}" for key, value in setting.items())
+
+
+def _general_first(overrides: Iterable[str]) -> list[str]:
+    """Order overrides so that a whole part does not replace a value that the sweep sets within it."""
+    return sorted(overrides, key=lambda override: override.partition("=")[0].count("."))
+
+
+# --- names ----------------------------------------------------------------------------------------------------
+
+
+def named(jobs: Sequence[Job]) -> Iterator[Job]:
+    """Yield the jobs, named after the settings that differ between them."""
+    keys = telling_keys([job.settings for job in jobs])
+    taken: set[str] = set()
+    for job in jobs:
+        parts = [f"{_short(key)}={_plain(job.settings[key])}" for key in keys if key in job.settings]
+        name = ",".join(parts) or "run"
+        if len(name.encode()) > MAX_NAME:
+            name = f"{name.encode()[:MAX_NAME].decode(errors='ignore')}-{job.key[:8]}"
+        yield job._replace(name=distinct(name, taken))
+
+
+def distinct(name: str, taken: set[str]) -> str:
+    """Reserve and return an unused name, appending a number if necessary.
+
+    Names are reserved in lower case because the file systems of Windows and macOS are case-insensitive.
+    """
+    names = itertools.chain([name], (f"{name}-{number}" for number in itertools.count(2)))
+    found = next(each for each in names if each.lower() not in taken)
+    taken.add(found.lower())
+    return found
+
+
+def _short(key: str) -> str:
+    """Return the last component of a key, ignoring `.kind`: `codec.kind` becomes `codec`."""
+    return key.removesuffix(".kind").rpartition(".")[2]
+
+
+def _plain(value: str) -> str:
+    """Return a value as a part of a folder's name."""
+    return re.sub(r"[^\w.+]+", "-", value.replace("kind", "")).strip("-") or "none"

@@ -1,0 +1,151 @@
+"""Find the reusable runs in a sweep's folder, and choose folders for the remaining ones."""
+
+from __future__ import annotations
+
+import hashlib
+import importlib.util
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache
+from importlib.metadata import entry_points
+from pathlib import Path
+from typing import Any
+
+from psgdsim import scenario
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.runs.results import backup, load_run
+from psgdsim.runs.results.identity import device_kinds, identify, read_identity
+from psgdsim.runs.results.inputs import file_hash, input_files
+from psgdsim.runs.results.progress import scenario_data
+from psgdsim.runs.sweeps.plan import Job, distinct
+from psgdsim.runs.sweeps.table import Record, read_records
+
+_LATER_KEYS = frozenset({"device", "utilisation", "tokens"})
+_ASK_DEVICE = "import jax; d = jax.devices()[0]; print(d.platform, '' if d.platform == 'cpu' else f'({d.device_kind})')"
+
+
+def find(planned: Sequence[Job], folder: Path, mode: str, *, is_here: bool) -> tuple[list[Job], dict[str, Record]]:
+    """Return the jobs with their folder names, and the existing runs keyed by those names.
+
+    Runs are matched by fingerprint, not by name.
+
+    Args:
+        planned: the jobs.
+        folder: the sweep's folder.
+        mode: `sim` or `real`.
+        is_here: whether the jobs would compute on this machine; remote devices are not known in advance.
+    """
+    records = {record.folder.name: record for record in read_records(folder)}
+    found: dict[str, list[Record]] = {}
+    for record in records.values():
+        if record.error is None and (record.folder / backup.SUMMARY).exists():
+            found.setdefault(_key(record, planned, mode, is_here=is_here), []).append(record)
+    runs = [found[job.key].pop(0) if found.get(job.key) else None for job in planned]
+    keys = {job.key for job in planned}
+    names = {each.name.lower() for each in folder.iterdir() if not _is_scrap(each, records.get(each.name), keys)}
+    jobs, kept = [], {}
+    for job, run in zip(planned, runs, strict=True):
+        jobs.append(job._replace(name=distinct(job.name, names) if run is None else run.folder.name))
+        if run is not None:
+            kept[run.folder.name] = run._replace(settings=job.settings)
+            if run.settings != job.settings:
+                kept[run.folder.name].write()
+    return jobs, kept
+
+
+def _is_scrap(folder: Path, record: Record | None, keys: set[str]) -> bool:
+    """Whether a folder holds only a failed or interrupted attempt at one of some jobs, without a checkpoint."""
+    if not folder.is_dir() or any(each.name not in backup.RESULTS and each.name[0] != "." for each in folder.iterdir()):
+        return False
+    if record is not None:
+        return record.error is not None and record.key in keys
+    identity = read_identity(folder)
+    try:
+        status = load_run(folder).summary["status"]
+    except PsgdsimError:  # it had not begun
+        return not (folder / backup.SUMMARY).exists() and not (folder / "params.npz").exists()
+    return status not in ("completed", "running") and identity is not None and identity.key in keys
+
+
+def _key(record: Record, planned: Sequence[Job], mode: str, *, is_here: bool) -> str:
+    """Return the key of the jobs that can reuse a finished run; empty if there are none."""
+    identity = read_identity(record.folder)
+    if identity is None:
+        with suppress(PsgdsimError, OSError, LookupError):
+            return _key_of_old_run(record, planned, mode) or record.key
+        return record.key
+    if is_here and identity.device and _device_here() not in identity.device:  # servers may have used the CPU
+        return record.key if load_run(record.folder).summary.get("engine") == "time only" else ""
+    return record.key
+
+
+@cache
+def _device_here() -> str:
+    """Return the kind of device that a worker would take; this process must not occupy a GPU to find out."""
+    has_accelerator = entry_points(group="jax_plugins") or any(map(importlib.util.find_spec, ("jax_plugins", "libtpu")))
+    if os.environ.get("JAX_PLATFORMS") == "cpu" or not has_accelerator:
+        return "cpu"
+    variables = {**os.environ, "XLA_PYTHON_CLIENT_PREALLOCATE": "false"}
+    command = [sys.executable, "-c", _ASK_DEVICE]
+    asked = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)  # noqa: S603 - our own
+    return device_kinds(asked.stdout.splitlines()[-1:])
+
+
+# --- runs of version 0.1.0, which have no fingerprint ---------------------------------------------------------
+
+
+def _key_of_old_run(record: Record, planned: Sequence[Job], mode: str) -> str | None:
+    """Return the key that a run would have today, if the key in its record shows that its files are unchanged."""
+    data, version = scenario_data(record.folder), load_run(record.folder).summary["versions"]["psgdsim"]
+    computes = {repr(job.resolved.compute): job.resolved.compute for job in planned}.values()
+    # `scenario.yaml` has a constant in place of a compute time that was measured or counted.
+    documents = (each.document() for each in computes if each.build().resolve)
+    for compute in [data["compute"], *map(_without_later_keys, documents)]:
+        given = {**data, "compute": compute}
+        for how in (mode, f"{mode} on hosts"):
+            if _old_key(given, how, version) == record.key:
+                resolved = scenario.from_dict(given)
+                is_stale = _has_newer_files(input_files(resolved), given, record.folder)
+                return None if is_stale else replace(identify(resolved, mode), mode=how).key
+    return None
+
+
+def _without_later_keys(compute: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a compute model as version 0.1.0 wrote it, unless it uses a key that has been added since."""
+    return {key: value for key, value in compute.items() if value is not None or key not in _LATER_KEYS}
+
+
+def _has_newer_files(inputs: Mapping[str, Mapping[str, Path]], data: Mapping[str, Any], folder: Path) -> bool:
+    """Whether a file that the old key does not cover, such as one in a folder, was written after the run began."""
+    began, covered = (folder / "scenario.yaml").stat().st_mtime, set(_old_files(data))
+    files = (file for each in inputs.values() for file in each.values() if file not in covered)
+    return any(file.stat().st_mtime > began for file in files)
+
+
+def _old_key(data: Mapping[str, Any], mode: str, version: str) -> str:
+    hashes = [file_hash(file) for file in dict.fromkeys(_old_files(data))]
+    content = json.dumps([json.dumps(data, ensure_ascii=False), mode, version, hashes])
+    return hashlib.sha256(content.encode()).hexdigest()
+
+
+def _old_files(data: Mapping[str, Any]) -> Iterator[Path]:
+    yield from _named_files(data)
+    for module in data["plugins"]:
+        found = importlib.util.find_spec(module.partition(".")[0])
+        if found is not None and found.origin is not None:
+            origin = Path(found.origin)
+            yield from sorted(origin.parent.rglob("*.py")) if found.submodule_search_locations else [origin]
+
+
+def _named_files(data: Any) -> Iterable[Path]:
+    if isinstance(data, Mapping):
+        yield from (Path(value) for key, value in data.items() if key in ("path", "file") and isinstance(value, str))
+        data = list(data.values())
+    if isinstance(data, list):
+        for each in data:
+            yield from _named_files(each)

@@ -1,0 +1,266 @@
+"""Run a sweep: reuse the finished runs and run the missing ones."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import shutil
+import signal
+import socket
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property, partial
+from pathlib import Path
+from statistics import fmean
+from typing import TYPE_CHECKING, Any, Final, Literal, TextIO
+
+from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.lazy import np
+from psgdsim.base.log import logger, messages_to
+from psgdsim.base.signals import signals_to
+from psgdsim.real.launchers.ray_cluster import find_hosts
+from psgdsim.runs.results import RunResult, liveness, load_run, write_text
+from psgdsim.runs.results.frames import read_frame
+from psgdsim.runs.results.pid import this_process
+from psgdsim.runs.sweeps.executors import Executor, use_executor
+from psgdsim.runs.sweeps.groups import next_job, num_at_once
+from psgdsim.runs.sweeps.plan import Job, Refused, Source, plan
+from psgdsim.runs.sweeps.reuse import find
+from psgdsim.runs.sweeps.sharing import Sharing, grouped
+from psgdsim.runs.sweeps.table import PLAN, TABLE, Record, Table, read_columns, read_records, text_columns
+from psgdsim.runs.sweeps.tasks import RUNNING
+from psgdsim.runs.sweeps.workers import Worker, run_all
+from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.sweep import as_yaml, split_values
+from psgdsim.scenario.yaml.writer import without_numpy
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+LOCK: Final = ".lock"
+
+LOCK_TIMEOUT: Final = 10.0
+"""How long to wait for the workers of a killed sweep to exit [s]."""
+
+
+@dataclass(frozen=True)
+class SweepResult:
+    """The results of a sweep.
+
+    Attributes:
+        folder: the sweep's folder.
+        refused: the invalid combinations, which were skipped.
+    """
+
+    folder: Path
+    refused: tuple[Refused, ...] = ()
+
+    @cached_property
+    def table(self) -> dict[str, np.ndarray]:
+        """The columns of `sweep.csv`, one row per run."""
+        return read_columns(self.folder / TABLE)
+
+    def to_pandas(self) -> pd.DataFrame:
+        """Return the table as a data frame."""
+        return read_frame(self.folder / TABLE, {name: self.table[name] for name in text_columns(self.table)})
+
+    @cached_property
+    def runs(self) -> list[RunResult]:
+        """The runs that completed, in the order of the table."""
+        rows = zip(self.table["folder"].tolist(), self.table["status"].tolist(), strict=True)
+        return [load_run(self.folder / folder) for folder, status in rows if status == "completed"]
+
+
+def load_sweep(folder: str | os.PathLike[str]) -> SweepResult:
+    """Open the folder of a sweep.
+
+    Raises:
+        PsgdsimError: the folder contains no sweep.
+    """
+    if not (Path(folder) / TABLE).is_file():
+        raise PsgdsimError(f"{folder}: expected the folder of a sweep; it has no {TABLE}")
+    return SweepResult(Path(folder))
+
+
+def sweep(
+    source: Source,
+    settings: Mapping[str, str | Sequence[Any]] | None = None,
+    *,
+    seeds: int | None = None,
+    mode: Literal["sim", "real"] = "sim",
+    out: str | os.PathLike[str] | None = None,
+    jobs: int | None = None,
+    executor: str = "local",
+    hosts: str | os.PathLike[str] | None = None,
+    announce: Callable[[str], None] | None = None,
+) -> SweepResult:
+    """Run a scenario with every combination of some settings.
+
+    Finished runs in the sweep's folder are reused if their fingerprint is unchanged: scenario, inputs, plugins, mode
+    and kind of device. So the same call continues an interrupted sweep, and further settings extend it. No finished run
+    is ever removed.
+
+    Args:
+        source: a scenario, its file or name, or a mapping with a file's content; its `sweep` section counts, too.
+        settings: key -> its values, as a list or as on the command line (`"1,2,4"`, `"2..9"`).
+        seeds: number of seeds per combination, counted from the scenario's seed.
+        mode: as in `run`.
+        out: the folder of the sweep; by default `runs/NAME-sweep`.
+        jobs: number of runs at the same time; by default one per core, and in real mode one, or as many as fit
+            on `hosts`.
+        executor: where to run: `local`; `slurm`, as jobs in the queue; or `dask`, on an existing cluster.
+        hosts: a file with machines for real mode, as in `run`; each run gets some of them for itself.
+        announce: called with a line for each finished run.
+
+    Raises:
+        ScenarioError: no combination is valid.
+
+    Example:
+        >>> import psgdsim
+        >>> done = psgdsim.sweep("ring_8nodes", {"world_size": [1, 2, 4]}, seeds=3)  # doctest: +SKIP
+        >>> done.table["test_accuracy"]  # doctest: +SKIP
+    """
+    machines = None if hosts is None else _read_hosts(hosts, mode, executor)
+    with messages_to(announce), use_executor(executor) as place:
+        axes = {key: _texts(key, values) for key, values in (settings or {}).items()}
+        planned, refused = plan(source, axes, seeds, mode, machines)
+        folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
+        for setting, why in refused:
+            logger.info(f"left out: {', '.join(f'{key}={value}' for key, value in setting.items())}: {why}")
+        with session(folder, mode, place, jobs, machines) as run:
+            run(planned)
+    return SweepResult(folder, tuple(refused))
+
+
+@contextmanager
+def session(
+    folder: Path, mode: str, place: Executor, num: int | None, hosts: Hosts | None = None, *, is_quiet: bool = False
+) -> Iterator[Callable[[Sequence[Job]], list[Job]]]:
+    """Yield a function that runs the jobs that a folder lacks, and returns all with the names of their folders.
+
+    The folder stays locked, and the workers keep their compiled programs, from one call to the next.
+    """
+    num = num or (len(hosts.hosts) if hosts else 1 if mode == "real" else place.num_cores)
+    say = logger.debug if is_quiet else logger.info
+    with _alone(folder) as lock, signals_to(_end):
+        workers = [place.worker(lock) for _ in range(num)]
+        try:
+            yield partial(_run_missing, mode, folder, workers, hosts, say, is_here=place.is_here and hosts is None)
+        finally:
+            for worker in workers:
+                worker.stop()
+
+
+def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> Hosts:
+    if mode != "real":
+        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add --mode real")
+    if executor != "local":
+        raise ScenarioError(f"hosts {path}: expected either --hosts or --executor {executor}, which chooses machines")
+    return find_hosts(path)
+
+
+@contextmanager
+def _alone(folder: Path) -> Iterator[TextIO]:
+    """Lock a folder against other sweeps until the block and every process that holds the lock file have ended."""
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        with (folder / LOCK).open("a") as file:
+            _lock(file, folder)
+            file.truncate(0)
+            json.dump(this_process() or {"machine": socket.gethostname()}, file)
+            file.flush()
+            heartbeat = liveness.Heartbeat(folder / LOCK)
+            try:
+                yield file
+            finally:
+                heartbeat.stop()
+                file.truncate(0)
+    except OSError as error:
+        raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
+
+
+def _end(signum: int) -> None:
+    """Turn a signal into an exception, so that the sweep saves its results before it exits."""
+    raise KeyboardInterrupt if signum == signal.SIGINT else SystemExit(128 + signum)
+
+
+def _lock(file: TextIO, folder: Path) -> None:
+    end = time.monotonic() + LOCK_TIMEOUT
+    while (is_ours := liveness.try_lock(file)) is False and time.monotonic() < end:
+        time.sleep(0.1)
+    is_elsewhere = is_ours is not False and liveness.seems_alive(folder / LOCK, has_locks=bool(is_ours))
+    if is_ours is False or (is_elsewhere and not liveness.await_silence(folder / LOCK, has_locks=bool(is_ours))):
+        raise PsgdsimError(f"{folder}: another sweep is running in this folder")
+
+
+def _texts(key: str, values: str | Iterable[Any]) -> list[str]:
+    if isinstance(values, str):
+        return split_values(values, key)
+    plain = without_numpy(values)
+    is_several = isinstance(plain, Iterable) and not isinstance(plain, Mapping)
+    return [as_yaml(without_numpy(value)) for value in (plain if is_several else [plain])]
+
+
+def _run_missing(
+    mode: str,
+    folder: Path,
+    workers: Sequence[Worker],
+    hosts: Hosts | None,
+    say: Callable[[str], None],
+    planned: Sequence[Job],
+    *,
+    is_here: bool,
+) -> list[Job]:
+    jobs, kept = find(planned, folder, mode, is_here=is_here)
+    missing = grouped(job for job in jobs if job.name not in kept)
+    if kept:
+        say(f"{len(kept)} of {len(jobs)} runs are there already")
+    if num_others := sum(each.error is None and each.folder.name not in kept for each in read_records(folder)):
+        say(f"{num_others} finished runs differ in settings, inputs, mode or device: they stay, but not in {TABLE}")
+    for name in [RUNNING, *(job.name for job in missing)]:
+        if (folder / name).is_dir():  # `find` gives a job no folder that holds anything of value
+            shutil.rmtree(folder / name, ignore_errors=name == RUNNING)
+    table = Table(folder, [job.name for job in jobs], dict.fromkeys(key for job in jobs for key in job.settings))
+    num_done, latest = itertools.count(1), deque[float](maxlen=20)
+    at_once = len(workers) if hosts is None else min(len(workers), num_at_once(hosts, jobs))
+    sharing = Sharing(folder, (job for job in jobs if job.name in kept))
+
+    def done(job: Job, error: str | None, seconds: float) -> None:
+        error = error or job.change()
+        record = Record(folder / job.name, job.key, job.settings, error)
+        record.write()
+        table.add(record)
+        sharing.add(job, error)
+        num = next(num_done)
+        latest.append(seconds)
+        left = duration(fmean(latest) * (len(missing) - num) / at_once)
+        outcome = f"failed: {error.partition(chr(10))[0]}" if error else "completed"
+        where = "" if job.hosts is None else f" on {','.join(host.name for host in job.hosts.hosts)}"
+        say(f"{num}/{len(missing)}  {job.name}{where}  {outcome}  {left} left")
+
+    write_text(folder / PLAN, json.dumps({"runs": len(jobs)}) + "\n")
+    for record in kept.values():
+        table.add(record)
+    table.write()
+    try:
+        run_all(missing, mode, folder, workers, done, sharing.next_job if hosts is None else partial(next_job, hosts))
+    finally:
+        table.write()
+        shutil.rmtree(folder / RUNNING, ignore_errors=True)
+    return jobs
+
+
+def duration(seconds: float) -> str:
+    """Format a duration for display.
+
+    Example:
+        >>> duration(42), duration(600), duration(9000)
+        ('42 s', '10 min', '2.5 h')
+    """
+    if seconds < 100:
+        return f"{seconds:.0f} s"
+    return f"{seconds / 60:.0f} min" if seconds < 6000 else f"{seconds / 3600:.1f} h"

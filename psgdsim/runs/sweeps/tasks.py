@@ -1,0 +1,106 @@
+"""Execute runs as tasks on an existing Dask cluster.
+
+A task receives a command and its input as text and starts it on its machine, so Dask needs no psgdsim code.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import IO, Any, Final
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.processes import module_command, python_path
+from psgdsim.runs.sweeps.plan import Job
+from psgdsim.runs.sweeps.workers import request
+from psgdsim.runs.worker import MODULE, Reply
+
+RUNNING: Final = ".running"
+"""The subfolder of a sweep to which unfinished tasks write."""
+
+_VARIABLES: Final = ("PSGDSIM_DATA_DIR", "PSGDSIM_CACHE_DIR")
+
+
+@contextmanager
+def connect() -> Iterator[Any]:
+    """Connect to the Dask cluster of this process, or else to the one that Dask's configuration names, for a block.
+
+    Raises:
+        PsgdsimError: Dask is not installed, or there is no such cluster.
+    """
+    try:
+        import dask
+        from distributed import Client
+    except ModuleNotFoundError:
+        raise PsgdsimError('--executor dask needs Dask: pip install -e ".[dask]"') from None
+    try:
+        client = Client.current()
+    except ValueError:  # none yet
+        client = None
+    if client is not None:
+        yield client
+        return
+    address = dask.config.get("scheduler-address", None)
+    if not address:
+        raise PsgdsimError(
+            "--executor dask: expected the address of a running scheduler in DASK_SCHEDULER_ADDRESS, such as "
+            "tcp://127.0.0.1:8786"
+        )
+    try:
+        client = Client(address)
+    except (OSError, ValueError) as error:
+        raise PsgdsimError(f"--executor dask: cannot reach the scheduler at {address}: {error}") from None
+    with client:
+        yield client
+
+
+class TaskWorker:
+    """Runs each job as a task.
+
+    An abandoned task may still be writing. Each task therefore writes to its own folder, which is moved into place at
+    the end.
+
+    Args:
+        client: the Dask client.
+        lock: the lock file of the sweep's folder; a run exits when the lock is released.
+    """
+
+    def __init__(self, client: Any, lock: IO[str]) -> None:
+        self._client, self._lock = client, Path(lock.name).resolve()
+        self._task: Any = None
+
+    def run(self, job: Job, mode: str, out: Path) -> str | None:
+        """Run a job and return its error, or None."""
+        written = self._lock.parent / RUNNING / f"{out.name}-{secrets.token_hex(4)}"
+        variables = [f"{name}={os.environ[name]}" for name in _VARIABLES if name in os.environ]
+        command = ["env", f"PYTHONPATH={python_path()}", *variables, *module_command(MODULE, self._lock)]
+        self._task = self._client.submit(
+            subprocess.run,
+            command,
+            input=request(job, mode, written),
+            capture_output=True,
+            encoding="utf-8",
+            cwd=str(Path.cwd()),
+            pure=False,
+        )
+        try:
+            ended = self._task.result()
+        except Exception as error:  # whatever the cluster raises: a machine that is lost, a task that is cancelled
+            return f"its task failed: {error}"
+        if ended.returncode:
+            said = ended.stderr.strip().rpartition("\n")[2]
+            return f"its process ended with exit code {ended.returncode}: {said}"
+        if not written.is_dir():
+            return f"its machine does not share the folder {self._lock.parent}"
+        written.rename(out)
+        return Reply(**json.loads(ended.stdout)).error
+
+    def stop(self) -> None:
+        """Cancel the task; what it was running is lost."""
+        if self._task is not None:
+            self._task.cancel()

@@ -1,0 +1,142 @@
+"""Sweep workers: each runs jobs in sequence, in a process started locally or by a cluster's scheduler."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import time
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from queue import SimpleQueue
+from typing import IO, Protocol
+
+from psgdsim.base.processes import start_module
+from psgdsim.runs.sweeps.plan import Job
+from psgdsim.runs.worker import MODULE, Reply, Request
+from psgdsim.scenario.yaml.reader import parse
+from psgdsim.scenario.yaml.writer import write
+
+
+class Worker(Protocol):
+    """Runs jobs, one at a time."""
+
+    def run(self, job: Job, mode: str, out: Path) -> str | None:
+        """Run a job into a folder that does not exist yet, and return its error, or None."""
+
+    def stop(self) -> None:
+        """Abort the current job; its result is lost."""
+
+
+class ProcessWorker:
+    """A process that runs jobs in sequence; it is started on first use.
+
+    Args:
+        prefix: the prefix of its command.
+        lock: a file that it keeps open, so that no other sweep writes to the folder while it runs.
+        variables: given a job and the mode, returns the variables to add to the environment of its process.
+    """
+
+    def __init__(self, prefix: Sequence[str], lock: IO[str], variables: Callable[[Job, str], dict[str, str]]) -> None:
+        self._prefix, self._lock = prefix, lock.fileno()
+        self._variables_for, self._variables = variables, dict[str, str]()
+        self._process: subprocess.Popen[str] | None = None
+
+    def run(self, job: Job, mode: str, out: Path) -> str | None:
+        """Run a job and return its error, or None."""
+        if (variables := self._variables_for(job, mode)) != self._variables:  # jax reads them only once
+            self.stop()
+            self._variables = variables
+        try:
+            process = self._process = self._process or self._start()
+            assert process.stdin is not None
+            assert process.stdout is not None
+            process.stdin.write(request(job, mode, out))
+            process.stdin.flush()
+            answer = process.stdout.readline()
+        except OSError as error:
+            self.stop()
+            return f"its process could not be used: {error.strerror}"
+        if answer:
+            return Reply(**json.loads(answer)).error
+        code = process.wait()
+        self.stop()
+        return f"its process ended with exit code {code}"
+
+    def _start(self) -> subprocess.Popen[str]:
+        return start_module(
+            MODULE,
+            variables=self._variables,
+            prefix=self._prefix,
+            pass_fds=[self._lock] if os.name == "posix" else [],
+            start_new_session=True,  # the sweep handles Ctrl-C and then stops the worker
+        )
+
+    def stop(self) -> None:
+        """Terminate the process; its current job is lost."""
+        process, self._process = self._process, None
+        if process is None:
+            return
+        process.terminate()
+        with suppress(OSError):
+            process.communicate(timeout=10)
+
+
+def request(job: Job, mode: str, out: Path) -> str:
+    """Return the request that tells a worker process to run a job."""
+    hosts = None if job.hosts is None else job.hosts.document()
+    written = write({**parse(job.written, "").data, "seed": job.resolved.seed})
+    source = None if job.source is None else str(job.source.resolve())
+    return Request(job.text, written, mode, str(out.resolve()), hosts, source).line()
+
+
+def first_job(waiting: Iterable[Job], _running: Iterable[Job]) -> Job | None:
+    """Return the first waiting job, regardless of the running ones."""
+    return next(iter(waiting), None)
+
+
+def run_all(
+    jobs: Iterable[Job],
+    mode: str,
+    folder: Path,
+    workers: Sequence[Worker],
+    done: Callable[[Job, str | None, float], None],
+    choose: Callable[[Iterable[Job], Iterable[Job]], Job | None] = first_job,
+) -> None:
+    """Run jobs on several workers at the same time.
+
+    Args:
+        jobs: the jobs to run.
+        mode: `sim` or `real`.
+        folder: the parent of their run folders.
+        workers: the workers that run them.
+        done: called with each finished job, its error or None, and its duration [s]; never called concurrently.
+        choose: given the waiting and the running jobs, returns the next job to start, or None to wait until one ends.
+    """
+    free, waiting, running = list(workers), {job.name: job for job in jobs}, dict[str, Job]()
+    ended: SimpleQueue[tuple[Worker, Job, str | None, float]] = SimpleQueue()
+
+    def run(worker: Worker, job: Job) -> None:
+        started = time.monotonic()
+        try:
+            error = worker.run(job, mode, folder / job.name)
+        except Exception as unexpected:  # the sweep waits for an answer, whatever happens
+            error = f"{type(unexpected).__name__}: {unexpected}"
+        ended.put((worker, job, error, time.monotonic() - started))
+
+    with ThreadPoolExecutor(len(workers)) as threads:
+        try:
+            while waiting or running:
+                while free and (job := choose(waiting.values(), running.values())):
+                    del waiting[job.name]
+                    running[job.name] = job
+                    threads.submit(run, free.pop(), job)  # the most recently used worker already has a process
+                worker, job, error, seconds = ended.get()
+                free.append(worker)
+                done(running.pop(job.name), error, seconds)
+        except BaseException:
+            for worker in workers:
+                worker.stop()  # or its thread would not end
+            raise

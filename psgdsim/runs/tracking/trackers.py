@@ -1,0 +1,95 @@
+"""The supported experiment trackers and their common interface."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Protocol
+
+from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.scenario.sweep import as_yaml
+from psgdsim.scenario.yaml.reader import parse
+
+TRACKERS: Final = {"tensorboard": "tensorboardX", "mlflow": "mlflow", "wandb": "wandb"}
+"""Tracker -> the package that it needs. A tracker's name is also that of its module here, and of its extra."""
+
+Point = Mapping[str, float]
+"""The metrics of a step by name, among them `step` and `time_s`."""
+
+
+class Subject(NamedTuple):
+    """The description of a run for a tracker.
+
+    Args:
+        folder: its run folder.
+        sweep: the folder of the sweep that it is a part of, or None.
+        began: when it began [s since 1970].
+        settings: the scenario by keys such as `strategy.kind`.
+        metrics: the columns of its evaluations besides loss and accuracy.
+    """
+
+    folder: Path
+    sweep: Path | None
+    began: float
+    settings: Mapping[str, bool | int | float | str]
+    metrics: Sequence[str] = ()
+
+    @property
+    def experiment(self) -> str:
+        """The name under which runs are compared."""
+        return self.sweep.name if self.sweep else "psgdsim"
+
+
+class Tracker(Protocol):
+    """A run in a tracker; each tracker's module has a class `Run`, made with a `Subject`.
+
+    Attributes:
+        place: the command that shows the run, or all runs of its sweep.
+    """
+
+    place: str
+
+    def log(self, points: Sequence[Point]) -> None:
+        """Add points, in the order of steps."""
+
+    def finish(self, status: str) -> None:
+        """Close a run that has `completed` or `failed`, or was `stopped` or `killed`."""
+
+
+def check(names: str | Sequence[str]) -> list[str]:
+    """Validate tracker names and return them without duplicates.
+
+    Raises:
+        PsgdsimError: there is no such tracker, or its package is not installed.
+    """
+    found = list(dict.fromkeys([names] if isinstance(names, str) else names))
+    for name in found:
+        if name not in TRACKERS:
+            raise PsgdsimError(f"no tracker is called {name!r}; {nearest(name, TRACKERS)}")
+        spec = find_spec(TRACKERS[name])
+        if spec is None or spec.origin is None:  # a folder `wandb`, which wandb itself writes, is no package
+            raise PsgdsimError(f'{name} needs the package {TRACKERS[name]}: pip install -e ".[{name}]"')
+    return found
+
+
+def subject_in(folder: Path, *, is_in_sweep: bool) -> Subject:
+    """Return the description of the run in a folder."""
+    file = folder.resolve() / "scenario.yaml"
+    settings = dict(_flat(parse(file.read_text(encoding="utf-8"), str(file)).data))
+    return Subject(file.parent, file.parent.parent if is_in_sweep else None, file.stat().st_mtime, settings)
+
+
+def start(name: str, subject: Subject) -> Tracker:
+    """Add a run to a tracker."""
+    tracker: Tracker = import_module(f"psgdsim.runs.tracking.{name}").Run(subject)
+    return tracker
+
+
+def _flat(data: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, bool | int | float | str]]:
+    for key, value in data.items():
+        if isinstance(value, Mapping):
+            yield from _flat(value, f"{path}{key}.")
+        elif value is not None:
+            yield f"{path}{key}", value if isinstance(value, bool | int | float | str) else as_yaml(value)

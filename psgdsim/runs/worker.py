@@ -1,0 +1,134 @@
+"""A process that runs scenarios for a sweep or for `fork_guard`; runs in one process share compiled code.
+
+It reads a `Request` from standard input and writes a `Reply` to standard output, each as a line of JSON. Any launcher
+that can start a command, locally or remotely, can therefore run a sweep. Its argument selects how long it lives:
+
+    (none)     runs requests until standard input closes
+    LOCK       runs one request; exits early if the sweep that holds this lock file ends
+    --follow   runs one request, and writes `[event, value, ...]` lines before the reply; ends with its parent
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from queue import SimpleQueue
+from threading import Thread
+from typing import Any, Final, NamedTuple, cast
+
+from psgdsim.base.log import messages_to
+from psgdsim.base.processes import PARENT_VARIABLE, reserve_stdout
+
+MODULE: Final = "psgdsim.runs.worker"
+FOLLOW: Final = "--follow"
+
+PERIOD: Final = 1.0
+"""The interval between checks that the sweep is still alive [s]."""
+
+
+class Request(NamedTuple):
+    """A run: its resolved scenario, that as the user wrote it, its mode, folder, hosts and `Job.source`."""
+
+    text: str
+    written: str
+    mode: str
+    out: str
+    hosts: Any = None
+    source: str | None = None
+
+    def line(self) -> str:
+        """Return it as the process reads it."""
+        return json.dumps(self._asdict()) + "\n"
+
+
+class Reply(NamedTuple):
+    """The message and class name of a run's error, if any, and whether the run has results."""
+
+    error: str | None
+    kind: str = ""
+    has_results: bool = False
+
+
+def main(arguments: list[str]) -> None:
+    """Run the scenarios from standard input."""
+    pipe = reserve_stdout()
+
+    def send(value: object) -> None:
+        pipe.write(json.dumps(value) + "\n")
+
+    if arguments == [FOLLOW]:
+        from psgdsim.real.launchers.lifetime import end_with_parent
+
+        def event(name: str) -> Callable[..., None]:
+            return lambda *values: send([name, *values])
+
+        end_with_parent()
+        with messages_to(event("message")):
+            send(_run(Request(**json.load(sys.stdin)), event("progress"), event("stage"))._asdict())
+        return
+    os.environ.pop(PARENT_VARIABLE, None)  # the parent may be on another machine
+    if arguments:
+        # Not in the thread: when two threads import the same packages at once, one gets a half-initialized module.
+        from psgdsim.runs.results.liveness import is_alive
+
+        Thread(target=_end_unless, args=(partial(is_alive, Path(arguments[0])),), daemon=True).start()
+        request = Request(**json.load(sys.stdin))
+        shutil.rmtree(request.out, ignore_errors=True)  # left by a lost machine
+        send(_run(request)._asdict())
+        return
+    lines: SimpleQueue[str] = SimpleQueue()
+    Thread(target=_listen, args=(lines,), daemon=True).start()
+    while True:
+        send(_run(Request(**json.loads(lines.get())))._asdict())
+
+
+def _listen(lines: SimpleQueue[str]) -> None:
+    """Queue requests; when standard input closes, exit immediately, even during a run."""
+    for line in sys.stdin:
+        lines.put(line)
+    os._exit(0)
+
+
+def _end_unless(is_needed: Callable[[], bool]) -> None:
+    """Exit immediately, even during a run, as soon as the process is no longer needed."""
+    while is_needed():
+        time.sleep(PERIOD)
+    os._exit(1)
+
+
+def _run(
+    request: Request, progress: Callable[..., None] | None = None, stage: Callable[..., None] | None = None
+) -> Reply:
+    from psgdsim import scenario
+    from psgdsim.base.errors import PsgdsimError
+    from psgdsim.real.launchers import devices
+    from psgdsim.runs import preflight
+    from psgdsim.runs.execute import continued, execute
+    from psgdsim.runs.folder import Start
+    from psgdsim.scenario.hosts import Hosts
+
+    mode = cast(preflight.Mode, request.mode)
+    hosts = Hosts.from_document(request.hosts) if request.hosts else None
+    try:
+        resolved = scenario.loads(request.text, request.out)
+        if mode == "sim":  # the sweep cannot know the GPUs of a cluster's machines
+            devices.prepare(resolved, is_real=False)
+        folder, machines = preflight.check(resolved, mode, request.out, hosts)
+        start = Start(request.written, source=None if request.source is None else Path(request.source))
+        result = None
+        if start.source and resolved.checkpoint:
+            result, start = continued(resolved, folder, start), Start(request.written)
+        failure = (result or execute(resolved, mode, folder, start, machines, progress, stage)).error
+    except PsgdsimError as error:
+        return Reply(str(error), type(error).__name__)
+    return Reply(None if failure is None else str(failure), type(failure).__name__, has_results=True)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

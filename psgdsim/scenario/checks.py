@@ -1,0 +1,203 @@
+"""Checks across a scenario's fields, and of parts that together would train something else than it says."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.base.errors import nearest
+from psgdsim.core.metrics.base import GOALS, RESERVED, Goal, Metric
+from psgdsim.core.metrics.measures import Measures
+from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.models.sized import transformer_shape
+from psgdsim.scenario.yaml.document import Path
+
+if TYPE_CHECKING:
+    from psgdsim.models.base import StateKept
+    from psgdsim.scenario.schema import Scenario
+
+
+def broken_rules(values: Mapping[str, Any]) -> list[tuple[Path, str]]:
+    """Return the conflicts between a scenario's plain fields, whether or not its other fields are valid.
+
+    Args:
+        values: the fields by name; absent ones count as null.
+
+    Returns:
+        The offending path and the message for each problem.
+    """
+    return [*_broken_row_rules(values), *_broken_stop_rules(values)]
+
+
+def _broken_row_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
+    rows, global_rows, ranks = (values.get(key) for key in ("batch_size", "global_batch_size", "world_size"))
+    if rows is not None and global_rows is not None:
+        yield ("global_batch_size",), "expected either batch_size or global_batch_size; got both"
+    if rows is None and global_rows is None:
+        yield (
+            ("batch_size",),
+            "required: samples per rank and step (or global_batch_size: samples per step over all ranks)",
+        )
+    if isinstance(global_rows, int) and isinstance(ranks, int) and 0 < global_rows < ranks:
+        yield ("global_batch_size",), f"expected at least one sample per rank, {ranks}; got {global_rows}"
+
+
+def _broken_stop_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
+    has_stop = any(values.get(key) is not None for key in ("epochs", "max_steps", "max_time"))
+    targets = [key for key in ("target_accuracy", "target") if values.get(key) is not None]
+    evaluate = values.get("evaluate")
+    every = evaluate.get("every", "") if isinstance(evaluate, Mapping) else getattr(evaluate, "every", "")
+    if len(targets) > 1:
+        yield ("target",), "expected either target or target_accuracy; got both: set one of them to null"
+    if not has_stop and not targets:
+        yield ("epochs",), "required: when to stop; give epochs, max_steps or max_time"
+    if not has_stop and targets:
+        yield (
+            (targets[0],),
+            "needs a bound for a run that never gets there: epochs, max_steps or max_time",
+        )
+    if targets and every is None:
+        yield (
+            ("evaluate",),
+            f"{targets[0]} needs evaluations that look for it, such as {{every: 1 epoch}}; got null",
+        )
+
+
+KEEP_STATE: Final = ("identity", "cast", "layers")
+"""Codecs that keep variances positive, or can be configured to."""
+
+
+def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+    """Yield the offending path and the message for each problem."""
+    optimizer, strategy = scenario.optimizer.build(), scenario.strategy.build()
+    if optimizer.to_average is not None and not strategy.evaluates_average:
+        yield (
+            ("optimizer",),
+            f"{scenario.optimizer.kind!r} is evaluated at an average in its state: expected a strategy that reports "
+            f"it, such as all_reduce, coded_shuffle or gradient_coding; got {scenario.strategy.kind!r}",
+        )
+    if strategy.needs_sgd and scenario.optimizer.kind != "sgd":
+        yield (
+            ("optimizer",),
+            f"expected sgd with strategy {scenario.strategy.kind!r}, which keeps its moments by itself; got "
+            f"{scenario.optimizer.kind!r}",
+        )
+    if optimizer.is_structured and strategy.is_sharded:
+        yield (
+            ("optimizer",),
+            f"{scenario.optimizer.kind!r} needs whole arrays: expected one server; got {strategy.num_servers}",
+        )
+    yield from _misfits_of_model(scenario)
+    yield from _misfits_of_large_model(scenario)
+    yield from list(_misfits_of_metrics(scenario)) or _misfits_of_criteria(scenario)
+
+
+def _misfits_of_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+    model, strategy, kind = scenario.model.build(), scenario.strategy.build(), scenario.model.kind
+    if strategy.needs_values and not model.has_values:
+        yield (
+            ("model",),
+            f"expected one with values, because strategy {scenario.strategy.kind!r} reads them; got {kind!r}",
+        )
+    if strategy.needs_stages and (model.noisy_apply or model.stateful_apply):
+        yield (
+            ("strategy",),
+            "gradients of a library's module, or of a model with state or dropout cannot be sent in parts: leave out "
+            "bucket_size",
+        )
+    if scenario.target_accuracy is not None and model.is_correct is None:
+        yield ("target_accuracy",), f"needs test samples and a model that classifies; got model {kind!r}"
+    if model.has_shared_state:
+        for reason in _against_sharing(scenario):
+            yield ("model",), f"expected the state 'auto' or 'recomputed'; got 'shared', but {reason}"
+
+
+def _misfits_of_large_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+    large = scenario.timed_as
+    if large is None:
+        return
+    reasons = {
+        f"model {scenario.model.kind!r}, which does not learn": not scenario.model.build().has_values,
+        f"strategy {scenario.strategy.kind!r}, whose messages depend on values": scenario.strategy.build().needs_values,
+        f"codec {scenario.codec.kind!r}, whose message sizes depend on values": scenario.codec.build().pack,
+        "compute 'measured', which times the small model; use flops or constant": scenario.compute.kind == "measured",
+    }
+    yield from ((("timed_as",), f"expected null with {reason}") for reason, holds in reasons.items() if holds)
+    layers, width = transformer_shape(large.parameters, large.layers, large.width)
+    if large.parameters < layers * width:
+        yield ("timed_as", "parameters"), f"expected at least layers x width, {layers * width}; got {large.parameters}"
+
+
+def _named_metrics(scenario: Scenario) -> list[tuple[str, Metric]]:
+    built = [(spec.kind, spec.build()) for spec in scenario.evaluate.metrics]
+    return [(metric.name or kind, metric) for kind, metric in built]
+
+
+def measures_of(scenario: Scenario) -> Measures:
+    """Return the measures that a scenario asks for, as far as they do not depend on its data."""
+    metrics, strategy = dict(_named_metrics(scenario)), scenario.strategy.build()
+    of_workers = []
+    if scenario.evaluate.per_worker:
+        of_workers = ["test_loss", *(["test_accuracy"] if scenario.model.build().is_correct else [])]
+        of_workers += [name for name, metric in metrics.items() if metric.score is not None]
+    have_own_models = not strategy.is_replicated and 0 in strategy.leaders(scenario.world_size)
+    is_wanted = bool(of_workers) or any(metric.needs_replicas for metric in metrics.values())
+    return Measures(metrics, of_workers, needs_replicas=have_own_models and is_wanted)
+
+
+def goals_of(scenario: Scenario) -> dict[str, Goal]:
+    """Return all metrics of a scenario's evaluations, each with its goal."""
+    return {**GOALS, **measures_of(scenario).goals}
+
+
+def _misfits_of_metrics(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+    model, kind, evaluate = scenario.model.build(), scenario.model.kind, scenario.evaluate
+    if not model.has_values:
+        asked: dict[Path, Any] = {
+            ("evaluate", key): getattr(evaluate, key) for key in ("metrics", "per_worker", "keep_best")
+        }
+        asked |= {("target",): scenario.target, ("max_steps",): scenario.max_steps == 0}
+        yield from ((path, f"model {kind!r} has no values to evaluate") for path, value in asked.items() if value)
+        return
+    taken = {*RESERVED, *(name + suffix for name in measures_of(scenario).of_workers for suffix in SUFFIXES)}
+    for i, (name, metric) in enumerate(_named_metrics(scenario)):
+        path = "evaluate", "metrics", i
+        if name in taken:
+            yield path, f"the column {name!r} is taken; give this metric another one, such as name: {name}_2"
+        taken.add(name)
+        if metric.needs_classes and model.is_correct is None:
+            yield path, f"{name} needs a model that classifies; got model {kind!r}"
+        try:
+            if metric.check is not None:
+                metric.check(model)
+        except ValueError as error:
+            yield path, f"{name} with model {kind!r}: {error}"
+
+
+def _misfits_of_criteria(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+    """Yield the keys that name a metric which the evaluations do not have."""
+    target = None if scenario.target is None else scenario.target.metric
+    for path, name in ((("target", "metric"), target), (("evaluate", "keep_best"), scenario.evaluate.keep_best)):
+        if name is not None and name not in goals_of(scenario):
+            hint = nearest(name, goals_of(scenario))
+            yield path, f"expected a column of evals.csv, which evaluate.metrics can add; got {name!r}; {hint}"
+        elif name == "test_accuracy" and scenario.model.build().is_correct is None:
+            yield path, f"test_accuracy needs a model that classifies; got model {scenario.model.kind!r}"
+
+
+def fitting_state(scenario: Scenario) -> StateKept:
+    """Resolve a model's `auto` state: follow the strategy, unless another part prevents sharing."""
+    is_averaged = scenario.strategy.build().averages_state and scenario.codec.build().is_identity
+    is_honest = all(fault.build().falsification is None for fault in scenario.faults)
+    return "shared" if is_averaged and is_honest and not _against_sharing(scenario) else "recomputed"
+
+
+def _against_sharing(scenario: Scenario) -> list[str]:
+    """Return the reasons why a model's state cannot be sent with its parameters."""
+    optimizer, codec = scenario.optimizer, scenario.codec
+    reasons = {
+        "servers that each have a shard cannot tell it from the parameters": scenario.strategy.build().is_sharded,
+        f"it is not that of the average at which {optimizer.kind!r} is evaluated": optimizer.build().to_average,
+        f"codec {codec.kind!r} would distort it": codec.kind not in KEEP_STATE,
+    }
+    return [reason for reason, holds in reasons.items() if holds]

@@ -1,0 +1,173 @@
+"""Sweeps: the settings that one scenario is run with, from its `sweep` section and from the command line."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache
+from typing import Any, Final
+
+from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.base.tables.keyed import read_keyed
+from psgdsim.scenario.sweep_section import Settings, Sweep
+from psgdsim.scenario.yaml.scalars import scalar
+from psgdsim.scenario.yaml.writer import write_flow
+
+NAME: Final = "name"
+
+MAX_SETTINGS: Final = 100_000
+
+_OPEN, _CLOSE, _QUOTES = "([{", ")]}", "'\""
+_RANGE: Final = re.compile(r"(-?\d+)\.\.(-?\d+)")
+
+MAX_NBYTES: Final = 2**26
+
+
+Setting = Mapping[str, str]
+"""Keys of a scenario, such as `codec.kind`, and the values that they get, as YAML."""
+
+
+def count_settings(sweep: Sweep) -> int:
+    """Return the number of combinations, seeds apart."""
+    return sum(1 for _ in combinations(sweep, {}))
+
+
+def as_overrides(sweep: Sweep, setting: Setting) -> list[str]:
+    """Return a setting as changes to the scenario, without the names of its parts."""
+    labels = sweep.settings if isinstance(sweep.settings, dict) else {NAME} if sweep.settings else ()
+    return [f"{key}={value}" for key, value in setting.items() if key not in labels]
+
+
+def combinations(sweep: Sweep, others: Mapping[str, Sequence[str]]) -> Iterator[Setting]:
+    """Yield the settings of each run, except its seed.
+
+    Args:
+        sweep: the section of the scenario.
+        others: further axes, key -> values; they replace those of the grid.
+    """
+    grid = {
+        key: split_values(values, f"sweep.grid.{key}") if isinstance(values, str) else list(map(as_yaml, values))
+        for key, values in sweep.grid.items()
+    }
+    lists = sweep.settings if isinstance(sweep.settings, dict) else {NAME: sweep.settings}
+    settings = [_read(label, entries) for label, entries in lists.items() if entries]
+    axes = {**grid, **others}
+    _refuse_common_keys(settings)
+    for together in itertools.product(*settings):
+        merged = {key: value for setting in together for key, value in setting.items()}
+        for values in itertools.product(*axes.values()):
+            yield {**merged, **dict(zip(axes, values, strict=True))}
+
+
+def _read(label: str, entries: Settings) -> list[Setting]:
+    """Return the settings of a list or table; their names stand under its label.
+
+    Raises:
+        ScenarioError: the table cannot be read, or the label is a key of scenarios.
+    """
+    place = "sweep.settings" if label == NAME else f"sweep.settings.{label}"
+    if label != NAME and not is_label(label):
+        raise ScenarioError(
+            f"{place}: expected a name for this list that is no key of scenarios, such as {label}s; got {label!r}"
+        )
+    if isinstance(entries, str):
+        try:
+            found: list[dict[str, str]] = [row for _, row in read_keyed(entries, _keys(), MAX_NBYTES, MAX_SETTINGS)]
+        except ValueError as error:
+            raise ScenarioError(f"{place}: {error}") from None
+    else:
+        found = [{key: as_yaml(value) for key, value in entry.items()} for entry in entries]
+    return [{(label if key == NAME else key): value for key, value in setting.items()} for setting in found]
+
+
+def _refuse_common_keys(lists: Sequence[Sequence[Setting]]) -> None:
+    """Raise `ScenarioError` if two lists set the same key: one of them would be ignored."""
+    keys = [{key for setting in settings for key in setting} for settings in lists]
+    for first, second in itertools.combinations(keys, 2):
+        if common := sorted(first & second):
+            raise ScenarioError(f"sweep.settings: expected each key in one list only; {common[0]} is in two")
+
+
+@cache
+def _keys() -> frozenset[str]:
+    from psgdsim.scenario.schema import Scenario
+
+    return frozenset(Scenario.model_fields)
+
+
+def is_label(key: str) -> bool:
+    """Whether a key is only a label of a setting, rather than a scenario key."""
+    return key == NAME or key.partition(".")[0] not in _keys()
+
+
+def as_yaml(value: Any) -> str:
+    """Return plain data as YAML on one line; a text is as one writes it on the command line where that is the same."""
+    if isinstance(value, str) and scalar(value) == value:
+        return value
+    return write_flow(value)
+
+
+def telling_keys(settings: Sequence[Setting]) -> list[str]:
+    """Return the keys that tell settings apart, without those that names stand for."""
+    keys = dict.fromkeys(key for setting in settings for key in setting)
+    labels = list(filter(is_label, keys))
+    names = [tuple(setting.get(label) for label in labels) for setting in settings]
+    num_names = len({*names})
+
+    def tells(key: str) -> bool:
+        values = [setting.get(key) for setting in settings]
+        return len({*values}) > 1 and (key in labels or len({*zip(names, values, strict=True)}) > num_names)
+
+    return list(filter(tells, keys))
+
+
+def read_assignments(assignments: Iterable[str], flag: str = "--set") -> dict[str, str]:
+    """Return the text that each key gets in assignments such as `world_size=1,2,4`.
+
+    Raises:
+        ScenarioError: one is no assignment.
+    """
+    texts = {}
+    for assignment in assignments:
+        key, equals, text = assignment.partition("=")
+        if not equals or not key.strip():
+            raise ScenarioError(f"{flag} {assignment!r}: expected KEY=VALUE,VALUE,..., such as world_size=1,2,4")
+        texts[key.strip()] = text
+    return texts
+
+
+def split_values(text: str, place: str) -> list[str]:
+    """Return the values in a text: between commas outside of brackets and quotes; `2..9` is eight of them.
+
+    Example:
+        >>> split_values("{kind: top_k, ratio: 0.1},{kind: qsgd}", "codec"), split_values("1,4..6", "world_size")
+        (['{kind: top_k, ratio: 0.1}', '{kind: qsgd}'], ['1', '4', '5', '6'])
+    """
+    values: list[str] = []
+    depth, quote, start = 0, "", 0
+    for i, letter in enumerate(f"{text},"):
+        if quote:
+            quote = "" if letter == quote else quote
+        elif letter in _QUOTES:
+            quote = letter
+        elif letter in _OPEN or letter in _CLOSE:
+            depth += 1 if letter in _OPEN else -1
+        elif letter == "," and depth == 0:
+            values += _each(text[start:i].strip(), place)
+            start = i + 1
+    if quote or depth:
+        raise ScenarioError(f"{place}: expected every quote and bracket to be closed; got {shown(text)}")
+    return values
+
+
+def _each(value: str, place: str) -> Iterable[str]:
+    if not value:
+        raise ScenarioError(f"{place}: expected values between commas; one is empty")
+    ends = _RANGE.fullmatch(value)
+    if ends is None:
+        return [value]
+    first, last = int(ends[1]), int(ends[2])
+    if not first <= last < first + MAX_SETTINGS:
+        raise ScenarioError(f"{place}: expected a range from a smaller to a larger number; got {value}")
+    return map(str, range(first, last + 1))

@@ -1,0 +1,88 @@
+"""Large models: the one whose clock a small model runs on (`timed_as`), and the time of a gradient by size."""
+
+from __future__ import annotations
+
+import functools
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.units import TIME
+from psgdsim.core.evaluation import Measures
+from psgdsim.core.task import Task
+from psgdsim.data.synthetic import none
+from psgdsim.models.sized import sized, transformer_shape
+from psgdsim.scenario.families import FAMILIES
+from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.spec import read_spec
+
+FLOPS_PER_TOKEN: Final = 6
+"""The operations of a gradient per parameter and token (Kaplan et al., arXiv 2001.08361, section 2.1)."""
+
+_sized = functools.lru_cache(maxsize=16)(sized)  # runs with the same model share its traced functions
+
+
+@dataclass(frozen=True)
+class LargeModel:
+    """The arguments of the `sized` model that sets a run's clock, and the size of the model that is trained."""
+
+    parameters: int
+    dtype: Any
+    layers: int
+    width: int
+    small_parameters: int
+
+    def task(self, small: Task) -> Task:
+        """Return a task with this model, and the small one's blocks of samples, optimizer, codec and schedule."""
+        model = _sized(self.parameters, self.dtype, self.layers, self.width)
+        task = replace(small, model=model, dataset=none(1).load(small.seed), measures=Measures())
+        vars(task).update(blocks=small.blocks, coding=small.coding)
+        return task
+
+
+def large_model(scenario: Scenario, task: Task) -> LargeModel | None:
+    """Return the model of `timed_as`; None without that key, or if it describes the scenario's own model."""
+    given = scenario.timed_as
+    if given is None:
+        return None
+    leaves = jax.tree.leaves(task.backward.shapes)
+    own = sum(leaf.size for leaf in leaves)
+    is_own = given.parameters == own and all(leaf.dtype.name == given.dtype for leaf in leaves)
+    if is_own and given.layers is None and given.width is None:
+        return None
+    layers, width = transformer_shape(given.parameters, given.layers, given.width)
+    return LargeModel(given.parameters, given.dtype, layers, width, own)
+
+
+def describe(scenario: Scenario, large: LargeModel) -> str:
+    """Say which model the times belong to, which the losses, and what was assumed."""
+    unset = [f"timed_as.{key}" for key in ("layers", "width") if getattr(scenario.timed_as, key) is None]
+    assumed = f" (assumed, as in a transformer; set {' and '.join(unset)})" if unset else ""
+    return (
+        f"timed_as: times and bytes are those of {large.parameters:,} {large.dtype} parameters in {large.layers} "
+        f"layers of width {large.width}{assumed}; losses and accuracies are those of the small model, of "
+        f"{large.small_parameters:,} parameters"
+    )
+
+
+def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) -> tuple[Scenario, str | None]:
+    """Replace `compute: flops` by a constant where XLA cannot count, or `tokens` is given; say how it was found."""
+    compute = scenario.compute.build()
+    if compute.flop_rate is None or (compute.tokens is None and large is None and task.model.has_values):
+        return scenario, None
+    rows = compute.rows or max(1, round(task.global_rows / scenario.world_size))
+    tokens = compute.tokens or rows * (task.dataset.input_shape[0] if task.model.is_language else 1)
+    parameters = _num_parameters(task) if large is None else large.parameters
+    seconds = FLOPS_PER_TOKEN * parameters * tokens / compute.flop_rate
+    constant = read_spec(FAMILIES["compute"], {"kind": "constant", "time": TIME.format(seconds), "rows": rows})
+    assumed = "" if compute.tokens else " (as in this scenario's batch; set compute.tokens)"
+    line = (
+        f"compute: a batch takes {seconds:.3g} s: {FLOPS_PER_TOKEN} operations for each of {parameters:,} parameters "
+        f"and {tokens:,} tokens{assumed}, at {compute.flop_rate / 1e12:.3g} TFLOP/s"
+    )
+    return scenario.model_copy(update={"compute": constant}), line
+
+
+def _num_parameters(task: Task) -> int:
+    frozen = 0 if task.model.prepared is None else task.model.prepared.num_frozen
+    return frozen + sum(int(leaf.size) for leaf in jax.tree.leaves(task.backward.shapes))

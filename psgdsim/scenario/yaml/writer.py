@@ -1,0 +1,114 @@
+"""Plain data to YAML text."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from psgdsim.scenario.yaml.scalars import scalar
+
+_WIDTH: Final = 2**20
+"""Wider than any line, so that none is folded."""
+
+_FLOW: Final = {*",[]{}"}
+"""Characters that delimit flow collections unless they are quoted."""
+
+_TEXT: Final = "tag:yaml.org,2002:str"
+
+
+def without_numpy(data: Any, depth: int = 32) -> Any:
+    """Return data with Python's numbers and lists in place of numpy's, and of ranges, down to some depth."""
+    if not depth:
+        return data
+    if hasattr(data, "tolist") or isinstance(data, range):
+        return list(data) if isinstance(data, range) else data.tolist()
+    if type(data) is dict:
+        return {key: without_numpy(value, depth - 1) for key, value in data.items()}
+    return type(data)(without_numpy(each, depth - 1) for each in data) if type(data) in (list, tuple) else data
+
+
+def write(data: Any) -> str:
+    """Write plain data as YAML that `parse` reads back exactly.
+
+    Args:
+        data: a mapping of dicts, lists, strings, numbers, booleans and None.
+    """
+    texts = _scalar_texts({repr(value): value for value in _scalars(data)})
+
+    def lines(value: Any) -> list[str]:
+        if isinstance(value, dict) and value:
+            return [line for key, each in value.items() for line in entry(texts[repr(key)], each)]
+        if isinstance(value, list) and value:
+            return [("  " if i else "- ") + line for each in value for i, line in enumerate(lines(each))]
+        return [str(value) if isinstance(value, dict | list) else texts[repr(value)]]
+
+    def entry(key: str, value: Any) -> list[str]:
+        if not (value and isinstance(value, dict | list)):
+            return [f"{key}: {lines(value)[0]}"]
+        indent = "  " if isinstance(value, dict) else ""
+        return [f"{key}:", *(indent + line for line in lines(value))]
+
+    return "\n".join([*lines(data), ""])
+
+
+def write_flow(data: Any) -> str:
+    """Write plain data as YAML on one line, such as `{kind: top_k, ratio: 0.1}`."""
+    data = json.loads(json.dumps(without_numpy(data), default=os.fspath))  # tuples are lists, and paths are text
+    texts = {
+        key: _quoted(text) if text[0] not in "'\"" and (text[0] == ":" or _FLOW & {*text}) else text
+        for key, text in _scalar_texts({repr(value): value for value in _scalars(data)}).items()
+    }
+
+    def text(value: Any) -> str:
+        if isinstance(value, dict):
+            return f"{{{', '.join(f'{texts[repr(key)]}: {text(each)}' for key, each in value.items())}}}"
+        return f"[{', '.join(map(text, value))}]" if isinstance(value, list) else texts[repr(value)]
+
+    return text(data)
+
+
+def _quoted(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"
+
+
+def _scalars(data: Any) -> Iterator[Any]:
+    if isinstance(data, dict):
+        yield from data
+    for value in data.values() if isinstance(data, dict) else data if isinstance(data, list) else ():
+        yield from _scalars(value)
+    if not isinstance(data, dict | list):
+        yield data
+
+
+def _scalar_texts(scalars: Mapping[str, Any]) -> dict[str, str]:
+    """Return scalars as YAML writes them; all at once, for `ruamel.yaml` takes its time for each value."""
+    from io import StringIO
+
+    from ruamel.yaml import YAML
+    from ruamel.yaml.representer import SafeRepresenter
+
+    class Representer(SafeRepresenter):
+        """Quote each text that `scalar` would take for something else."""
+
+    Representer.add_representer(
+        str, lambda representer, text: representer.represent_scalar(_TEXT, text, style=None if _is_plain(text) else "'")
+    )
+    writer: Any = YAML(typ="safe", pure=True)
+    writer.Representer = Representer
+    writer.default_flow_style = False
+    writer.width = _WIDTH
+    # Spaces and line breaks beyond ASCII would not come back as they are unless they are escaped.
+    writer.allow_unicode = all(value.isprintable() for value in scalars.values() if isinstance(value, str))
+    stream = StringIO()
+    writer.dump(list(scalars.values()), stream)
+    return dict(zip(scalars, (line.removeprefix("- ") for line in stream.getvalue().split("\n")), strict=False))
+
+
+def _is_plain(text: str) -> bool:
+    """Whether a string reads back unchanged without quotes."""
+    try:
+        return bool(scalar(text) == text)
+    except ValueError:
+        return False

@@ -1,0 +1,176 @@
+"""Compute the gradients of different ranks at the same time, on different cores or devices.
+
+A compiled function returns before its result is computed, so the simulation runs ahead of the arithmetic. jax's CPU
+backend runs the calls of one thread in order, and those of different threads as soon as their inputs are ready. Each
+gradient is therefore started from another thread, which returns at once. The compiled function is the same, and so are
+the bits. With several devices, each rank computes on one of them instead.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import Any, Final
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.xla.jit import device_name
+from psgdsim.core.node import Kernel
+from psgdsim.scenario.memory import machine_memory
+from psgdsim.sim.values import Values, unwrap
+from psgdsim.sim.values.chains import Chains
+from psgdsim.sim.values.one_by_one import OneByOne
+
+LEAST_VALUES: Final = 50_000
+"""With fewer values in its arguments, a gradient takes less time than the simulation's own work for it."""
+
+MEMORY_SHARE: Final = 0.5
+"""The share of the machine's memory for the gradients in progress, by an estimate that is several times too high."""
+
+
+class SideBySide(OneByOne):
+    """The values of ranks that are simulated one by one, with their gradients in parallel.
+
+    Attributes:
+        devices: those that the ranks take in turn; none unless there are several and a gradient is worth moving.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._spread: dict[int, Kernel | Chains] = {}
+        self._originals: list[Kernel] = []  # kept alive so that their ids are not reused
+        self._num_ranks = 0
+        self.devices: list[Any] = []
+
+    def of_rank(self, rank: int) -> Values:
+        """Return the values that one rank uses."""
+        self._num_ranks = max(self._num_ranks, rank + 1)
+        return _OnDevice(self, rank) if len(_like_devices()) > 1 else self
+
+    @property
+    def device_names(self) -> list[str]:
+        """The names of the devices that ranks have been spread over."""
+        return [device_name(each) for each in self.devices[: self._num_ranks]]
+
+    def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+        """Return the result of a kernel, a pytree of handles."""
+        if kernel.kind != "gradient":
+            return super().call(kernel, arguments)
+        if id(kernel) not in self._spread:
+            self._originals.append(kernel)
+            self._spread[id(kernel)] = self._prepare(kernel, arguments)
+        spread = self._spread[id(kernel)]
+        return spread.call(*arguments) if isinstance(spread, Chains) else super().call(spread, arguments)
+
+    def _prepare(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Kernel | Chains:
+        """Decide how a gradient's calls are started, by the arguments of the first."""
+        num, is_worth = 1, sum(_size(leaf) for leaf in jax.tree.leaves(arguments)) >= LEAST_VALUES
+        if is_worth and not self.devices and len(devices := _like_devices()) > 1:
+            self.devices = devices if _pure_equations(kernel.function, unwrap(arguments)) is not None else []
+        if self.devices:
+            num = len(self.devices)
+        elif is_worth and jax.default_backend() == "cpu":
+            if kernel.chained is None:
+                return replace(kernel, function=Threads(kernel.function))
+            num, kernel = num_cores(), replace(kernel, chained=Threads(kernel.chained))
+        return kernel if kernel.chained is None else Chains(kernel, num)
+
+
+class _OnDevice:
+    """The values of a rank that computes on its own device; jax moves arguments there that lie elsewhere."""
+
+    def __init__(self, values: SideBySide, rank: int) -> None:
+        self._values, self._rank, self.read = values, rank, values.read
+
+    def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+        devices = self._values.devices
+        place = self._rank % max(1, len(devices))
+        with jax.default_device(devices[place] if place else None):
+            return self._values.call(kernel, arguments)
+
+
+def _like_devices() -> list[Any]:
+    """Return the devices of the default one's kind, which give the same bits; none if the user has chosen one."""
+    if jax.config.jax_default_device is not None:  # type: ignore[attr-defined]
+        return []
+    devices = jax.local_devices()
+    return [each for each in devices if each.device_kind == devices[0].device_kind]
+
+
+class Threads:
+    """A function that is called from several threads in turn while its previous result is still being computed."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+        self._threads: deque[ThreadPoolExecutor] | None = None
+        self._latest: Any = None
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the previous result is still being computed."""
+        return self._latest is not None and not self._latest.is_ready()
+
+    def __call__(self, *arguments: Any) -> Any:
+        """Start the function, and return its result without waiting for the numbers."""
+        is_behind = self.is_behind
+        if is_behind and self._threads is None:
+            self._threads = _start_threads(num_at_once(self._function, arguments))
+        if is_behind and self._threads:
+            self._threads.rotate()
+            result = self._threads[0].submit(self._function, *arguments).result()
+        else:
+            result = self._function(*arguments)
+        arrays = (leaf for leaf in jax.tree.leaves(result) if isinstance(leaf, jax.Array))
+        self._latest = min(arrays, key=_size, default=None)
+        return result
+
+
+def _start_threads(num: int) -> deque[ThreadPoolExecutor]:
+    """Return `num` threads; none for fewer than two, or if this thread has settings of jax that they would lack."""
+    threads, config = deque(ThreadPoolExecutor(1, "gradient") for _ in range(num)), jax.config
+    return threads if num > 1 and threads[0].submit(lambda: config.values).result() == config.values else deque()
+
+
+def num_at_once(function: Callable[..., Any], arguments: tuple[Any, ...]) -> int:
+    """Return how many calls the cores and the memory allow at once."""
+    if (equations := _pure_equations(function, arguments)) is None:
+        return 1
+    avals = [var.aval for each in equations for var in each.outvars if hasattr(var.aval, "dtype")]
+    nbytes = sum(aval.size * aval.dtype.itemsize for aval in avals)
+    return max(1, int(min(num_cores(), MEMORY_SHARE * machine_memory() / max(1, nbytes))))
+
+
+def _pure_equations(function: Callable[..., Any], arguments: tuple[Any, ...]) -> list[Any] | None:
+    """Return the operations of a call; None if jax cannot trace it, or if it calls back into Python.
+
+    Neither a PyTorch module nor a stream of data may be used by two threads.
+    """
+    try:
+        equations = list(_equations(jax.make_jaxpr(lambda: function(*arguments))().jaxpr))
+    except Exception:  # a real call reports any other error than one of tracing
+        return None
+    return None if any("callback" in each.primitive.name or each.effects for each in equations) else equations
+
+
+def num_cores() -> int:
+    """Return the number of cores that this process may run on."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def _equations(jaxpr: Any) -> Iterator[Any]:
+    """Yield the operations of a traced function, those of its calls, loops and branches included."""
+    from jax.extend.core import jaxprs_in_params
+
+    for equation in jaxpr.eqns:
+        nested = list(jaxprs_in_params(equation.params))
+        if not nested:
+            yield equation
+        for inner in nested:
+            yield from _equations(inner)
+
+
+def _size(leaf: Any) -> int:
+    return math.prod(getattr(leaf, "shape", ()))

@@ -1,0 +1,298 @@
+"""Averaging across ranks, either by broadcasting every update or with an all-reduce collective.
+
+The codec receives a rank's unscaled update, regardless of the number of ranks. The update is weighted by its sample
+count after encoding.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final, Literal, Protocol
+
+from psgdsim.base import rng
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, Payload, PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.codecs.base import Codec
+from psgdsim.core import collectives
+from psgdsim.core.codec_kernels import UPLINK
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Program, Strategy
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.summable_payloads import SummableCodec, Weights, tagged
+
+Algorithm = Literal[
+    "auto",
+    "broadcast",
+    "ring",
+    "direct",
+    "recursive_doubling",
+    "halving_doubling",
+    "tree",
+    "pipelined_tree",
+    "hierarchical",
+    "leaders",
+]
+
+Sum = Callable[..., Coroutine[Any, Any, Any]]
+"""`(node, vector, tag=)` -> the sum over all ranks."""
+
+
+class Averager(Protocol):
+    """Computes the sample-weighted mean over all ranks. The result is bit-identical on every rank."""
+
+    memory: Any
+
+    async def __call__(self, own: PyTree, step: int) -> Any:
+        """Return the mean, given this rank's contribution."""
+
+
+SUMS: Final[dict[str, Sum]] = {
+    "auto": collectives.ring_all_reduce,
+    "ring": collectives.ring_all_reduce,
+    "direct": collectives.direct_all_reduce,
+    "recursive_doubling": collectives.recursive_doubling_all_reduce,
+    "halving_doubling": collectives.halving_doubling_all_reduce,
+    "tree": collectives.tree_all_reduce,
+    "pipelined_tree": collectives.pipelined_tree_all_reduce,
+    "hierarchical": collectives.hierarchical_all_reduce,
+    "leaders": collectives.leader_all_reduce,
+}
+"""The collective for each algorithm that sums payloads in transit."""
+
+_GROUPED: Final = ("hierarchical", "leaders")
+
+
+@dataclass(frozen=True)
+class Reducer:
+    """Settings for averaging a pytree over all workers, encoded with the task's codec.
+
+    Args:
+        algorithm: as in the strategy `all_reduce`.
+        group_size: ranks per group, for the algorithms that have groups.
+        segments: segments per half for `pipelined_tree`; None for its default.
+        chunk: the amount that `ring` forwards at once [byte]; None for whole parts.
+    """
+
+    algorithm: Algorithm
+    group_size: int | None = None
+    segments: int | None = None
+    chunk: float | None = None
+
+    @property
+    def is_spmd(self) -> bool:
+        """Whether all workers run the same operations (see `Strategy`), except in collectives a driver can predict."""
+        return self.algorithm in ("auto", "ring")
+
+    def fitted(self, world_size: int, codec: Codec) -> Reducer:
+        """Return these settings with `auto` resolved: `ring` if payloads can be summed, otherwise `broadcast`."""
+        if self.algorithm != "auto":
+            return self
+        reduction = codec.reduction
+        is_reducible = reduction is not None and world_size <= (reduction.max_ranks or world_size)
+        return replace(self, algorithm="ring" if codec.is_summable or is_reducible else "broadcast")
+
+    def strategy(self, worker: Program, **declared: Any) -> Strategy:
+        """Return a strategy that averages with these settings. `declared` holds further `Strategy` arguments."""
+
+        def choose(world_size: int, codec: Codec) -> dict[str, Any]:
+            return {"algorithm": self.fitted(world_size, codec).algorithm}
+
+        implied: dict[str, Any] = {"check": self.check, "choose": choose, "is_summed": self.algorithm != "broadcast"}
+        return Strategy(worker, depends_on_time=False, **(implied | declared))
+
+    def check(self, world_size: int, codec: Codec) -> None:
+        """Validate the settings for this world size and codec.
+
+        Raises:
+            ValueError: the codec's payloads cannot be added, or a setting is missing, does not fit, or would be
+                ignored.
+        """
+        if self.algorithm == "auto":
+            self.fitted(world_size, codec).check(world_size, codec)
+            return
+        if self.algorithm != "broadcast" and not codec.is_summable and codec.reduction is None:
+            raise ValueError(
+                f"algorithm: {self.algorithm!r} adds payloads without decoding them, which this codec does not allow: "
+                "expected 'broadcast', or a codec whose payloads can be added, such as identity, cast, random_k, "
+                "power_sgd or count_sketch"
+            )
+        if self.algorithm != "broadcast" and not codec.is_summable and codec.reduction is not None:
+            most = codec.reduction.max_ranks
+            if most is not None and world_size > most:
+                raise ValueError(
+                    f"algorithm: {self.algorithm!r} adds payloads of this codec for at most {most} ranks: expected "
+                    f"'broadcast' with world_size {world_size}"
+                )
+        _check_settings(self.algorithm, world_size, self.group_size, self.segments)
+
+    async def start(
+        self, node: Node, task: Task, like: PyTree, *, name: str = "gradient", rows: Sequence[int] | None = None
+    ) -> Averager:
+        """Create an averager with its own codec state.
+
+        Args:
+            node: this rank.
+            task: the task, which provides the codec.
+            like: a pytree with the shapes of the values to average.
+            name: the prefix of the message tags.
+            rows: the sample count of each worker; None for the split of `split_rows`. Only `broadcast` skips the
+                message of a worker without samples.
+        """
+        rows = task.rows(node.world_size) if rows is None else rows
+        if self.fitted(node.world_size, task.codec).algorithm == "broadcast":
+            return _Broadcast(node, task, name, rows, await node.compute(task.init_codec, like))
+        if task.codec.is_summable or task.codec.reduction is None:
+            coder = SummableCodec(node, task, task.uplink, rows)
+            await coder.start(like)
+            return _Sum(node, name, self.total, coder)
+        return _Rounds(node, task, name, self.total, rows, await node.compute(task.init_codec, like))
+
+    @property
+    def total(self) -> Sum:
+        """The collective that sums vectors. Not defined for `broadcast`."""
+        if self.chunk is not None:
+            return collectives.RingInChunks(self.chunk)
+        settings = {"group_size": self.group_size, "segments": self.segments}
+        given = {key: value for key, value in settings.items() if value is not None}
+        if self.algorithm in _GROUPED:
+            return functools.partial(_in_groups, self.algorithm, group_size=given["group_size"])
+        return functools.partial(SUMS[self.algorithm], **given) if given else SUMS[self.algorithm]
+
+
+async def _in_groups(algorithm: str, node: Node, vector: Array, *, tag: str, group_size: int) -> Any:
+    """Sum in groups; around a ring if the workers that are left after a loss do not fit the groups."""
+    if group_size > node.world_size or (algorithm == "hierarchical" and node.world_size % group_size):
+        return await collectives.ring_all_reduce(node, vector, tag=tag)
+    return await SUMS[algorithm](node, vector, tag=tag, group_size=group_size)
+
+
+def _check_settings(algorithm: str, world_size: int, group_size: int | None, segments: int | None) -> None:
+    """Raise `ValueError` if a setting is missing, does not fit, or would be ignored."""
+    if algorithm in _GROUPED and group_size is None:
+        raise ValueError(f"group_size: required with algorithm {algorithm!r}: how many ranks are in a group")
+    if algorithm not in _GROUPED and group_size is not None:
+        raise ValueError(
+            f"group_size: only algorithms {' and '.join(_GROUPED)} have groups; got algorithm {algorithm!r}"
+        )
+    if group_size is not None and group_size > world_size:
+        raise ValueError(f"group_size: expected at most world_size ({world_size}); got {group_size}")
+    if algorithm == "hierarchical" and group_size is not None and world_size % group_size:
+        divisors = [size for size in range(1, world_size + 1) if world_size % size == 0]
+        below, above = max(d for d in divisors if d < group_size), min(d for d in divisors if d > group_size)
+        raise ValueError(
+            f"group_size: expected a divisor of world_size ({world_size}), such as {below} or {above}; got {group_size}"
+        )
+    if algorithm != "pipelined_tree" and segments is not None:
+        raise ValueError(f"segments: only algorithm 'pipelined_tree' has segments; got algorithm {algorithm!r}")
+
+
+class _Broadcast(Stateful):
+    """Every rank with samples sends its update to all others, and each rank averages them in rank order."""
+
+    kept = ("_encoder", "_decoders")
+
+    def __init__(self, node: Node, task: Task, name: str, rows: Sequence[int], encoder: Any) -> None:
+        self._node, self._task, self._name = node, task, name
+        self._senders = [rank for rank, num in enumerate(rows) if num]
+        self._shares = [rows[rank] / sum(rows) for rank in self._senders]
+        self._encoder = encoder
+        self._decoders = dict.fromkeys(self._senders, encoder)
+
+    async def __call__(self, own: PyTree, step: int) -> Any:
+        node, task, payload = self._node, self._task, None
+        if node.rank in self._senders:
+            payload, self._encoder = await node.compute(task.encode, own, self._encoder, node.rank, step)
+        tag = f"{self._name} {step}"
+        payloads = await collectives.all_gather(node, payload, tag=tag, senders=self._senders)
+        parts = []
+        for rank, coded in zip(self._senders, payloads, strict=True):
+            update, self._decoders[rank] = await node.compute(task.decode, coded, self._decoders[rank], own)
+            parts.append(update)
+        return await node.compute(task.weighted_sum, self._shares, parts)
+
+
+class _Sum(Stateful):
+    """A collective sums the payloads in transit, and the sum is decoded once."""
+
+    kept = ("_ride",)
+
+    def __init__(self, node: Node, name: str, total: Sum, coder: SummableCodec) -> None:
+        self._node, self._name, self._total, self._ride = node, name, total, coder
+
+    async def __call__(self, own: PyTree, step: int) -> Any:
+        vectors = await self._ride.encode(own, step)
+        return await self._ride.decode(await _added(self._node, self._total, vectors, f"{self._name} {step}"))
+
+
+async def _added(node: Node, total: Sum, vectors: Sequence[Array], tag: str) -> list[Any]:
+    """All-reduce the vectors one at a time and return the sums."""
+    return [await node.collective(total, each, tag=name) for each, name in tagged(vectors, tag)]
+
+
+_ReductionKernels = tuple[tuple[Kernel, ...], Kernel]
+
+
+class _Rounds(Stateful):
+    """A codec's multi-round reduction: each round's payload depends on the sums of the earlier rounds."""
+
+    kept = ("_state",)
+
+    def __init__(self, node: Node, task: Task, name: str, total: Sum, rows: Sequence[int], state: Any) -> None:
+        self._node, self._name, self._total, self._state = node, name, total, state
+        self._weights = Weights(node, task, rows)
+        self._guard = task.uplink.guard
+        self._rounds, self._finish = _reduction_kernels(task.codec, task.seed)
+        self._largest = task.codec.reduction.largest if task.codec.reduction is not None else frozenset()
+
+    async def __call__(self, own: PyTree, step: int) -> Any:
+        node = self._node
+        part = await node.compute(self._guard, await self._weights.before(own), node.rank, step)
+        totals: tuple[Any, ...] = ()
+        for i, start in enumerate(self._rounds):
+            payload = await node.compute(start, part, self._state, totals, node.rank, step)
+            add = self._find_largest if i in self._largest else self._add
+            totals = (*totals, await add(payload, f"{self._name} {step}.{i}"))
+        total, self._state = await node.compute(self._finish, part, self._state, totals, node.world_size)
+        return await self._weights.after(total)
+
+    async def _add(self, payload: Payload, tag: str) -> Any:
+        vectors = await self._node.compute(collectives.VECTORS, payload)
+        totals = await _added(self._node, self._total, vectors, tag)
+        return await self._node.compute(collectives.FROM_VECTORS, totals, payload)
+
+    async def _find_largest(self, payload: Payload, tag: str) -> Any:
+        return await self._node.compute(LARGEST, await collectives.all_gather(self._node, payload, tag=tag))
+
+
+@functools.lru_cache(maxsize=16)
+def _reduction_kernels(codec: Codec, seed: int) -> _ReductionKernels:
+    """Return the kernels of a codec's reduction; ranks of one process share them.
+
+    They are `(part, state, totals, rank, step) -> payload` for each round, and
+    `(part, state, totals, world_size) -> (sum, state)`.
+    """
+    reduction = codec.reduction
+    assert reduction is not None
+
+    def kernel(i: int, start: Callable[..., Any]) -> Kernel:
+        @lazy_jit
+        def payload(part: Any, state: Any, totals: Any, rank: int, step: int) -> Any:
+            key = rng.key(seed, UPLINK, i)
+            return start(part, state, totals, jax.random.fold_in(jax.random.fold_in(key, rank), step))
+
+        return Kernel(f"round {i + 1} of the sum", payload, "codec")
+
+    rounds = tuple(kernel(i, start) for i, start in enumerate(reduction.rounds))
+    return rounds, Kernel("end of the sum", lazy_jit(reduction.finish), "codec")
+
+
+def _largest(trees: list[Any]) -> Any:
+    return jax.tree.map(lambda *leaves: functools.reduce(jax.numpy.maximum, leaves), *trees)
+
+
+LARGEST: Final = Kernel("largest", lazy_jit(_largest))
+"""`(trees) -> tree`: the elementwise maximum."""

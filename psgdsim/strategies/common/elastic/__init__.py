@@ -1,0 +1,78 @@
+"""Make a synchronous strategy survive lost workers, and admit new ones; `core.views` describes the protocol.
+
+The strategy's program needs no change. It runs once per view, on a node whose world is the members of that view, and
+continues from the state that it last passed to `Node.checkpoint`, as if it were resumed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Annotated, Any, Literal
+
+from pydantic import Field
+
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.core.views.rules import Elasticity
+from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.common.elastic.state import ANEW as ANEW
+from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
+
+OnPeerLoss = Literal["fail", "drop", "wait"]
+MinWorkers = Annotated[int, Field(ge=1)]
+
+
+def elastic(
+    strategy: Strategy,
+    on_peer_loss: OnPeerLoss = "drop",
+    min_workers: int = 1,
+    *,
+    is_local: Callable[[Task, int], bool] = lambda _task, _step: False,
+    shared: Callable[[Any], Any] = lambda state: state,
+) -> Strategy:
+    """Return a strategy whose workers may leave and join.
+
+    Args:
+        strategy: a strategy in lock step without servers. Its program must work with any number of workers up to
+            `world_size`, use one block of samples per worker, and support `Node.restore`.
+        on_peer_loss: `fail` leaves the programs as they are; `drop` continues without a lost worker; `wait` pauses
+            until it is back.
+        min_workers: training pauses while there are fewer workers.
+        is_local: `(task, step)` -> whether the program waits for no message in that step. Such a step needs no vote,
+            so it is no barrier, and no worker joins after it.
+        shared: `(state)` -> the state with `ANEW` in place of each part that depends on the members, such as a codec's.
+            Those parts start afresh when the members change, and are not copied. It must accept its own result.
+
+    Raises:
+        ValueError: the strategy or `min_workers` does not fit.
+    """
+    if on_peer_loss == "fail":
+        if min_workers > 1:
+            raise ValueError(f"min_workers: expected on_peer_loss drop or wait beside it; got {min_workers} with fail")
+        return replace(strategy, needs_all=f"{strategy.needs_all}, unless on_peer_loss is 'drop' or 'wait'")
+    if strategy.num_servers or not strategy.is_lock_step:
+        raise ValueError("on_peer_loss: expected a strategy in lock step without servers")
+    plan = Plan(strategy, is_local, shared)
+
+    async def worker(node: Node, task: Task) -> None:
+        await ElasticWorker(node, task, plan).run()
+
+    def check(world_size: int, codec: Codec) -> None:
+        strategy.check(world_size, codec)
+        if min_workers > world_size:
+            raise ValueError(f"min_workers: expected at most world_size ({world_size}); got {min_workers}")
+        if (num_blocks := strategy.num_blocks(world_size)) != world_size:
+            raise ValueError(f"on_peer_loss: expected one block of samples per worker; got {num_blocks} blocks")
+
+    elasticity = Elasticity(min_workers, waits=on_peer_loss == "wait")
+    declared = replace(strategy, elasticity=elasticity, survives_loss=True, is_spmd=False, depends_on_time=True)
+    return replace(declared, worker=worker, check=check)
+
+
+def refuse_beside(on_peer_loss: OnPeerLoss, **settings: bool) -> None:
+    """Raise `ValueError` if a setting that needs all workers is used, and the strategy is to survive a loss."""
+    for name, is_used in settings.items():
+        if is_used and on_peer_loss != "fail":
+            raise ValueError(f"on_peer_loss: expected fail with {name}, which needs all workers; got {on_peer_loss}")

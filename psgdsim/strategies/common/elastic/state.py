@@ -1,0 +1,53 @@
+"""A program's state on its way into the next view, or to another worker."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Sequence
+from typing import Any, Final
+
+from psgdsim.base.io.treedef import filled, named_like, outline
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Payload
+
+ANEW: Final = "start anew"
+"""In a state, the placeholder for a part that takes its initial value."""
+
+NUM_PARTS: Final = 8
+"""The messages of a copy, so that it may exceed the largest frame; fixed, because both models of `timed_as` send it."""
+
+
+def renewed(state: Any, initial: Any) -> Any:
+    """Return a state in new containers like those of `initial`, with its parts in place of `ANEW`.
+
+    Example:
+        >>> renewed({"step": 7, "codec": ANEW}, {"step": 0, "codec": [0.0]})
+        {'step': 7, 'codec': [0.0]}
+    """
+    return named_like(_merged(state, initial), initial)
+
+
+def _merged(state: Any, initial: Any) -> Any:
+    if isinstance(state, dict):
+        entries = initial if isinstance(initial, dict) else {}
+        return {key: _merged(child, entries.get(key)) for key, child in state.items()}
+    if isinstance(state, list | tuple):
+        others = itertools.chain(initial if isinstance(initial, list | tuple) else (), itertools.repeat(None))
+        return (list if isinstance(state, list) else tuple)(map(_merged, state, others))
+    return initial if isinstance(state, str) and state == ANEW else state
+
+
+def packed(state: Any) -> list[Payload]:
+    """Return a state as `NUM_PARTS` payloads. An array that occurs several times, as the model does, is sent once."""
+    plain, arrays = outline(state)
+    names: dict[int, str] = {}
+    skeleton = filled(plain, [names.setdefault(id(array), f"array {len(names)}") for array in arrays])
+    by_size = sorted({names[id(array)]: array for array in arrays}.items(), key=lambda pair: -math.prod(pair[1].shape))
+    return [(None if i else skeleton, dict(by_size[i::NUM_PARTS])) for i in range(NUM_PARTS)]
+
+
+def unpacked(payloads: Sequence[Payload]) -> Any:
+    """Return the state that `packed` was given, with plain tuples for named ones."""
+    arrays = {name: array for _, part in payloads for name, array in part.items()}
+    return jax.tree.map(lambda leaf: arrays.get(leaf, leaf), payloads[0][0])

@@ -1,0 +1,150 @@
+"""A worker's side of the protocol: it joins one view after the other, and runs the strategy's program in each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, cast
+
+from psgdsim.base.errors import PeerLost, StrategyError
+from psgdsim.base.types import Params
+from psgdsim.core.node import Job, Node, snapshot
+from psgdsim.core.task import Task
+from psgdsim.core.views.protocol import CHANGING, FAILED, Request, View, tag_in
+from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.common.elastic.state import NUM_PARTS, packed, renewed, unpacked
+from psgdsim.strategies.common.elastic.view import ViewNode, ViewTask
+
+COPY: Final = "state"
+"""The tag of the messages from which a new member gets its state."""
+
+
+class Plan(NamedTuple):
+    """The arguments of `elastic` that its workers need."""
+
+    strategy: Strategy
+    is_local: Callable[[Task, int], bool]
+    shared: Callable[[Any], Any]
+
+
+class _ViewEnded(Exception):
+    """Leave the program, which continues in the next view."""
+
+
+class ElasticWorker:
+    """The program of a worker.
+
+    Only steps that end with a vote are ever interrupted. All members therefore give up the same step, and none of them
+    leaves a view while others wait for it at a barrier.
+
+    Attributes:
+        step: the last step whose state it has.
+        state: that state; None before the first step.
+        is_last: whether the run ends with the current step.
+    """
+
+    def __init__(self, node: Node, task: Task, plan: Plan) -> None:
+        self._node, self._task, self._plan = node, task, plan
+        self.step, self.is_last = 0, False
+        self.state: Any = None
+        self._view = View(0, ())
+        self._is_revoked = self._is_interruptible = False
+        self._tried_at: float | None = None  # when the current step began, if it needs a vote [s]
+
+    async def run(self) -> None:
+        """Train in one view after the other, until the run ends."""
+        node, saved = self._node, await self._node.restore(None)
+        if saved is not None:
+            members, self.state = saved
+            self.step, self._view = self._task.first_step - 1, View(0, tuple(members))
+        while True:
+            wasted, self._tried_at = None if self._tried_at is None else node.now - self._tried_at, None
+            answer = await node.consult(Request("regroup", self._view.number, self.step, wasted))
+            if answer is None or await self._train(View.of(answer)):
+                return
+
+    async def _train(self, view: View) -> bool:
+        """Train in a view, and return whether the run has ended in it."""
+        if self.state is not None and (view.copies or view.members != self._view.members):
+            self.state = self._plan.shared(self.state)
+        self._view, self._is_revoked, self._is_interruptible = view, False, False
+        self._inner = ViewNode(self._node, view, self)
+        job = self._node.spawn(self._work())
+        watcher = self._node.spawn(self._watch(job))
+        has_ended = await job.wait()
+        watcher.cancel()
+        self._inner.close()
+        return bool(has_ended)
+
+    async def _watch(self, job: Job) -> None:
+        """Interrupt the program when the view is revoked: it may be waiting for a member that has given up."""
+        await self._node.consult(Request("watch", self._view.number))
+        self._is_revoked = True
+        if self._is_interruptible:
+            job.cancel()
+
+    async def _work(self) -> bool:
+        view, inner = self._view, self._inner
+        try:
+            if view.copies:
+                self._allow_interruption()
+                await self._node.gather(*(self.copy(*pair) for pair in view.copies if self._node.rank in pair))
+                if await self._commit(view.step):
+                    return False
+            await self._begin_step()
+            task = cast(Task, ViewTask(self._task, view, self._node.world_size))
+            await self._plan.strategy.program(inner.rank, inner.world_size)(inner, task)
+        except (PeerLost, _ViewEnded):
+            return False
+        return True
+
+    async def copy(self, donor: int, receiver: int) -> None:
+        """Send or receive the state. A receiver claims the step only once it has all of it."""
+        node, tag = self._node, tag_in(self._view.number, COPY)
+        if node.rank == donor:
+            await node.gather(*(node.send(receiver, part, tag=tag) for part in packed(self.state)))
+        else:
+            parts = [(await node.recv(donor, tag=tag)).payload for _ in range(NUM_PARTS)]
+            self.step, self.state = self._view.step, unpacked(parts)
+
+    def _allow_interruption(self) -> None:
+        if self._is_revoked or self._inner.has_failed:
+            raise _ViewEnded
+        self._is_interruptible = True
+
+    async def _begin_step(self) -> None:
+        step = self.step + 1
+        # Asked in advance, because it may be a barrier, which members that give up the step would never reach.
+        self.is_last = await self._node.is_last(step) or step >= self._task.schedule.last_step
+        if self.is_last or not self._plan.is_local(self._task, step):
+            self._allow_interruption()
+            self._tried_at = self._node.now
+
+    async def _commit(self, step: int) -> bool:
+        """Vote for a step, and return whether a new view follows it."""
+        self._is_interruptible = False
+        verdict = FAILED
+        if not self._inner.has_failed:
+            verdict = await self._node.consult(Request("commit", self._view.number, step))
+        if verdict == FAILED:
+            raise _ViewEnded
+        self._tried_at = None
+        return verdict == CHANGING
+
+    def restore(self, state: Any) -> Any:
+        """Return the state from which the program continues, given its initial state."""
+        return state if self.state is None else renewed(self.state, state)
+
+    async def checkpoint(self, step: int, models: Sequence[Params], state: Any) -> bool:
+        """End a step, and return whether the run continues."""
+        if state is None:
+            raise StrategyError("the strategy cannot survive a loss: its program hands no state to node.checkpoint")
+        is_changing = self._is_interruptible and await self._commit(step)
+        self.step, self.state, members = step, snapshot(state), self._view.members
+        self._node.record(members=len(members))
+        if not await self._node.checkpoint(step, models, (members, self.state)):
+            self._allow_interruption()  # the program may still wait for messages in flight
+            return False
+        if is_changing:
+            raise _ViewEnded
+        await self._begin_step()
+        return True

@@ -1,0 +1,115 @@
+"""A rank's gradient: its contribution to the mean of a step, or the one that it applies by itself."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+from psgdsim.base.per_rank import pick
+from psgdsim.base.types import Array, Params
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.data.assignment import Assignment
+from psgdsim.data.order import split_rows
+
+
+class Contribution(Protocol):
+    """A rank's own mean gradient of a step.
+
+    Attributes:
+        rows: the number of samples behind each rank's mean; 0 if it contributes nothing.
+    """
+
+    rows: Sequence[int]
+
+    async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
+        """Return the mean loss over this rank's samples, and the mean gradient over those it contributes."""
+
+
+class Blocks:
+    """Computes the gradients of all blocks that a rank holds, and contributes those that no lower rank holds.
+
+    Args:
+        node: the rank.
+        task: the training task.
+        held: which ranks hold which blocks.
+    """
+
+    def __init__(self, node: Node, task: Task, held: Assignment) -> None:
+        self._node, self._task = node, task
+        self._blocks, self._mine = task.blocks(held.num_blocks), held.blocks_of(node.rank)
+        rows = task.rows(held.num_blocks)
+        contributed = [0] * node.world_size
+        for block, num in enumerate(rows):
+            contributed[held.owner(block)] += num
+        self.rows: Sequence[int] = contributed
+        self._own = [i for i, block in enumerate(self._mine) if held.owner(block) == node.rank] or [0]
+        self._weights = _shares([pick(rows, self._mine[i]) for i in self._own])
+        self._shares = _shares([pick(rows, block) for block in self._mine])
+
+    async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
+        """Return the mean loss over this rank's samples, and the mean gradient over those it contributes."""
+        node, task = self._node, self._task
+        ids = [self._blocks.ids(step, block) for block in self._mine]
+        losses, gradients = await node.compute(task.gradients, [params] * len(ids), ids, *task.draws(step, len(ids)))
+        own = [gradients[i] for i in self._own]
+        return await self._mean(self._shares, losses), await self._mean(self._weights, own)
+
+    async def _mean(self, shares: Sequence[Any], parts: Sequence[Any]) -> Any:
+        return parts[0] if len(parts) == 1 else await self._node.compute(self._task.weighted_sum, shares, parts)
+
+
+def _shares(rows: Sequence[Any]) -> list[Any]:
+    total = sum(rows)
+    return [num / total for num in rows]
+
+
+class MicroBatches:
+    """Accumulates a block's gradient over micro-batches, holding the activations of only one at a time.
+
+    Args:
+        node: the rank.
+        task: the training task.
+        num: the number of micro-batches per step. Their sizes are as equal as possible.
+    """
+
+    def __init__(self, node: Node, task: Task, num: int) -> None:
+        self._node, self._task = node, task
+        self._blocks = task.blocks(node.world_size)
+        self.rows: Sequence[int] = task.rows(node.world_size)
+        self._rows = self.rows[node.rank]
+        self._ends = list(itertools.accumulate(split_rows(self._rows, num), initial=0))
+
+    async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
+        """Return the mean loss and the mean gradient over this rank's samples."""
+        node, task = self._node, self._task
+        ids, draws = self._blocks.ids(step, node.rank), task.draws(step)
+        micro_batches = [ids[start:stop] for start, stop in itertools.pairwise(self._ends)]
+        loss, gradient = await node.compute(task.backward.first_rows, params, micro_batches[0], self._rows, *draws)
+        for each in micro_batches[1:]:
+            loss, gradient = await node.compute(
+                task.backward.more_rows, params, each, self._rows, loss, gradient, *draws
+            )
+        return loss, gradient
+
+
+async def own_gradient(
+    node: Node, task: Task, params: Params, ids: Array, step: int, draw: int | None = None
+) -> tuple[Any, Any]:
+    """Return the loss and the gradient on some samples. A non-finite gradient that is to be skipped becomes zeros.
+
+    Args:
+        node: the rank.
+        task: the training task.
+        params: the model's parameters.
+        ids: the sample ids.
+        step: the current step.
+        draw: selects the dropout masks instead of the step, where a step uses the same samples several times.
+    """
+    [loss], [gradient] = await node.compute(
+        task.gradients, [params], [ids], *task.draws(step if draw is None else draw)
+    )
+    if task.on_nonfinite is not None:
+        gradient = await node.compute(task.uplink.guard, gradient, node.rank, step)
+    return loss, gradient

@@ -1,0 +1,93 @@
+"""A worker's local step, gradient and update, as one iteration of a compiled loop.
+
+Real mode runs the loop for one iteration per step. A simulation runs all steps between two messages at once (see
+`Kernel.chained`). The compiled program is the same, and so are the bits.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final
+
+from psgdsim.base import trees
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Array
+from psgdsim.core.node import MAX_CHAINED, Kernel, Node
+from psgdsim.core.task import Task, TrainState
+from psgdsim.strategies.common.gradients import own_gradient
+
+MAX_ROWS: Final = 1024
+"""With a larger batch, padding the loop's sample ids costs more than the loop saves."""
+
+Finish = Callable[[], Awaitable[TrainState]]
+"""Ends a local step, and returns the state after it."""
+
+
+def _same(state: TrainState) -> tuple[TrainState]:
+    return (state,)
+
+
+_APPLIED: Final = Kernel("apply", _same, forwards=(0,), on_host=_same)
+"""The update's place in virtual time: it waits for the rank's other computations, such as encoding."""
+
+
+async def local_step(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:
+    """Return the loss on some samples, and the state after applying their gradient."""
+    loss, finish = await begin_local_step(node, task, state, ids, step)
+    return loss, await finish()
+
+
+async def begin_local_step(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, Finish]:
+    """Like `local_step`, for a program that does something else between the gradient and the update."""
+    if not (node.fuses_steps and task.on_nonfinite is None and len(ids) <= MAX_ROWS and task.gains_from_loops):
+        loss, gradient = await own_gradient(node, task, state.params, ids, step)
+        return loss, functools.partial(node.compute, task.apply, state, gradient)
+    kernel = task.training_kernel(_steps, _rows, wrap=_chained_kernel)
+    loss, after = await node.compute(kernel, state, ids, *[draw for [draw] in task.draws(step)])
+
+    async def finish() -> Any:
+        return (await node.compute(_APPLIED, after))[0]
+
+    return loss, finish
+
+
+def _rows(_state: TrainState, ids: Array, *_draw: int) -> int:
+    return len(ids)
+
+
+def _chained_kernel(loop: Kernel) -> Kernel:
+    """Return `(state, ids, *draw) -> (loss, state)`, given the kernel of `_steps`."""
+
+    def run(state: TrainState, first: Sequence[Any], *others: Sequence[Any]) -> Any:
+        padded = [np.zeros((MAX_CHAINED - 1, *np.shape(each)), np.int32) for each in first]
+        for column, inputs in zip(padded, zip(*others, strict=True), strict=False):
+            column[: len(others)] = inputs
+        return loop.function(state, tuple(first), padded, 1 + len(others))
+
+    def one(state: TrainState, *inputs: Any) -> Any:
+        loss, _, after = run(state, inputs)
+        return loss, after
+
+    return Kernel(loop.name, one, loop.kind, loop.rows, chained=lambda state, calls: run(state, *calls)[1:])
+
+
+def _steps(gradient: Callable[..., Any], apply: Callable[..., Any], state: TrainState, *arguments: Any) -> Any:
+    """Return the first loss, all losses, and the state after `num` steps; the first step's inputs come separately."""
+    first, others, num = arguments
+    inputs = [jnp.concatenate([jnp.asarray(one)[None], rest]) for one, rest in zip(first, others, strict=True)]
+
+    def step(i: Any, state: TrainState) -> tuple[Any, TrainState]:
+        loss, slope = gradient(state.params, *[each[i] for each in inputs])
+        return loss, apply(state, slope)
+
+    def iteration(i: Any, carry: tuple[Any, TrainState]) -> tuple[Any, TrainState]:
+        loss, after = step(i, carry[1])
+        return carry[0].at[i].set(loss), after
+
+    loss, after = jax.eval_shape(step, num, state)
+    carry = jnp.zeros(MAX_CHAINED, loss.dtype), state
+    # A step that widens the optimizer's state cannot be a loop's body; it is never chained.
+    is_stable = trees.types(after) == trees.types(state)
+    losses, state = jax.lax.fori_loop(0, num, iteration, carry) if is_stable else iteration(0, carry)
+    return losses[0], losses, state

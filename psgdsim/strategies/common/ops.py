@@ -1,0 +1,51 @@
+"""Kernels that many strategies use: sums, differences and zeros of pytrees, and learning-rate factors."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Sequence
+from typing import Any
+
+from psgdsim.base.lazy import flatten_util, jax, jnp
+from psgdsim.base.types import PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.node import Kernel
+from psgdsim.core.optimizers import LearningRateSchedule
+
+
+def add_change(tree: PyTree, change: PyTree) -> Any:
+    """Return the sum of a pytree and a change to it."""
+    return jax.tree.map(lambda leaf, by: leaf + by, tree, change)
+
+
+def _difference(now: Any, before: Any) -> Any:
+    return jax.tree.map(lambda leaf, last: leaf - last, now, before)
+
+
+MOVE = Kernel("move", lazy_jit(add_change))
+DIFFERENCE = Kernel("difference", lazy_jit(_difference))
+
+
+@functools.cache
+def factor_kernel(schedule: LearningRateSchedule) -> Kernel:
+    """Return `(step) -> factor`, the schedule's multiplier of the learning rate."""
+    return Kernel("factor", lazy_jit(schedule.factor))
+
+
+def _zeros(tree: PyTree) -> Any:
+    return jax.tree.map(jnp.zeros_like, tree)
+
+
+ZEROS = Kernel("zeros", lazy_jit(_zeros))
+
+
+def as_matrix(updates: Sequence[PyTree]) -> Any:
+    """Flatten n updates to the rows of a matrix `(n, d)`, in at least float32."""
+    matrix = jnp.stack([flatten_util.ravel_pytree(update)[0] for update in updates])
+    return matrix.astype(jnp.promote_types(matrix.dtype, jnp.float32))
+
+
+def as_update(vector: Any, like: PyTree) -> Any:
+    """Return a vector `(d,)` as a pytree with the shapes and dtypes of `like`."""
+    flat, unravel = flatten_util.ravel_pytree(like)
+    return unravel(vector.astype(flat.dtype))

@@ -1,0 +1,49 @@
+"""Sample-weighted means that bypass the scenario's codec, such as those of parameters and optimizer moments."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from psgdsim.base.types import PyTree
+from psgdsim.codecs.base import Codec
+from psgdsim.core import collectives
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.common.averaging import Reducer
+from psgdsim.strategies.common.summable_payloads import tagged
+
+RING: Final = Reducer("ring")
+
+
+async def group_mean(node: Node, task: Task, own: PyTree, ranks: Sequence[int], *, tag: str) -> Any:
+    """Return the mean of a pytree over a group that includes this worker. A group of n sends 2 (n-1) m bytes."""
+    # A pair exchanges directly: the same bytes as a ring, with one latency instead of two.
+    total = collectives.recursive_doubling_all_reduce if len(ranks) == 2 else collectives.ring_all_reduce
+    vectors = await _share(node, task, own, ranks)
+    sums = [await total(node, vector, tag=name, ranks=ranks) for vector, name in tagged(vectors, tag)]
+    return await node.compute(collectives.FROM_VECTORS, sums, own)
+
+
+async def world_mean(node: Node, task: Task, own: PyTree, reducer: Reducer, *, tag: str) -> Any:
+    """Return the mean of a pytree over all workers. The algorithm `broadcast` falls back to a ring."""
+    total = collectives.ring_all_reduce if reducer.algorithm == "broadcast" else reducer.total
+    vectors = await _share(node, task, own, range(node.world_size))
+    sums = [await node.collective(total, vector, tag=name) for vector, name in tagged(vectors, tag)]
+    return await node.compute(collectives.FROM_VECTORS, sums, own)
+
+
+async def _share(node: Node, task: Task, own: PyTree, ranks: Sequence[int]) -> Any:
+    rows = task.rows(node.world_size)
+    weighted = await node.compute(task.weighted_sum, [rows[node.rank] / sum(rows[rank] for rank in ranks)], [own])
+    return await node.compute(collectives.VECTORS, weighted)
+
+
+def without_codec(reason: str) -> Callable[[int, Codec], None]:
+    """Return the `check` of a strategy that has no use for a codec."""
+
+    def check(_world_size: int, codec: Codec) -> None:
+        if not codec.is_identity:
+            raise ValueError(f"codec: expected identity, because {reason}")
+
+    return check

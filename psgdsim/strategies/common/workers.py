@@ -1,0 +1,113 @@
+"""A server's view of its workers: which are lost, a decoder for each, and the shutdown."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import Any, Final
+
+from psgdsim.base.errors import PeerLost
+from psgdsim.base.types import Payload, PyTree
+from psgdsim.core.node import Message, Node
+from psgdsim.core.task import Task
+
+PUSH: Final = "push"
+"""The tag of all messages from workers to their server."""
+
+LEAVE: Final = ()
+"""The last message of a worker, sent after it is told to stop."""
+
+Tolerated = tuple[type[PeerLost], ...]
+"""The errors that do not end a run."""
+
+
+class Workers:
+    """The workers of one server.
+
+    Args:
+        node: the server.
+        task: the training task, whose codec the workers use.
+        tolerated: the errors that do not end the run.
+        on_loss: called by `receive` when a worker is lost; it may raise the error to end the run.
+
+    Attributes:
+        lost: the workers that are known to be lost and have not rejoined.
+        last_loss: the latest tolerated error, if any.
+        fresh: the state of a decoder that has decoded nothing.
+    """
+
+    def __init__(
+        self, node: Node, task: Task, tolerated: Tolerated = (), on_loss: Callable[[PeerLost], None] = lambda _: None
+    ) -> None:
+        self._node, self._task, self._tolerated, self._on_loss = node, task, tolerated, on_loss
+        self.lost: set[int] = set()
+        self.last_loss: PeerLost | None = None
+        self.fresh: Any = None
+        self._decoders: dict[int, Any] = {}
+
+    @property
+    def present(self) -> list[int]:
+        """The workers that are not known to be lost, ascending."""
+        return [worker for worker in range(self._node.world_size) if worker not in self.lost]
+
+    def require_any(self) -> None:
+        """Raise the last loss if no worker is left."""
+        if self.last_loss is not None and len(self.lost) == self._node.world_size:
+            raise self.last_loss
+
+    async def start(self, like: PyTree) -> None:
+        """Set up the decoders for updates of these shapes."""
+        self.fresh = await self._node.compute(self._task.init_codec, like)
+
+    async def decode(self, worker: int, payload: Payload, like: PyTree) -> Any:
+        """Decode an update. Late ones must be decoded too, because the worker's encoder counts them as sent."""
+        decoder = self._decoders.get(worker, self.fresh)
+        update, self._decoders[worker] = await self._node.compute(self._task.decode, payload, decoder, like)
+        return update
+
+    def reset(self, worker: int) -> None:
+        """Discard a worker's decoder state, as its restart discards the encoder's."""
+        self._decoders.pop(worker, None)
+
+    def rejoin(self, worker: int) -> None:
+        """Record that a worker has started, or started again."""
+        self.lost.discard(worker)
+        self.reset(worker)
+
+    async def send(self, worker: int, payload: Payload, *, tag: str) -> None:
+        """Send a message. A tolerated loss is ignored here, because `receive` sees it too."""
+        with contextlib.suppress(*self._tolerated):
+            await self._node.send(worker, payload, tag=tag)
+
+    async def receive(self, timeout: float | None = None) -> Message | None:
+        """Return the next message, or None after a tolerated loss.
+
+        Raises:
+            RecvTimeout: neither happened within `timeout` seconds.
+        """
+        try:
+            return await self._node.recv(tag=PUSH, timeout=timeout)
+        except self._tolerated as error:
+            self.lost.add(error.peer)
+            self.last_loss = error
+            self._on_loss(error)
+            return None
+
+    async def drain(self, stop: Callable[[int], object] = lambda _: None) -> None:
+        """Discard late messages until every worker has sent `LEAVE` or is lost.
+
+        Args:
+            stop: tells a worker to stop that restarts meanwhile, and announces itself with the payload None.
+        """
+        left = set(self.present)
+        while left:
+            try:
+                message = await self._node.recv(tag=PUSH)
+            except self._tolerated as error:
+                left.discard(error.peer)
+                continue
+            if message.payload is None:
+                left.add(message.src)
+                stop(message.src)
+            elif message.payload == LEAVE:
+                left.discard(message.src)

@@ -1,0 +1,179 @@
+"""Federated averaging: sampled clients train on their local data, and a server averages their models."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Annotated, Final, Literal
+
+from pydantic import Field
+
+from psgdsim.base.units import Duration
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Node
+from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Program, Strategy, register_strategy
+from psgdsim.strategies.common.aggregation import Aggregation
+from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.federated.client import Clients
+from psgdsim.strategies.federated.selection import ClientSelection
+from psgdsim.strategies.federated.server import Rounds, RoundServer
+from psgdsim.strategies.federated.sharing import Sharing
+
+Epochs = Annotated[int, Field(ge=1, le=10_000)]
+Strength = Annotated[float, Field(ge=0, allow_inf_nan=False)]
+Fraction = Annotated[float, Field(gt=0, le=1)]
+OnPeerLoss = Literal["fail", "drop"]
+
+EPOCHS: Final = 5
+"""The default number of local epochs."""
+
+
+@register_strategy("fedavg")
+def fedavg(
+    client_fraction: Fraction = 0.1,
+    local_epochs: Epochs = EPOCHS,
+    on_peer_loss: OnPeerLoss = "fail",
+    *,
+    full_batch: bool = False,
+    timeout: Annotated[Duration, Field(gt=0)] | None = None,
+    quorum: Fraction | None = None,
+    proximal: Strength = 0.0,
+    control_variates: bool = False,
+    server_optimizer: Optimizer | None = None,
+    aggregation: Aggregation | None = None,
+    local_steps: Annotated[int, Field(ge=1, le=1_000_000)] | None = None,
+    stragglers: Annotated[float, Field(ge=0, le=1)] = 0.0,
+    drop_stragglers: bool = False,
+    selection: ClientSelection | None = None,
+    local_parameters: tuple[str, ...] = (),
+) -> Strategy:
+    """Train a random subset of the clients on their local data, and average their models: FedAvg.
+
+    The workers are the clients. In each round the server samples max(1, round(C K)) of the K clients and sends them w.
+    Client k trains for E epochs on its n_k samples, reshuffled each epoch and in batches of `batch_size`, and sends w_k
+    - w, encoded. Then `w <- w + sum_k (n_k / n) (w_k - w)`, where n is the sample count of all clients whose updates
+    are used. The data's `partition` decides how many samples each client has. With C = 1, E = 1 and `full_batch` this
+    is full-batch gradient descent.
+
+    Where the clients' data differ, each drifts towards its own optimum. Three remedies, which can be combined:
+
+    - `proximal` adds mu (w_k - w) to each local gradient: FedProx. Source: Li et al., MLSys 2020, arXiv 1812.06127.
+    - `control_variates` adds c - c_k: SCAFFOLD. c_k is the mean of the gradients in the client's last round, at first
+      0, which with `sgd` is the paper's option II; c is the mean of all c_k, weighted by sample count. Source:
+      Karimireddy et al., ICML 2020, arXiv 1910.06378.
+    - `server_optimizer` uses the negative mean update as a pseudo-gradient: FedOpt. `momentum` is FedAvgM; see also
+      `fed_adam` and `fed_yogi`. Source: Hsu et al., arXiv 1909.06335; Reddi et al., ICLR 2021, arXiv 2003.00295.
+
+    `stragglers` are those of FedProx's experiments: such a client stops after 1 to E - 1 epochs, drawn uniformly, and
+    sends what it has. FedProx uses this partial work; its FedAvg baseline has `drop_stragglers`.
+
+    `local_parameters` are trained by each client for itself and never sent, such as the last layer (FedPer:
+    Arivazhagan et al., arXiv 1912.00818) or the normalisation layers (FedBN: Li et al., ICLR 2021, arXiv 2102.07623).
+    The server's model, which is evaluated and saved, keeps their initial values. With `evaluate.per_worker`, the
+    clients of an evaluated round score their own models: `own_test_accuracy` and so on, in `steps.csv`.
+
+    A step of the server is a round. In `steps.csv` the server's rows have the number of `clients` whose updates were
+    used and the number of updates `dropped` so far; a client has one row for each update that it sent.
+
+    Bytes per step: 2 C K m per round, and the same again for control variates, which are not encoded.
+
+    Source: McMahan, Moore, Ramage, Hampson and Aguera y Arcas, "Communication-Efficient Learning of Deep Networks from
+    Decentralized Data", AISTATS 2017, arXiv 1602.05629, algorithm 1; quorum and timeout after Bonawitz et al., "Towards
+    Federated Learning at Scale", MLSys 2019, arXiv 1902.01046.
+
+    Note:
+        Between rounds a client keeps only c_k, its local parameters and its codec state, and a restart loses them. The
+        optimizer is reset, and learning-rate schedules count rounds. The scenario's `epochs` count a round as
+        `batch_size` samples per worker: use `max_steps` instead. With `on_peer_loss: drop` the server stores every c_k
+        so that it can subtract those of lost clients from c.
+
+    Args:
+        client_fraction: share of the clients that takes part in a round, C.
+        local_epochs: epochs over a client's samples per round, E.
+        on_peer_loss: `fail`, losing a client ends the run; `drop`, the run continues with the clients that are left,
+            and a client that comes back may be drawn again. With `drop`, each client sends one short goodbye message at
+            the end.
+        full_batch: whether a client uses all its samples as one batch, regardless of `batch_size`.
+        timeout: a round ends after this time, as soon as there is a quorum. Later updates are dropped, and a client
+            that is drawn again abandons its old work. Null to wait for all.
+        quorum: share of the drawn clients that a round needs; with fewer, it changes nothing. Required with `timeout`
+            or `on_peer_loss: drop`, otherwise not allowed.
+        proximal: strength of the proximal term that pulls a client towards w, mu; 0 disables it.
+        control_variates: whether local gradients are corrected as in SCAFFOLD.
+        server_optimizer: the optimizer for the pseudo-gradient; null adds the mean update, like `sgd` at learning rate
+            1.
+        aggregation: a robust rule that replaces the mean, to tolerate faulty clients; null for the mean.
+        local_steps: batches per round, the same for all clients, instead of `local_epochs`; a client begins another
+            epoch when its samples run out.
+        stragglers: probability that a client does only a part of its epochs or steps in a round.
+        drop_stragglers: whether the server discards the updates of stragglers, which take their time and bytes anyway.
+        selection: the rule that chooses the clients of a round; null to sample them uniformly.
+        local_parameters: patterns of the names of parameters that stay on the clients, such as `layers/2/*`.
+    """
+    _check_work(local_epochs, local_steps, stragglers)
+    _check_settings(on_peer_loss, timeout, quorum)
+    if control_variates and aggregation is not None:
+        raise ValueError(
+            "aggregation: expected null with control_variates, whose mean a faulty client can set arbitrarily"
+        )
+    if control_variates and local_parameters:
+        raise ValueError("local_parameters: expected none with control_variates, which correct the whole gradient")
+    sharing, sends_loss = Sharing(local_parameters), selection is not None and selection.needs_losses
+    clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", timeout is not None)
+    clients = replace(clients, local_steps=local_steps, stragglers=stragglers, sharing=sharing, sends_loss=sends_loss)
+    rounds = Rounds(quorum or 1.0, timeout, aggregation, server_optimizer, control_variates, selection, drop_stragglers)
+
+    def check(world_size: int, _codec: Codec) -> None:
+        if aggregation is not None:
+            aggregation.check(rounds.num_needed(clients.num_active(world_size)))
+
+    async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
+        await RoundServer(node, task, clients, rounds, attackers).run()
+
+    return replace(
+        federated(clients, server),
+        check=check,
+        check_task=sharing.check if local_parameters else None,
+        averages_state=not (proximal or control_variates),
+        needs_values=sends_loss,
+        is_attackable=True,
+        depends_on_time=quorum is not None,
+    )
+
+
+def federated(clients: Clients, server: Program) -> Strategy:
+    """Return a federated strategy with these clients and this server program."""
+    return Strategy(
+        clients.work,
+        server=server,
+        num_servers=1,
+        is_lock_step=False,
+        survives_loss=clients.may_be_lost,
+        has_epochs=True,
+    )
+
+
+def _check_work(local_epochs: int, local_steps: int | None, stragglers: float) -> None:
+    """Raise `ValueError` if the local work is given twice, or is too short to do a part of it."""
+    if local_steps is not None and local_epochs != EPOCHS:
+        raise ValueError(
+            f"local_steps: expected either local_steps or local_epochs; got {local_steps} and {local_epochs}"
+        )
+    if stragglers and (local_steps or local_epochs) == 1:
+        raise ValueError(
+            "stragglers: they do a part of a round: expected local_epochs or local_steps of 2 or more; got 1"
+        )
+
+
+def _check_settings(on_peer_loss: OnPeerLoss, timeout: float | None, quorum: float | None) -> None:
+    """Raise `ValueError` if a setting is missing or would be ignored."""
+    users = {"timeout": timeout is not None, "on_peer_loss": on_peer_loss == "drop"}
+    user = next((name for name, is_used in users.items() if is_used), None)
+    if user is not None and quorum is None:
+        raise ValueError(f"{user}: needs quorum, the share of the sampled clients that a round needs")
+    if quorum is not None and user is None:
+        raise ValueError(f"quorum: only with timeout or on_peer_loss 'drop'; got {quorum}")
+    if timeout is not None and quorum == 1:
+        raise ValueError("quorum: expected less than 1 with timeout, which would change nothing otherwise; got 1.0")

@@ -1,0 +1,195 @@
+"""Asynchronous federated learning (FedBuff, FedAsync): whenever one client finishes, another starts."""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from psgdsim.core.node import Node
+from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.federated.client import CORRECT, Call, Clients
+from psgdsim.strategies.federated.fedavg import Epochs, Fraction, OnPeerLoss, Strength, federated
+from psgdsim.strategies.federated.server import FederatedServer
+
+Staleness = Annotated[int, Field(ge=0)]
+
+
+@register_strategy("fedbuff")
+def fedbuff(
+    client_fraction: Fraction = 0.5,
+    local_epochs: Epochs = 1,
+    buffer_size: Annotated[int, Field(ge=1, le=100_000)] = 10,
+    *,
+    staleness_decay: Strength = 0.5,
+    max_staleness: Staleness | None = None,
+    server_optimizer: Optimizer | None = None,
+    proximal: Strength = 0.0,
+    full_batch: bool = False,
+    on_peer_loss: OnPeerLoss = "fail",
+) -> Strategy:
+    """Keep some clients training at all times, and apply their changes whenever a buffer is full: FedBuff.
+
+    M = max(1, round(C N)) of the N clients train at a time, as in `fedavg`. When a client has sent its update d, the
+    server samples an idle client and sends it the current w. With K updates in the buffer, `w <- w + (1 / K) sum (1 +
+    tau)^-a d`, where the staleness tau is the number of changes to w since the client received it. The mean staleness
+    is (M - 1) / K.
+
+    A step of the server is one change of w; its row in `steps.csv` has the mean `staleness`, and how many updates were
+    `dropped` so far. A client has a row for each update that was used.
+
+    Bytes per step: 2 K m.
+
+    Source: Nguyen et al., "Federated Learning with Buffered Asynchronous Aggregation", AISTATS 2022, arXiv 2106.06639.
+
+    Note:
+        Updates are not weighted by sample count, and a fast client may appear in a buffer more than once. The authors'
+        FLSim sums the updates, so its learning rate is that of `server_optimizer` divided by K.
+
+    Args:
+        client_fraction: share of the clients that trains at a time, C.
+        local_epochs: epochs over a client's samples per update.
+        buffer_size: changes per step, K.
+        staleness_decay: a; with 0, old changes count as much as new ones.
+        max_staleness: staler changes are dropped; null for no limit.
+        server_optimizer: as in `fedavg`.
+        proximal: as in `fedavg`.
+        full_batch: as in `fedavg`.
+        on_peer_loss: `fail`, losing a client ends the run; `drop`, another one takes its place.
+    """
+    clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
+    buffer = _Buffer(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
+    return federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
+
+
+@register_strategy("fedasync")
+def fedasync(
+    client_fraction: Fraction = 0.5,
+    local_epochs: Epochs = 1,
+    mixing: Fraction = 0.6,
+    *,
+    staleness_decay: Strength = 0.5,
+    hinge: Staleness | None = None,
+    max_staleness: Staleness | None = None,
+    proximal: Strength = 0.0,
+    full_batch: bool = False,
+    on_peer_loss: OnPeerLoss = "fail",
+) -> Strategy:
+    """Keep some clients training at all times, and mix each model into the server's on arrival: FedAsync.
+
+    Clients are called as in `fedbuff`. For a client's model w_k of staleness tau,
+    `w <- (1 - alpha s) w + alpha s w_k`, with s = (1 + tau)^-a; or with `hinge`, s = 1 / (1 + a max(0, tau - b)). That
+    is a step of the server.
+
+    Bytes per step: 2 m.
+
+    Source: Xie, Koyejo and Gupta, "Asynchronous Federated Optimization", arXiv 1903.03934.
+
+    Note:
+        A client sends the change of its model, encoded; the server stores the model that each active client began with.
+
+    Args:
+        client_fraction: share of the clients that trains at a time.
+        local_epochs: epochs over a client's samples per update.
+        mixing: weight of a model that is not stale, alpha.
+        staleness_decay: a; with 0, old models count as much as new ones.
+        hinge: staleness up to which a model has its full weight, b; null for the polynomial.
+        max_staleness: staler models are dropped; null for no limit.
+        proximal: as in `fedavg`; the `rho` of the authors' code is this times the learning rate.
+        full_batch: as in `fedavg`.
+        on_peer_loss: as in `fedbuff`.
+    """
+
+    def weight(tau: int) -> float:
+        if hinge is None:
+            return float(mixing * (1 + tau) ** -staleness_decay)
+        return mixing / (1 + staleness_decay * max(0, tau - hinge))
+
+    clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
+    buffer = _Buffer(1, weight, max_staleness, has_models=True)
+    return federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
+
+
+@dataclass(frozen=True)
+class _Buffer:
+    """The settings of one server step.
+
+    Args:
+        size: the number of updates per step.
+        weight: `(staleness) -> weight` of an update.
+        max_staleness: staler updates are dropped; None for no limit.
+        optimizer: applies the mean update; None adds it directly.
+        has_models: whether an update is taken relative to the current model instead of the one the client received.
+    """
+
+    size: int
+    weight: Callable[[int], float]
+    max_staleness: int | None
+    optimizer: Optimizer | None = None
+    has_models: bool = False
+
+
+class _BufferServer(FederatedServer):
+    """A server that waits for no client in particular."""
+
+    def __init__(self, node: Node, task: Task, clients: Clients, buffer: _Buffer) -> None:
+        super().__init__(node, task, clients, buffer.optimizer)
+        self._buffer = buffer
+        self._active: dict[int, Call] = {}
+        self._turns: Counter[int] = Counter()
+        self._staleness: dict[int, int] = {}  # of used updates, until reported to their clients
+        self._draws = itertools.count(1)
+
+    async def _round(self, number: int) -> int:
+        node, buffer = self._node, self._buffer
+        updates: list[Any] = []
+        staleness: list[int] = []
+        while len(updates) < buffer.size:
+            client, call, update = await self._next(number)
+            if buffer.max_staleness is not None and number - call.number > buffer.max_staleness:
+                self._dropped += 1
+                continue
+            if buffer.has_models:
+                update = await node.compute(CORRECT, update, 1.0, call.params, self._model.params)
+            updates.append(update)
+            staleness.append(number - call.number)
+            self._staleness[client] = staleness[-1]
+        weights = [buffer.weight(tau) / buffer.size for tau in staleness]
+        await self._model.move(await node.compute(self._task.weighted_sum, weights, updates))
+        node.record(staleness=sum(staleness) / buffer.size)
+        return buffer.size
+
+    async def _next(self, number: int) -> tuple[int, Call, Any]:
+        """Return the next client to reply, its call, and its update."""
+        while True:
+            self._call_idle(number)
+            message = await self._receive(None)
+            if message is None or message.payload is None:
+                continue
+            change, call = await self._decode(message), self._active.get(message.src)
+            if call is not None and call.serial == message.payload[0]:
+                return message.src, self._active.pop(message.src), change
+            self._dropped += 1  # the client was declared lost after this call
+
+    def _call_idle(self, number: int) -> None:
+        """Start idle clients until enough are training."""
+        missing = self._clients.num_active(self._node.world_size) - len(self._active)
+        idle = [client for client in self._present() if client not in self._active] if missing else []
+        if not idle:
+            return
+        for client in self._draw(idle, missing, number, next(self._draws)):
+            self._turns[client] += 1
+            call = self._active[client] = Call(self._model.params, number, turn=self._turns[client])
+            self._node.spawn(self._call(client, *call))
+
+    async def _call(self, client: int, *call: Any) -> None:
+        await super()._call(client, *Call(*call)._replace(staleness=self._staleness.pop(client, None)))
+
+    def _forget(self, client: int) -> None:
+        self._active.pop(client, None)

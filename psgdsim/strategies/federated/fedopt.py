@@ -1,0 +1,140 @@
+"""Server optimizers for federated learning (FedOpt). The pseudo-gradient is the clients' negative mean update."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from psgdsim.base.lazy import jax, jnp, optax
+from psgdsim.base.types import Params, PyTree
+from psgdsim.core.node import Node
+from psgdsim.core.optimizers import (
+    Decay,
+    LearningRate,
+    LearningRateSchedule,
+    Optimizer,
+    Positive,
+    in_float32,
+    register_optimizer,
+)
+from psgdsim.core.task import Task
+from psgdsim.strategies.common.ops import MOVE
+from psgdsim.strategies.federated.sharing import Sharing
+
+
+class ServerModel:
+    """The model on a federated server.
+
+    Args:
+        node: the server.
+        task: the training task.
+        optimizer: applies the updates; None adds them directly.
+        sharing: the parameters that the server holds; local ones keep their initial values.
+
+    Attributes:
+        memory: the state to checkpoint: the parameters, or a `TrainState` if there is an optimizer.
+    """
+
+    def __init__(self, node: Node, task: Task, optimizer: Optimizer | None, sharing: Sharing) -> None:
+        self._node, self._is_plain, self._sharing = node, optimizer is None, sharing
+        self._task = task if optimizer is None else replace(task, optimizer=optimizer)
+        self._initial: Any = None
+        self.memory: Any = None
+
+    @property
+    def params(self) -> Any:
+        """The shared parameters."""
+        return self.memory if self._is_plain else self.memory.params
+
+    @property
+    def whole(self) -> Any:
+        """The model to evaluate."""
+        return self._sharing.joined(self.params, self._initial)
+
+    async def start(self) -> None:
+        """Initialize the model."""
+        state = await self._node.compute(self._task.init, 0, None)
+        if self._sharing.local:
+            self._initial = state.params
+            state = await self._node.compute(self._task.start, self._sharing.shared(state.params))
+        self.memory = state.params if self._is_plain else state
+
+    async def move(self, change: PyTree) -> None:
+        """Apply the clients' combined update."""
+        if self._is_plain:
+            self.memory = await self._node.compute(MOVE, self.memory, change)
+        else:
+            gradient = await self._node.compute(self._task.weighted_sum, [-1.0], [change])
+            self.memory = await self._node.compute(self._task.apply, self.memory, gradient)
+
+
+@register_optimizer("fed_adam")
+def fed_adam(
+    learning_rate: LearningRate,
+    *,
+    b1: Decay = 0.9,
+    b2: Decay = 0.99,
+    tau: Positive = 1e-3,
+    schedule: LearningRateSchedule | None = None,
+) -> Optimizer:
+    """Adam without bias correction: the `server_optimizer` of FedAdam.
+
+    `m <- b1 m + (1 - b1) g`, `v <- b2 v + (1 - b2) g^2` and `w <- w - learning_rate m / (sqrt(v) + tau)`, from m = 0
+    and v = tau^2.
+
+    Source: Reddi et al., "Adaptive Federated Optimization", ICLR 2021, arXiv 2003.00295, algorithm 2.
+
+    Args:
+        learning_rate: step size.
+        b1: decay rate of m.
+        b2: decay rate of v.
+        tau: adaptivity; smaller values are more adaptive.
+        schedule: how the learning rate changes over the steps; null for a constant rate.
+    """
+    return Optimizer(
+        learning_rate, in_float32(lambda: _adaptive(b1, tau, lambda v, g: b2 * v + (1 - b2) * g * g)), schedule
+    )
+
+
+@register_optimizer("fed_yogi")
+def fed_yogi(
+    learning_rate: LearningRate,
+    *,
+    b1: Decay = 0.9,
+    b2: Decay = 0.99,
+    tau: Positive = 1e-3,
+    schedule: LearningRateSchedule | None = None,
+) -> Optimizer:
+    """Step as `fed_adam` does, but forget large gradients more slowly: the `server_optimizer` of FedYogi.
+
+    `v <- v - (1 - b2) g^2 sign(v - g^2)`.
+
+    Source: Reddi et al., "Adaptive Federated Optimization", ICLR 2021, arXiv 2003.00295, algorithm 2.
+
+    Args:
+        learning_rate: step size.
+        b1: decay rate of m.
+        b2: the closer to 1, the more slowly v changes.
+        tau: adaptivity; smaller values are more adaptive.
+        schedule: how the learning rate changes over the steps; null for a constant rate.
+    """
+
+    def follow(v: Any, g: Any) -> Any:
+        return v - (1 - b2) * g * g * jnp.sign(v - g * g)
+
+    return Optimizer(learning_rate, in_float32(lambda: _adaptive(b1, tau, follow)), schedule)
+
+
+def _adaptive(b1: float, tau: float, follow: Callable[[Any, Any], Any]) -> Any:
+    """Return the transformation with `v <- follow(v, g)`. optax's Adam and Yogi always apply bias correction."""
+
+    def init(params: Params) -> Any:
+        return jax.tree.map(jnp.zeros_like, params), jax.tree.map(lambda p: jnp.full_like(p, tau**2), params)
+
+    def update(updates: Any, state: Any, _params: Params = None) -> Any:
+        means = jax.tree.map(lambda m, g: b1 * m + (1 - b1) * g, state[0], updates)
+        squares = jax.tree.map(follow, state[1], updates)
+        return jax.tree.map(lambda m, v: -m / (jnp.sqrt(v) + tau), means, squares), (means, squares)
+
+    return optax.GradientTransformation(init, update)

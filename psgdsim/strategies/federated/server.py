@@ -1,0 +1,216 @@
+"""Federated servers: they call clients, apply their updates, and stop them when the run is over."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from psgdsim.base import rng
+from psgdsim.base.errors import RecvTimeout
+from psgdsim.base.types import PyTree
+from psgdsim.core.node import Message, Node
+from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.task import Task
+from psgdsim.strategies.common.aggregation import Aggregation
+from psgdsim.strategies.common.aggregator import Aggregator
+from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.common.ops import MOVE, ZEROS
+from psgdsim.strategies.common.workers import Workers
+from psgdsim.strategies.federated.client import MODEL, Clients
+from psgdsim.strategies.federated.fedopt import ServerModel
+from psgdsim.strategies.federated.selection import Candidates, ClientSelection
+
+
+class FederatedServer(ABC):
+    """The base class of federated servers.
+
+    Args:
+        node: its node.
+        task: the training task.
+        clients: the client settings.
+        optimizer: applies the clients' updates; None adds them directly.
+    """
+
+    def __init__(self, node: Node, task: Task, clients: Clients, optimizer: Optimizer | None) -> None:
+        self._node, self._task, self._clients = node, task, clients
+        self._model = ServerModel(node, task, optimizer, clients.sharing)
+        self._aggregator = Aggregator(node, task, None, ())
+        self._workers = Workers(node, task, clients.tolerated, lambda error: self._forget(error.peer))
+        self._dropped = 0
+
+    async def run(self) -> None:
+        """Update the model until the run ends, then stop the clients."""
+        node, task, model = self._node, self._task, self._model
+        await model.start()
+        await self._workers.start(model.params)
+        model.memory = await self._aggregator.restore(model.memory, model.params)
+        for number in itertools.count(task.first_step):
+            node.record(clients=await self._round(number), dropped=self._dropped)
+            if not await node.checkpoint(number, [model.whole], self._aggregator.saved(model.memory)):
+                break
+        await self._dismiss(number + 1)
+
+    @abstractmethod
+    async def _round(self, number: int) -> int:
+        """Update the model once; return the number of client updates used."""
+
+    @abstractmethod
+    def _forget(self, client: int) -> None:
+        """Record that a client and its state are lost."""
+
+    async def _dismiss(self, number: int) -> None:
+        """Tell all clients to stop. If messages may arrive late, receive until every client has left."""
+        await self._node.gather(*[self._call(client, None, number) for client in self._workers.present])
+        if self._clients.sends_leave:
+            await self._workers.drain(lambda client: self._node.spawn(self._call(client, None, number)))
+
+    def _present(self) -> list[int]:
+        """Return the clients that are not known to be lost; raise the last loss if there are none."""
+        self._workers.require_any()
+        return self._workers.present
+
+    def _draw(self, clients: Sequence[int], num: int, *stream: int) -> list[int]:
+        """Sample `num` of these clients, or all if there are fewer, in ascending order."""
+        generator = rng.stream(self._task.seed, "clients", *stream)
+        return sorted(int(client) for client in generator.choice(clients, min(num, len(clients)), replace=False))
+
+    async def _call(self, client: int, *call: Any) -> None:
+        await self._workers.send(client, call, tag=MODEL)
+
+    async def _receive(self, timeout: float | None) -> Message | None:
+        """Return the next message, or None on a timeout or the loss of a client."""
+        try:
+            message = await self._workers.receive(timeout)
+        except RecvTimeout:
+            return None
+        if message is not None and message.payload is None:
+            self._workers.rejoin(message.src)
+        return message
+
+    async def _decode(self, message: Message) -> Any:
+        return await self._workers.decode(message.src, message.payload[1], self._model.params)
+
+
+@dataclass(frozen=True)
+class Rounds:
+    """The settings of a `fedavg` round.
+
+    Args:
+        quorum: the fraction of the sampled clients that a round needs.
+        timeout: the time after which a quorum ends the round [s]; None to wait until no more updates can arrive.
+        aggregation: combines the updates; None for the sample-weighted mean.
+        optimizer: applies the combined update; None adds it directly.
+        has_controls: whether there are control variates.
+        selection: chooses the clients; None to sample them uniformly.
+        drops_stragglers: whether the updates of clients that did only a part of their work are discarded.
+    """
+
+    quorum: float
+    timeout: float | None
+    aggregation: Aggregation | None
+    optimizer: Optimizer | None
+    has_controls: bool
+    selection: ClientSelection | None
+    drops_stragglers: bool
+
+    def num_needed(self, num_drawn: int) -> int:
+        """Return the number of clients that make a quorum; 0.28 of 25 is 7, although the float product is larger."""
+        return max(1, math.ceil(round(self.quorum * num_drawn, 9)))
+
+
+class RoundServer(FederatedServer):
+    """The server of `fedavg`: all clients of a round begin with the same model.
+
+    Its control variate must always be the sample-weighted mean of the clients', or training would converge to a
+    different point. It is not checkpointed, because the clients of a resumed run restart from zeros.
+    """
+
+    def __init__(
+        self, node: Node, task: Task, clients: Clients, rounds: Rounds, attackers: Sequence[Attackers]
+    ) -> None:
+        super().__init__(node, task, clients, rounds.optimizer)
+        self._rounds = rounds
+        self._aggregator = Aggregator(node, task, rounds.aggregation, attackers)
+        self._losses: dict[int, float] = {}
+        blocks = task.blocks(node.world_size)
+        self._rows = [len(blocks.shard(client)) for client in range(node.world_size)]
+        self._control: Any = None
+        self._controls: dict[int, Any] = {}  # per client, to subtract if the client is lost
+        self._control_changes: list[tuple[int, float, Any]] = []  # client, sign and change
+
+    async def _round(self, number: int) -> int:
+        node, rounds = self._node, self._rounds
+        drawn = self._choose(number)
+        control = [await self._update_control()] if rounds.has_controls else []
+        for client in drawn:
+            node.spawn(self._call(client, self._model.params, number, *control))
+        needed = rounds.num_needed(len(drawn))
+        updates = dict(sorted((await self._collect(set(drawn), needed, number)).items()))
+        if len(updates) < needed:
+            return 0
+        used = [client for client in updates if not self._is_dropped(client, number)]
+        self._dropped += len(updates) - len(used)
+        if used:
+            sent = await self._aggregator.attacked(used, [updates[client] for client in used], number)
+            await self._model.move(await self._aggregator.combined([self._rows[each] for each in used], sent, number))
+        return len(used)
+
+    def _choose(self, number: int) -> list[int]:
+        """Return the clients of a round, in ascending order."""
+        num, selection = self._clients.num_active(self._node.world_size), self._rounds.selection
+        if selection is None:
+            return self._draw(self._present(), num, number)
+        candidates = Candidates(number, self._present(), self._rows, self._losses)
+        return selection.chosen(candidates, num, rng.stream(self._task.seed, "clients", number))
+
+    def _is_dropped(self, client: int, number: int) -> bool:
+        """Whether a client's update is discarded because it is a straggler in this round."""
+        clients = self._clients
+        return self._rounds.drops_stragglers and clients.work_done(self._task.seed, client, number) < clients.full_work
+
+    async def _collect(self, awaited: set[int], needed: int, number: int) -> dict[int, Any]:
+        """Return the updates of a round by client. `awaited` holds the clients that have not replied."""
+        node, timeout = self._node, self._rounds.timeout
+        deadline = math.inf if timeout is None else node.now + timeout
+        updates: dict[int, Any] = {}
+        while awaited and (node.now < deadline or len(updates) < needed):
+            message = await self._receive(deadline - node.now if node.now < deadline < math.inf else None)
+            if message is not None and message.payload is not None:
+                version, update = message.payload[0], await self._decode(message)
+                if self._rounds.has_controls:
+                    await self._hear_control(message.src, message.payload[2])
+                if self._clients.sends_loss:
+                    self._losses[message.src] = float(await node.read(message.payload[-1]))
+                if version == number:
+                    updates[message.src] = update
+                    awaited.discard(message.src)
+                else:
+                    self._dropped += 1
+            awaited -= self._workers.lost
+        return updates
+
+    async def _hear_control(self, client: int, change: PyTree) -> None:
+        """Record a change in a client's control variate, whether or not its update is used."""
+        self._control_changes.append((client, 1.0, change))
+        if self._clients.may_be_lost:
+            known = self._controls.get(client)
+            self._controls[client] = change if known is None else await self._node.compute(MOVE, known, change)
+
+    def _forget(self, client: int) -> None:
+        if client in self._controls:
+            self._control_changes.append((client, -1.0, self._controls.pop(client)))
+
+    async def _update_control(self) -> Any:
+        """Apply pending changes to the control variate and return it. Rank order makes it independent of timing."""
+        if self._control is None:
+            self._control = await self._node.compute(ZEROS, self._model.params)
+        all_rows = sum(self._rows)
+        for client, sign, change in sorted(self._control_changes, key=lambda each: each[0]):
+            weights = [1.0, sign * self._rows[client] / all_rows]
+            self._control = await self._node.compute(self._task.weighted_sum, weights, [self._control, change])
+        self._control_changes.clear()
+        return self._control

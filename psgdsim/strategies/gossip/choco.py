@@ -1,0 +1,124 @@
+"""Gossip with any codec: ranks average public copies of their models, kept up to date by encoded differences."""
+
+from __future__ import annotations
+
+import functools
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from psgdsim.base.types import Params
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.gossip.d_psgd import Extent, Mix, Rank, Weight
+from psgdsim.strategies.gossip.graphs import GraphName, MixingGraph
+
+
+@register_strategy("choco_sgd")
+def choco_sgd(
+    consensus_rate: Weight = 0.2,
+    graph: GraphName = "ring",
+    mix: Mix = "after_step",
+    *,
+    dims: Annotated[list[Extent], Field(min_length=1, max_length=8)] | None = None,
+    degree: Annotated[int, Field(ge=2)] | None = None,
+    graph_seed: Annotated[int, Field(ge=0)] = 0,
+    edges: list[tuple[Rank, Rank]] | None = None,
+    weights: list[Weight] | None = None,
+) -> Strategy:
+    """Average with the neighbours in a graph, sending only compressed differences: CHOCO-SGD.
+
+    Rank i and its neighbours keep a copy y_i of its parameters x_i. After a step of the optimizer it sends
+    `q = C(x_i - y_i)`, all of them add q to y_i, and `x_i <- x_i + gamma sum_j W_ij (y_j - y_i)`, with W as in
+    `d_psgd`. Mixing keeps the mean over all ranks, whatever the codec C drops. With a contraction such as `top_k` or
+    `scaled_sign` and a small enough gamma, ranks converge to that mean; do not add `error_feedback`. With `identity`
+    and gamma = 1 this is `d_psgd`.
+
+    Bytes per step: one payload for each rank and neighbour.
+
+    Source: Koloskova, Stich and Jaggi, ICML 2019, arXiv 1902.00340.
+
+    Note:
+        Copies begin at the initial parameters, as in the authors' code, not at 0. Evaluation uses the model of rank 0.
+
+    Args:
+        consensus_rate: gamma; the more the codec drops, the smaller it must be.
+        graph: as in `d_psgd`.
+        mix: `after_step`, as above; `with_step`, q is that of x_i before the step, and is sent while the gradient is
+            computed, which gives the iterates of the authors' code for convex problems.
+        dims: as in `d_psgd`.
+        degree: as in `d_psgd`.
+        graph_seed: as in `d_psgd`.
+        edges: as in `d_psgd`.
+        weights: as in `d_psgd`.
+    """
+    mixing = functools.cache(MixingGraph(graph, dims, degree, graph_seed, edges, weights).mixing)
+
+    def check(world_size: int, _codec: Codec) -> None:
+        mixing(world_size)
+
+    async def worker(node: Node, task: Task) -> None:
+        blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
+        copies = _Copies(node, task, mixing(node.world_size)[node.rank])
+        await copies.start(state.params)
+        state, copies.memory = await node.restore((state, copies.memory))
+        for step in task.steps():
+            beside = [copies.exchange(state.params, step)] if mix == "with_step" else []
+            own = own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
+            *_, (loss, gradient) = await node.gather(*beside, own)
+            state = await node.compute(task.apply, state, gradient)
+            if mix == "after_step":
+                await copies.exchange(state.params, step)
+            state = state._replace(params=await copies.mixed(state.params, consensus_rate))
+            node.record(loss=loss)
+            if not await node.checkpoint(step, [state.params], (state, copies.memory)):
+                return
+
+    return Strategy(worker, check, is_replicated=False, is_weighted=False, has_feedback=True, depends_on_time=False)
+
+
+class _Copies(Stateful):
+    """The public copies of a rank's parameters and of its neighbours'.
+
+    Args:
+        node: the rank.
+        task: the training task.
+        row: its row of the mixing matrix, by rank.
+    """
+
+    kept = ("_copies", "_encoder", "_decoders")
+
+    def __init__(self, node: Node, task: Task, row: dict[int, float]) -> None:
+        self._node, self._task = node, task
+        self._weights = {rank: weight for rank, weight in row.items() if rank != node.rank}
+
+    async def start(self, params: Params) -> None:
+        self._copies = dict.fromkeys([self._node.rank, *self._weights], params)
+        self._encoder = await self._node.compute(self._task.init_codec, params)
+        self._decoders = dict.fromkeys(self._copies, self._encoder)
+
+    async def exchange(self, params: Params, step: int) -> None:
+        """Exchange encoded differences, which move each copy towards the parameters it tracks."""
+        node, task, others, tag = self._node, self._task, list(self._weights), f"difference {step}"
+        difference = await node.compute(DIFFERENCE, params, self._copies[node.rank])
+        own, self._encoder = await node.compute(task.encode, difference, self._encoder, node.rank, step)
+        _, *messages = await node.gather(
+            node.multicast(others, own, tag=tag), *(node.recv(src, tag=tag) for src in others)
+        )
+        for src, payload in [(node.rank, own), *((message.src, message.payload) for message in messages)]:
+            change, self._decoders[src] = await node.compute(
+                task.decode, payload, self._decoders[src], self._copies[src]
+            )
+            self._copies[src] = await node.compute(MOVE, self._copies[src], change)
+
+    async def mixed(self, params: Params, rate: float) -> Any:
+        """Return the parameters after a consensus step on the differences between the neighbours' copies and ours."""
+        node, own = self._node, self._copies[self._node.rank]
+        gaps = [await node.compute(DIFFERENCE, self._copies[rank], own) for rank in self._weights]
+        weights = [rate * weight for weight in self._weights.values()]
+        return await node.compute(self._task.weighted_sum, [*weights, 1.0], [*gaps, params])

@@ -1,0 +1,324 @@
+"""Gossip: every rank has its own model and averages it with a few others, without a server."""
+
+from __future__ import annotations
+
+import functools
+from collections import deque
+from collections.abc import Sequence
+from typing import Annotated, Any, Final, Literal, NamedTuple
+
+from pydantic import Field
+
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Params, PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Job, Kernel, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
+from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.gossip.graphs import DirectedName, GraphName, Mixing, MixingGraph, directed
+
+Rank = Annotated[int, Field(ge=0)]
+Extent = Annotated[int, Field(ge=1, le=100_000)]
+Weight = Annotated[float, Field(gt=0, le=1)]
+Mix = Literal["with_step", "after_step"]
+
+
+# --- D-PSGD -------------------------------------------------------------------------------------------------------
+
+
+@register_strategy("d_psgd")
+def d_psgd(
+    graph: GraphName = "ring",
+    mix: Mix = "with_step",
+    dims: Annotated[list[Extent], Field(min_length=1, max_length=8)] | None = None,
+    degree: Annotated[int, Field(ge=2)] | None = None,
+    graph_seed: Annotated[int, Field(ge=0)] = 0,
+    edges: list[tuple[Rank, Rank]] | None = None,
+    weights: list[Weight] | None = None,
+    *,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
+) -> Strategy:
+    """Average the parameters with those of the neighbours in a graph in every step: D-PSGD.
+
+    Decentralised parallel SGD: `x_i <- sum_j W_ij x_j - eta g_i(x_i)`. W is symmetric and doubly stochastic, so the
+    mean over all ranks moves as in synchronous SGD. An edge has the Metropolis weight 1 / (1 + the larger degree of its
+    ends), 1/3 on a ring. Without gradients, the distance of the ranks from their mean shrinks per step at least by the
+    second largest absolute eigenvalue of W, (1 + 2 cos(2 pi / N)) / 3 on a ring of N ranks. The graph only says who
+    communicates with whom; the scenario's `topology` says how long it takes.
+
+    Bytes per step: m for each rank and neighbour, so 2 N m on a ring; N m where the network copies multicasts.
+
+    Source: Lian et al., NIPS 2017, arXiv 1705.09056.
+
+    Note:
+        Evaluation uses the parameters of rank 0. The codec encodes parameters, not differences, so an inexact codec
+        such as `top_k` destroys them. Each rank has its own optimizer state.
+
+    Args:
+        graph: `ring`, `torus`, `exponential` (the ranks 1, 2, 4, ... away), `complete`, `random_regular` or `custom`.
+        mix: `with_step`, exchange parameters while gradients are computed, as above; `after_step`, exchange them after
+            the step, `x_i <- sum_j W_ij (x_j - eta g_j(x_j))`, which is synchronous SGD on the complete graph.
+        dims: ranks along each dimension of a `torus`, such as [4, 4].
+        degree: neighbours of each rank in a `random_regular` graph.
+        graph_seed: seed of the `random_regular` graph.
+        edges: pairs of ranks for a `custom` graph.
+        weights: weights of the edges of a `custom` graph; those of a rank add up to at most 1, and the rest is the
+            weight of its own parameters.
+        on_peer_loss: as in `all_reduce`. The graph is laid over the workers that are present; if it does not fit their
+            number, they form a ring.
+        min_workers: as in `all_reduce`.
+    """
+    mixing_graph = MixingGraph(graph, dims, degree, graph_seed, edges, weights)
+
+    @functools.cache
+    def mixing(world_size: int) -> Mixing:
+        try:
+            return mixing_graph.mixing(world_size)
+        except ValueError:  # only after a loss, because `check` has passed
+            return MixingGraph("ring").mixing(world_size)
+
+    def check(world_size: int, _codec: Codec) -> None:
+        mixing_graph.mixing(world_size)
+
+    async def worker(node: Node, task: Task) -> None:
+        blocks = task.blocks(node.world_size)
+        state = await node.compute(task.init, 0, None)
+        mixer = _Mixer(node, task, mixing(node.world_size)[node.rank])
+        await mixer.start(state.params)
+        state, mixer.memory = await node.restore((state, mixer.memory))
+        for step in task.steps():
+            own = own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
+            if mix == "with_step":
+                mixed, (loss, gradient) = await node.gather(mixer(state.params, step), own)
+                state = await node.compute(task.apply, state._replace(params=mixed), gradient)
+            else:
+                loss, gradient = await own
+                state = await node.compute(task.apply, state, gradient)
+                state = state._replace(params=await mixer(state.params, step))
+            node.record(loss=loss)
+            if not await node.checkpoint(step, [state.params], (state, mixer.memory)):
+                return
+
+    strategy = Strategy(
+        worker,
+        check,
+        is_replicated=False,
+        averages_state=mix == "after_step",
+        is_weighted=False,
+        sends_models=True,
+        depends_on_time=False,
+    )
+    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], ANEW))
+
+
+class _Mixer(Stateful):
+    """Average the parameters of a rank with those of its neighbours.
+
+    Args:
+        node: the rank.
+        task: the training task.
+        row: the weights of its own parameters and its neighbours', by rank.
+    """
+
+    kept = ("_encoder", "_decoders")
+
+    def __init__(self, node: Node, task: Task, row: dict[int, float]) -> None:
+        self._node, self._task, self._row = node, task, row
+        self._others = [rank for rank in row if rank != node.rank]
+
+    async def start(self, params: Params) -> None:
+        self._encoder = await self._node.compute(self._task.init_codec, params)
+        self._decoders = dict.fromkeys(self._others, self._encoder)
+
+    async def __call__(self, params: Params, step: int) -> Any:
+        node, task, tag = self._node, self._task, f"params {step}"
+        payload, self._encoder = await node.compute(task.uplink.whole.encode, params, self._encoder, node.rank, step)
+        receives = [node.recv(src, tag=tag) for src in self._others]
+        _, *messages = await node.gather(node.multicast(self._others, payload, tag=tag), *receives)
+        models = {node.rank: params}
+        for message in messages:
+            src, decoder = message.src, self._decoders[message.src]
+            models[src], self._decoders[src] = await node.compute(task.decode, message.payload, decoder, params)
+        return await node.compute(task.weighted_sum, list(self._row.values()), [models[rank] for rank in self._row])
+
+
+# --- SGP ----------------------------------------------------------------------------------------------------------
+
+
+def _one() -> Any:
+    return jnp.float32(1)
+
+
+def _divide(params: Params, weight: Any) -> Any:
+    return jax.tree.map(lambda leaf: (leaf / weight).astype(leaf.dtype), params)
+
+
+ONE: Final = Kernel("one", lazy_jit(_one))
+DIVIDE: Final = Kernel("divide", lazy_jit(_divide))
+
+
+class _Peers(NamedTuple):
+    """The destinations and sources of each rank in one step."""
+
+    dsts: list[tuple[int, ...]]
+    srcs: list[tuple[int, ...]]
+
+
+@register_strategy("sgp")
+def sgp(
+    graph: DirectedName = "one_peer_exponential",
+    tau: Annotated[int, Field(ge=0, le=1000)] = 0,
+    edges: list[tuple[Rank, Rank]] | None = None,
+    *,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
+) -> Strategy:
+    """Send shares of the parameters along a directed graph: stochastic gradient push.
+
+    Each rank has parameters x and a weight w, at first 1. It updates `x <- x - eta g(z)` at z = x / w, keeps the share
+    p = 1 / (1 + its receivers) of x and w, and sends the same share to each receiver; its new x and w are the sums of
+    what it kept and received. So z approaches the mean of all ranks even where some receive more than they send. With
+    `one_peer_exponential` and without gradients, 2^k ranks have the exact mean after k steps.
+
+    Bytes per step: m + 4 for each rank and receiver.
+
+    Source: Assran, Loizou, Ballas and Rabbat, ICML 2019, arXiv 1811.10792.
+
+    Note:
+        With `tau` > 0, a rank sends while it computes and uses the shares of exactly tau steps ago; the paper uses
+        those that have arrived, at most tau steps old. Here results do not depend on timing. Evaluation uses z of rank
+        0. The codec encodes parameters, as in `d_psgd`.
+
+    Args:
+        graph: whom each rank sends to: `one_peer_exponential`, the rank 1, 2, 4, ... after it, one per step in turn;
+            `exponential`, all of these in every step; `ring`, the next rank; `complete`, all others; or `custom`.
+        tau: number of steps after which received shares are used.
+        edges: `[src, dst]` pairs for a `custom` graph.
+        on_peer_loss: as in `d_psgd`. When the workers change, shares in flight are dropped, of x and w alike.
+        min_workers: as in `all_reduce`.
+    """
+
+    @functools.cache
+    def cycle(world_size: int) -> list[_Peers]:
+        try:
+            graphs = directed(graph, world_size, edges)
+        except ValueError:  # only after a loss, because `check` has passed
+            graphs = directed("ring", world_size)
+        return [_Peers(each, _reverse(each)) for each in graphs]
+
+    def check(world_size: int, _codec: Codec) -> None:
+        directed(graph, world_size, edges)
+
+    async def worker(node: Node, task: Task) -> None:
+        blocks = task.blocks(node.world_size)
+        state = await node.compute(task.init, 0, None)
+        weight, estimate = await node.compute(ONE), state.params
+        push = _Push(node, task, cycle(node.world_size), tau)
+        await push.start(state.params)
+        state, weight, estimate, push.memory, *in_flight = await node.restore((state, weight, estimate, push.memory))
+        for share, step in in_flight:
+            push.send(share, step)
+        for step in task.steps():
+            loss, gradient = await own_gradient(node, task, estimate, blocks.ids(step, node.rank), step)
+            state = await node.compute(task.apply, state, gradient)
+            params, weight = await push(state.params, weight, step)
+            state = state._replace(params=params)
+            estimate = await node.compute(DIVIDE, params, weight)
+            node.record(loss=loss, push_weight=weight)
+            if not await node.checkpoint(step, [estimate], (state, weight, estimate, push.memory, *push.in_flight)):
+                await push.end()
+                return
+
+    strategy = Strategy(worker, check, is_replicated=False, is_weighted=False, sends_models=True, depends_on_time=False)
+    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (*state[:3], ANEW))
+
+
+def _reverse(graph: Sequence[Sequence[int]]) -> list[tuple[int, ...]]:
+    srcs: list[list[int]] = [[] for _ in graph]
+    for src, dsts in enumerate(graph):
+        for dst in dsts:
+            srcs[dst].append(src)
+    return [tuple(each) for each in srcs]
+
+
+class _Push(Stateful):
+    """Sends shares of a rank's parameters and weight, and accumulates the shares it receives.
+
+    Args:
+        node: the rank.
+        task: the training task.
+        cycle: the communication pattern of each step in the cycle.
+        tau: the number of steps after which received shares are used.
+
+    Attributes:
+        in_flight: the shares that no rank has used yet, each with its step. A resumed run sends them again.
+    """
+
+    kept = ("_encoder", "_decoders")
+
+    def __init__(self, node: Node, task: Task, cycle: list[_Peers], tau: int) -> None:
+        self._node, self._task, self._cycle, self._tau = node, task, cycle, tau
+        self._sends: deque[Job] = deque()
+        self.in_flight: deque[tuple[Any, int]] = deque(maxlen=tau)
+
+    async def start(self, params: Params) -> None:
+        self._encoder = await self._node.compute(self._task.init_codec, params)
+        self._decoders = {src: self._encoder for peers in self._cycle for src in peers.srcs[self._node.rank]}
+
+    async def __call__(self, params: Params, weight: Any, step: int) -> tuple[Any, Any]:
+        node, task = self._node, self._task
+        dsts = self._peers(step).dsts[node.rank]
+        payload, self._encoder = await node.compute(task.uplink.whole.encode, params, self._encoder, node.rank, step)
+        self.send((payload, weight), step)
+        shares, pairs = [_share(dsts)], [(params, weight)]
+        if len(self._sends) > self._tau:
+            their_shares, their_pairs = await self._receive(step - self._tau, params)
+            await self._sends.popleft().wait()
+            shares, pairs = shares + their_shares, pairs + their_pairs
+        params, weight = await node.compute(task.weighted_sum, shares, pairs)
+        return params, weight
+
+    def send(self, share: Any, step: int) -> None:
+        """Start sending the encoded parameters and the weight of a step."""
+        node, dsts = self._node, self._peers(step).dsts[self._node.rank]
+        self._sends.append(node.spawn(node.multicast(dsts, share, tag=_share_tag(step))))
+        self.in_flight.append((share, step))
+
+    async def end(self) -> None:
+        """Wait for the messages still in flight after the last step."""
+        for _, late in self.in_flight:
+            await self._await_shares(late)
+        await self._node.gather(*(job.wait() for job in self._sends))
+
+    def _peers(self, step: int) -> _Peers:
+        return self._cycle[(step - 1) % len(self._cycle)]
+
+    async def _await_shares(self, step: int) -> list[Any]:
+        """Return the messages sent to this rank in a step."""
+        node, srcs = self._node, self._peers(step).srcs[self._node.rank]
+        return await node.gather(*(node.recv(src, tag=_share_tag(step)) for src in srcs))
+
+    async def _receive(self, step: int, like: PyTree) -> tuple[list[float], list[tuple[Any, Any]]]:
+        """Return this rank's share of each message of a step, and the decoded messages."""
+        shares, pairs = [], []
+        for message in await self._await_shares(step):
+            payload, weight = message.payload
+            decoder = self._decoders[message.src]
+            params, self._decoders[message.src] = await self._node.compute(self._task.decode, payload, decoder, like)
+            shares.append(_share(self._peers(step).dsts[message.src]))
+            pairs.append((params, weight))
+        return shares, pairs
+
+
+def _share(dsts: Sequence[int]) -> float:
+    """Return the fraction that a rank keeps, which equals the fraction each receiver gets."""
+    return 1 / (1 + len(dsts))
+
+
+def _share_tag(step: int) -> str:
+    return f"share {step}"

@@ -1,0 +1,243 @@
+"""Asynchronous DiLoCo: a server applies each pseudo-gradient on arrival, and its momentum only periodically."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Annotated, Any, ClassVar, Final
+
+from pydantic import Field
+
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Params, Payload, PyTree
+from psgdsim.base.units import Duration
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.membership import (
+    CHANGE,
+    HELLO,
+    MODEL,
+    WELCOME,
+    Member,
+    OnPeerLoss,
+    Roster,
+    Trainer,
+    led_by_server,
+)
+from psgdsim.strategies.common.ops import DIFFERENCE, ZEROS
+from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.state import Stateful
+
+Count = Annotated[int, Field(ge=1)]
+
+
+@register_strategy("async_diloco")
+def async_diloco(
+    period: Period = 50,
+    *,
+    dynamic_period: bool = True,
+    grace: Duration | None = None,
+    outer_learning_rate: Positive = 0.7,
+    outer_momentum: Momentum = 0.9,
+    momentum_delay: Count | None = None,
+    momentum_share: Annotated[float, Field(ge=0, le=1)] = 0.0,
+    on_peer_loss: OnPeerLoss = "fail",
+) -> Strategy:
+    """Train locally, and let a server apply each pseudo-gradient as it arrives: asynchronous DiLoCo.
+
+    A worker takes H steps from the server's theta and sends the encoded pseudo-gradient g, theta minus its own
+    parameters. The server uses delayed Nesterov momentum: `theta <- theta - lr (c mu b + g / n)`. On every n-th update
+    it first sets `b <- mu b +` the mean of the last n pseudo-gradients, and uses 1 - c (n-1) in place of c. If all
+    workers arrive within `grace`, c = 0 and the periods are equal, this is `diloco`.
+
+    A step of the run is N local steps that the server has received. A worker's `staleness` is that of its last change.
+
+    Bytes per step: 2 N m / H, with H the mean period.
+
+    Source: Liu et al., "Asynchronous Local-SGD Training for Language Modeling", arXiv 2401.09135, algorithms 2 and 3,
+    equation 6.
+
+    Note:
+        In the paper, speeds are known and workers rotate through the data shards. Here speeds are measured in each
+        round, and a worker keeps its shard.
+
+    Args:
+        period: local steps per round of the fastest worker, H.
+        dynamic_period: whether each worker scales H by its speed relative to the fastest, rounded down, so that all
+            rounds take about equally long. Real machines always differ slightly, so all but one take at most H - 1
+            steps.
+        grace: how long the server waits for more updates after the first, before it sends all their workers the same
+            model; null to reply immediately.
+        outer_learning_rate: lr.
+        outer_momentum: mu.
+        momentum_delay: changes per update of the momentum, n; world_size if null. 1 is Nesterov's momentum.
+        momentum_share: c, at most 1 / n.
+        on_peer_loss: `fail`, losing a worker ends the run; `drop`, the others continue, and it may rejoin.
+    """
+
+    def check(world_size: int, _codec: Codec) -> None:
+        if momentum_share > 1 / (delay := momentum_delay or world_size):
+            raise ValueError(f"momentum_share: expected at most 1 / momentum_delay, 1/{delay}; got {momentum_share}")
+
+    async def server(node: Node, task: Task) -> None:
+        model = DelayedNesterov(outer_learning_rate, outer_momentum, momentum_delay or node.world_size, momentum_share)
+        roster = Roster(node, task, range(node.world_size), on_peer_loss)
+        pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=dynamic_period)
+        await AsyncServer(node, task, roster, model, pace, grace).run()
+
+    return led_by_server(_work, server, check, on_peer_loss)
+
+
+async def _work(node: Node, task: Task) -> None:
+    member = Member(node)
+    if (answer := await member.join()) is None:
+        return
+    _, params, step, *_ = answer
+    trainer, encoder = Trainer(node, task, step), await node.compute(task.init_codec, params)
+    while answer is not None:
+        _, params, _, steps, progress, staleness = answer
+        after, seconds = await trainer.train(params, steps, progress, staleness)
+        change = await node.compute(DIFFERENCE, after, params)
+        payload, encoder = await node.compute(task.encode, change, encoder, node.rank, trainer.step)
+        await member.post(CHANGE, payload, steps, seconds).wait()
+        answer = await member.receive(MODEL)
+
+
+@dataclass
+class Pace:
+    """The number of local steps that each worker takes per round.
+
+    Args:
+        period: the steps of the fastest worker.
+        is_dynamic: whether slower workers take fewer steps.
+        rounded: rounds a worker's share of the period to whole steps.
+        seconds: each worker's time per step in its last round.
+    """
+
+    period: int
+    is_dynamic: bool
+    rounded: Callable[[float], int] = math.floor
+    seconds: dict[int, float] = field(default_factory=dict)
+
+    def steps(self, worker: int) -> int:
+        """Return the steps of a worker's next round."""
+        if not self.is_dynamic or not self.seconds.get(worker):
+            return self.period
+        share = self.period * min(self.seconds.values()) / self.seconds[worker]
+        return max(1, self.rounded(round(share, 4)))  # ignore rounding noise in the clock
+
+
+@dataclass
+class DelayedNesterov(Stateful):
+    """A model, and the outer optimizer of `async_diloco`: its lr, mu, n and c.
+
+    Attributes:
+        params: the model.
+        version: the number of updates applied.
+    """
+
+    kept: ClassVar[tuple[str, ...]] = ("params", "version", "_buffers")
+
+    rate: float
+    momentum: float
+    delay: int
+    share: float = 0.0
+
+    async def start(self, node: Node, params: Params) -> None:
+        """Start from these parameters."""
+        zeros = await node.compute(ZEROS, params)
+        self.params, self.version, self._buffers = params, 0, (zeros, zeros)
+
+    async def apply(self, node: Node, change: PyTree) -> None:
+        """Apply a worker's update."""
+        self.version += 1
+        is_due = self.version % self.delay == 0
+        share = 1 - self.share * (self.delay - 1) if is_due else self.share
+        settings = self.rate, self.momentum, 1 / self.delay, share, is_due
+        self.params, self._buffers = await node.compute(DELAYED, self.params, self._buffers, change, *settings)
+
+
+class AsyncServer(Stateful):
+    """The program of the server.
+
+    Args:
+        node: its node.
+        task: the training task.
+        roster: the members that send updates.
+        model: the model and its outer optimizer.
+        pace: sets each member's steps per round.
+        grace: how long a reply waits for more updates [s], or None.
+    """
+
+    kept = ("_roster", "_model")
+
+    def __init__(
+        self, node: Node, task: Task, roster: Roster, model: DelayedNesterov, pace: Pace, grace: float | None
+    ) -> None:
+        self._node, self._task, self._roster = node, task, roster
+        self._model, self._pace, self._grace = model, pace, grace
+        self._decoders: dict[int, Any] = {}
+        self._versions: dict[int, int] = {}  # the model version last sent to each member
+
+    async def run(self) -> None:
+        """Apply updates until the run ends."""
+        node, model = self._node, self._model
+        await model.start(node, (await node.compute(self._task.init, 0, None)).params)
+        self._fresh = await node.compute(self._task.init_codec, model.params)
+        self.memory = await node.restore(self.memory)
+        waiting: dict[int, int] = {}
+        while await self._roster.end_steps(model.params, self.memory, version=model.version):
+            for member, staleness in waiting.items():
+                self._answer(member, MODEL, staleness)
+            waiting = await self._collect()
+        await self._roster.dismiss()
+
+    async def _collect(self) -> dict[int, int]:
+        """Apply the next update and any within the grace period; return each sender's staleness."""
+        waiting: dict[int, int] = {}
+        deadline = None
+        while not waiting or (self._grace is not None and self._roster.alive - waiting.keys()):
+            if (message := await self._roster.receive(deadline)) is None:
+                break
+            member, (kind, *content) = message.src, message.payload
+            if kind == CHANGE:
+                waiting[member] = self._model.version - self._versions[member]
+                deadline = self._node.now + (self._grace or 0.0) if deadline is None else deadline
+                await self._take(member, *content)
+            else:  # the member was lost or has restarted
+                waiting.pop(member, None)
+                self._pace.seconds.pop(member, None)
+            if kind == HELLO:
+                self._decoders[member] = self._fresh
+                self._answer(member, WELCOME, 0)
+        return waiting
+
+    async def _take(self, member: int, payload: Payload, steps: int, seconds: float) -> None:
+        decode = self._task.decode, payload, self._decoders[member], self._model.params
+        change, self._decoders[member] = await self._node.compute(*decode)
+        await self._model.apply(self._node, change)
+        self._roster.steps[member] += steps
+        self._pace.seconds[member] = seconds
+
+    def _answer(self, member: int, kind: int, staleness: int) -> None:
+        roster, steps = self._roster, self._pace.steps(member)
+        self._versions[member] = self._model.version
+        roster.post(member, kind, self._model.params, roster.steps[member], steps, roster.progress, staleness)
+
+
+def _delayed(
+    params: Params, buffers: Any, change: PyTree, rate: Any, mu: Any, weight: Any, share: Any, is_due: Any
+) -> Any:
+    momentum, mean = buffers
+    mean = jax.tree.map(lambda total, c: total + weight * c, mean, change)
+    momentum = jax.tree.map(lambda b, total: jnp.where(is_due, mu * b + total, b), momentum, mean)
+    params = jax.tree.map(lambda x, b, c: x + rate * (share * mu * b + weight * c), params, momentum, change)
+    return params, (momentum, jax.tree.map(lambda total: jnp.where(is_due, 0, total), mean))
+
+
+DELAYED: Final = Kernel("delayed_nesterov", lazy_jit(_delayed), is_concurrent=True)
+"""Concurrent, so that a regional server in `halos` does not wait for the worker on the same rank."""

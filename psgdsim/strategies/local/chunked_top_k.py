@@ -1,0 +1,172 @@
+"""The messages of DeMo and SparseLoCo: the largest values in each chunk of an array, and their indices.
+
+This is not a codec, because the receiver must know which indices were sent: it averages each value over the workers
+that sent it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from psgdsim.base import trees
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Payload, PyTree
+from psgdsim.codecs.packing import pack_codes, unpack_codes
+
+SIGMAS: Final = 6
+"""The total width of the quantiser's bins, in standard deviations."""
+
+
+@dataclass(frozen=True)
+class TopOfChunks:
+    """Chunk-wise top-k compression of a model's arrays.
+
+    Args:
+        chunk: the longest side of a chunk.
+        k: values per chunk, unless `density` is given.
+        density: the fraction of each chunk to send, at least one value.
+        has_dct: whether the values are the coefficients of the chunk's cosine transform.
+        bits: bits per value; None for float32.
+    """
+
+    chunk: int
+    k: int = 1
+    density: float | None = None
+    has_dct: bool = False
+    bits: int | None = None
+
+    def extract(self, residual: Any, update: PyTree, decay: Any, factor: Any) -> tuple[list[Any], Any]:
+        """Compress `decay * residual + factor * update`; return the message (a vector per dtype) and the residual."""
+        payloads = []
+
+        def left_of(old: Any, new: Any) -> Any:
+            array = decay * old + factor * new.astype(jnp.float32)
+            payload, sent = self._encode(array) if array.size else (None, array)
+            payloads.append(payload)
+            return array - sent
+
+        left = jax.tree.map(left_of, residual, update)
+        return trees.vectors(payloads), left
+
+    def merge(self, messages: Sequence[list[Any]], weights: Sequence[Any], like: PyTree) -> Any:
+        """Return a pytree in which each value is the weighted mean over the messages that have it, or 0."""
+        leaves, structure = jax.tree.flatten(like)
+        forms = [jax.eval_shape(self._encode, leaf.astype(jnp.float32))[0] if leaf.size else None for leaf in leaves]
+
+        def add(sums: list[Any], sent: tuple[list[Any], Any]) -> tuple[list[Any], None]:
+            message, weight = sent
+            triples = zip(sums, trees.from_vectors(message, forms), leaves, strict=True)
+            return [self._add(total, payload, weight, leaf.shape) for total, payload, leaf in triples], None
+
+        # Add messages sequentially: in parallel, a GPU would sum them in a different order on each rank.
+        stacked = [jnp.stack(vectors) for vectors in zip(*messages, strict=True)], jnp.asarray(weights, jnp.float32)
+        sums, _ = jax.lax.scan(add, [jnp.zeros((leaf.size, 2), jnp.float32) for leaf in leaves], stacked)
+        means = [
+            self._join(_mean(*total.T), leaf.shape).astype(leaf.dtype) if leaf.size else leaf
+            for total, leaf in zip(sums, leaves, strict=True)
+        ]
+        return jax.tree.unflatten(structure, means)
+
+    def num_sent(self, shape: Sequence[int]) -> int:
+        """Return how many values of an array are sent.
+
+        Example:
+            >>> TopOfChunks(64, k=8).num_sent((128, 100))  # four chunks of 64 by 50
+            32
+        """
+        down, height, across, width = self._grid(shape)
+        count = self.k if self.density is None else max(1, round(self.density * height * width))
+        return down * across * min(count, height * width)
+
+    def _encode(self, array: Any) -> tuple[Any, Any]:
+        """Return the payload of an array, and the array that it decodes to."""
+        chunks = self._cut(array)
+        num, size = chunks.shape
+        within = jnp.sort(jax.lax.top_k(jnp.abs(chunks), self.num_sent(array.shape) // num)[1])
+        places = (within + size * jnp.arange(num)[:, None]).ravel()
+        coded = values = chunks.ravel()[places]
+        if self.bits is not None:
+            codes, levels = _quantize(values, 2**self.bits)
+            coded, values = (pack_codes(codes, self.bits), levels), levels[codes]
+        sent = jnp.zeros(array.size, jnp.float32).at[places].set(values)
+        return (pack_places(places, array.size), coded), self._join(sent, array.shape)
+
+    def _add(self, total: Any, payload: Payload, weight: Any, shape: Sequence[int]) -> Any:
+        """Accumulate a payload into the weighted sum and the total weight of each index, `(size, 2)`."""
+        if payload is None:
+            return total
+        (packed, coded), count = payload, self.num_sent(shape)
+        values = coded if self.bits is None else coded[1][unpack_codes(coded[0], self.bits, count)]
+        places = unpack_places(packed, len(total), count)
+        return total.at[places].add(weight * jnp.stack([values, jnp.ones_like(values)], axis=1))
+
+    def _grid(self, shape: Sequence[int]) -> tuple[int, int, int, int]:
+        """Return the chunk count and size along rows, then along columns. All axes but the last count as rows."""
+        rows, columns = math.prod(shape[:-1]), math.prod(shape[-1:])
+        height, width = (next(n for n in range(self.chunk, 0, -1) if side % n == 0) for side in (rows, columns))
+        return rows // height, height, columns // width, width
+
+    def _cut(self, array: Any) -> Any:
+        """Return the candidate values, one row per chunk."""
+        down, height, across, width = grid = self._grid(array.shape)
+        chunks = array.reshape(grid).swapaxes(1, 2)
+        if self.has_dct:
+            chunks = _cosines(height) @ chunks @ _cosines(width).T
+        return chunks.reshape(down * across, height * width)
+
+    def _join(self, values: Any, shape: Sequence[int]) -> Any:
+        """Undo `_cut`."""
+        down, height, across, width = self._grid(shape)
+        chunks = values.reshape(down, across, height, width)
+        if self.has_dct:
+            chunks = _cosines(height).T @ chunks @ _cosines(width)
+        return chunks.swapaxes(1, 2).reshape(shape)
+
+
+def _cosines(size: int) -> Any:
+    """Return the matrix of the orthonormal DCT-II, a row per frequency."""
+    frequency, place = jnp.arange(size)[:, None], jnp.arange(size)
+    phase = frequency * (2 * place + 1) % (4 * size)  # in integers: large angles would lose digits
+    return jnp.sqrt(jnp.where(frequency == 0, 1, 2) / size) * jnp.cos(jnp.pi / (2 * size) * phase)
+
+
+def _mean(total: Any, weight: Any) -> Any:
+    return total / jnp.where(weight > 0, weight, 1)
+
+
+def _quantize(values: Any, num_bins: int) -> tuple[Any, Any]:
+    """Return each value's bin and each bin's mean. The bins have equal width and are centred on the overall mean."""
+    centred = values - values.mean()
+    width = SIGMAS / num_bins * jnp.linalg.norm(centred) / math.sqrt(max(1, values.size - 1))
+    codes = jnp.clip(jnp.round(_mean(centred, width) + num_bins // 2), 0, num_bins - 1).astype(jnp.int32)
+    levels = _mean(jnp.bincount(codes, values, length=num_bins), jnp.bincount(codes, length=num_bins))
+    return codes.astype(jnp.uint8), levels
+
+
+# --- Elias-Fano coding of indices: fixed size, and nearly as short as an entropy code -----------------------------
+
+
+def pack_places(places: Any, size: int) -> tuple[Any, Any]:
+    """Pack n ascending indices below `size` into two byte vectors, using about 2 + lg(size / n) bits each.
+
+    The low bits of each index are sent verbatim. The high bits never decrease, so their increments are sent in unary.
+    """
+    low, length = _lengths(size, places.size)
+    unary = jnp.zeros(length, jnp.uint8).at[(places >> low) + jnp.arange(places.size)].set(1)
+    return pack_codes((places % 2**low).astype(jnp.uint16), low), pack_codes(unary, 1)
+
+
+def unpack_places(packed: tuple[Any, Any], size: int, count: int) -> Any:
+    """Return the `count` indices packed by `pack_places`."""
+    low, length = _lengths(size, count)
+    high = jnp.flatnonzero(unpack_codes(packed[1], 1, length), size=count) - jnp.arange(count)
+    return (high << low) + unpack_codes(packed[0], low, count)
+
+
+def _lengths(size: int, count: int) -> tuple[int, int]:
+    """Return the number of low bits per index, and the total number of unary bits."""
+    low = min(max((size // count).bit_length() - 1, 1), 16)
+    return low, count + (size >> low)

@@ -1,0 +1,319 @@
+"""Decoupled DiLoCo: a server merges one fragment at a time from a quorum of workers, while all keep training."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from dataclasses import dataclass
+from typing import Annotated, Any, Final, Literal, NamedTuple
+
+from pydantic import Field
+
+from psgdsim.base.errors import RecvTimeout
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Params, Payload, PyTree
+from psgdsim.base.units import Duration
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.membership import (
+    CALL,
+    CHANGE,
+    HELLO,
+    MODEL,
+    STEP,
+    WELCOME,
+    Member,
+    OnPeerLoss,
+    Roster,
+    Trainer,
+    led_by_server,
+)
+from psgdsim.strategies.common.ops import DIFFERENCE
+from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.local.async_diloco import Count
+from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, optimizer_rule
+from psgdsim.strategies.local.streaming_diloco import deal
+
+
+@register_strategy("decoupled_diloco")
+def decoupled_diloco(
+    period: Period = 24,
+    fragments: Annotated[int, Field(ge=1, le=10_000)] = 3,
+    quorum: Count = 1,
+    *,
+    grace: Duration | None = None,
+    merge: Literal["radial", "mean"] = "radial",
+    outer_learning_rate: Positive = 0.4,
+    outer_momentum: Momentum = 0.9,
+    outer_optimizer: Optimizer | None = None,
+    max_lead: Count | None = None,
+    on_peer_loss: OnPeerLoss = "drop",
+) -> Strategy:
+    """Merge fragments of the model from a quorum of workers, none of which waits for another: Decoupled DiLoCo.
+
+    The model is split into P fragments as in `streaming_diloco`. Workers report each step to a server. Once K of them
+    have taken H / P steps since its last request, the server requests the next fragment, and each worker sends that
+    fragment's encoded change at the end of its step. The server waits for K replies and then for a grace period. It
+    weights each reply by samples times samples per step since the worker last received the fragment, takes the outer
+    step of `diloco`, and sends the fragment to all workers, which overwrite theirs. With K = N, P = 1, `merge: mean`,
+    `max_lead` H and equal batches this is `diloco`.
+
+    Evaluation uses the server's model. A step of the run is N local steps. In `steps.csv`, the server's rows have the
+    number of updates `merged` last and the number of late updates `dropped` so far.
+
+    Bytes per step: 2 N m / H, with H the mean number of steps between two merges of a fragment, and N short reports.
+
+    Source: Douillard et al., "Decoupled DiLoCo for Resilient Distributed Pre-training", arXiv 2604.21428,
+    algorithms 1 and 2.
+
+    Note:
+        In the paper, the quorum counts reports, and fragments are fetched afterwards. Here it counts fragments, so a
+        slow link delays no other worker. In the paper, a merge may take two steps and overlap with the next; here
+        merges are sequential. The paper merges embeddings by their mean; here `merge` applies to all arrays.
+
+    Args:
+        period: local steps between two merges of a fragment, H; more if the network is too slow for that.
+        fragments: P.
+        quorum: number of workers that a merge needs, K; all remaining workers if fewer are left.
+        grace: how long the server waits for further replies after K; null for half of the time remaining in H / P
+            steps.
+        merge: `radial`, average the norms and the directions of each array's changes separately, so that the result
+            does not shrink with more workers; `mean`, their plain mean.
+        outer_learning_rate: as in `diloco`.
+        outer_momentum: as in `diloco`.
+        outer_optimizer: as in `streaming_diloco`.
+        max_lead: a worker blocks after this many steps without a fragment from the server; at least H / P, 4 H if null.
+        on_peer_loss: `drop`, the others continue without a lost worker, and it may rejoin; `fail`, the loss ends the
+            run.
+    """
+    if fragments > period:
+        raise ValueError(f"fragments: expected at most one fragment per step of a period, {period}; got {fragments}")
+    if max_lead is not None and max_lead < period // fragments:
+        raise ValueError(f"max_lead: expected at least period / fragments, {period // fragments}; got {max_lead}")
+    outer = momentum_rule(outer_learning_rate, outer_momentum)
+    if outer_optimizer is not None:
+        outer = optimizer_rule(outer_optimizer, is_alone=outer == momentum_rule(0.4, 0.9))
+    plan = _Plan(period, fragments, quorum, grace, merge == "radial", outer, max_lead or 4 * period)
+
+    def check(world_size: int, codec: Codec) -> None:
+        if quorum > world_size:
+            raise ValueError(f"quorum: expected at most world_size ({world_size}); got {quorum}")
+        if codec.is_structured:
+            raise ValueError("codec: expected one that does not look at single arrays, as a fragment has only some")
+
+    async def worker(node: Node, task: Task) -> None:
+        await _Learner(node, task, plan).run()
+
+    async def server(node: Node, task: Task) -> None:
+        await _Syncer(node, task, plan, Roster(node, task, range(node.world_size), on_peer_loss)).run()
+
+    return led_by_server(worker, server, check, on_peer_loss)
+
+
+@dataclass(frozen=True)
+class _Plan:
+    """The settings of the strategy."""
+
+    period: int
+    fragments: int
+    quorum: int
+    grace: float | None
+    is_radial: bool
+    outer: OuterRule
+    max_lead: int
+
+
+class _Fragmented(Stateful):
+    """A model's `params`, read and written by fragment. There are `num` fragments, at most one per array."""
+
+    kept = ("params",)
+
+    def __init__(self, params: Params, num: int) -> None:
+        self._places = deal([leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in jax.tree.leaves(params)], num)
+        self.params, self.num = params, len(self._places)
+
+    def __getitem__(self, fragment: int) -> list[Any]:
+        leaves = jax.tree.leaves(self.params)
+        return [leaves[place] for place in self._places[fragment]]
+
+    def __setitem__(self, fragment: int, arrays: list[Any]) -> None:
+        leaves, structure = jax.tree.flatten(self.params)
+        for place, array in zip(self._places[fragment], arrays, strict=True):
+            leaves[place] = array
+        self.params = jax.tree.unflatten(structure, leaves)
+
+    async def each(self, node: Node, kernel: Kernel) -> list[Any]:
+        """Apply a kernel to each fragment and return the results."""
+        return [await node.compute(kernel, self[fragment]) for fragment in range(self.num)]
+
+
+class _Learner:
+    """The program of a worker."""
+
+    def __init__(self, node: Node, task: Task, plan: _Plan) -> None:
+        self._node, self._task, self._plan, self._member = node, task, plan, Member(node)
+        self._call: int | None = None  # the number of the merge that waits for this worker
+
+    async def run(self) -> None:
+        """Train until the server ends the run."""
+        node, task = self._node, self._task
+        if (welcome := await self._member.join()) is None:
+            return
+        _, params, step, self._progress = welcome
+        self._own, self._shared = (_Fragmented(params, self._plan.fragments) for _ in range(2))
+        self._encoders = await self._own.each(node, task.init_codec)
+        self._ages = [0] * self._own.num  # steps since each fragment was received
+        trainer = Trainer(node, task, step)
+        while await self._listen():
+            self._own.params, self._seconds = await trainer.train(self._own.params, 1, self._progress + min(self._ages))
+            self._ages = [age + 1 for age in self._ages]
+            self._member.post(STEP)
+
+    async def _listen(self) -> bool:
+        """Handle the server messages received during a step; return whether the run continues."""
+        while True:
+            must_wait = min(self._ages) >= min(self._plan.max_lead, self._task.schedule.last_step)
+            if must_wait:
+                await self._answer()
+            try:
+                message = await self._member.receive(CALL, MODEL, timeout=None if must_wait else 0.0)
+            except RecvTimeout:
+                await self._answer()
+                return True
+            if message is None:
+                return False
+            if message[0] == CALL:
+                _, self._call = message
+            else:
+                _, fragment, arrays, self._progress = message
+                self._own[fragment] = self._shared[fragment] = arrays
+                self._ages[fragment], self._call = 0, None
+
+    async def _answer(self) -> None:
+        """Send the requested fragment, once it has changed."""
+        if self._call is None or not self._ages[fragment := self._call % self._own.num]:
+            return
+        node, number, self._call = self._node, self._call, None
+        change = await node.compute(DIFFERENCE, self._own[fragment], self._shared[fragment])
+        encode = self._task.encode, change, self._encoders[fragment], node.rank, number + 1
+        payload, self._encoders[fragment] = await node.compute(*encode)
+        self._member.post(CHANGE, number, payload, self._ages[fragment], self._seconds)
+
+
+class _Answer(NamedTuple):
+    """A worker's change of a fragment, its weight, and how long the worker's last step took [s]."""
+
+    change: PyTree
+    weight: int
+    seconds: float
+
+
+class _Syncer(Stateful):
+    """The program of the server."""
+
+    kept = ("_roster", "_model", "_momenta", "_number", "_dropped")
+
+    def __init__(self, node: Node, task: Task, plan: _Plan, roster: Roster) -> None:
+        self._node, self._task, self._plan, self._roster = node, task, plan, roster
+        self._number = self._dropped = 0
+        self._steps: Counter[int] = Counter()  # by worker, since the last call
+        self._called: set[int] = set()
+        self._answers: dict[int, _Answer] = {}
+        self._decoders: dict[int, list[Any]] = {}
+
+    async def run(self) -> None:
+        """Merge fragments until the run ends."""
+        node, task, plan, roster = self._node, self._task, self._plan, self._roster
+        model = self._model = _Fragmented((await node.compute(task.init, 0, None)).params, plan.fragments)
+        self._momenta = [await plan.outer.start(node, model[fragment]) for fragment in range(model.num)]
+        self._fresh = await model.each(node, task.init_codec)
+        self.memory = await node.restore(self.memory)
+        gap = min(plan.period // model.num, plan.max_lead, task.schedule.last_step)
+        while True:
+            while sum(steps >= gap for steps in self._steps.values()) < min(plan.quorum, len(roster.alive)):
+                await self._hear()
+            await self._collect(gap)
+            fragment = self._number % model.num
+            if self._answers:
+                step = model[fragment], self._momenta[fragment], await self._merged()
+                model[fragment], self._momenta[fragment] = await plan.outer.apply(node, *step)
+            self._number += 1
+            if not await roster.end_steps(model.params, self.memory, merged=len(self._answers), dropped=self._dropped):
+                break
+            for worker in sorted(roster.joined):
+                roster.post(worker, MODEL, fragment, model[fragment], roster.progress)
+        await roster.dismiss()
+
+    async def _collect(self, gap: float) -> None:
+        """Request a fragment, then wait for the quorum and the grace period. The next is due after `gap` steps."""
+        node, grace, begin = self._node, self._plan.grace, self._node.now
+        self._called, self._answers, self._steps = set(self._roster.joined), {}, Counter()
+        for worker in sorted(self._called):
+            self._roster.post(worker, CALL, self._number)
+        while self._called and len(self._answers) < self._plan.quorum:
+            await self._hear()
+        if grace is None:
+            seconds = max((answer.seconds for answer in self._answers.values()), default=0.0)
+            grace = (begin + gap * seconds - node.now) / 2
+        deadline = node.now + grace
+        while self._called and await self._hear(deadline):
+            pass
+
+    async def _hear(self, deadline: float | None = None) -> bool:
+        """Handle the next message; return whether one arrived before the deadline."""
+        roster = self._roster
+        if (message := await roster.receive(deadline)) is None:
+            return False
+        worker, (kind, *content) = message.src, message.payload
+        if kind == STEP:
+            roster.steps[worker] += 1
+            self._steps[worker] += 1
+        elif kind == CHANGE:
+            await self._take(worker, *content)
+        else:  # the worker was lost or has restarted
+            self._called.discard(worker)
+            del self._steps[worker]
+        if kind == HELLO:
+            self._decoders[worker] = list(self._fresh)
+            roster.post(worker, WELCOME, self._model.params, roster.steps[worker], roster.progress)
+        return True
+
+    async def _take(self, worker: int, number: int, payload: Payload, steps: int, seconds: float) -> None:
+        """Decode an update, even a late one, because the worker's codec state already counts it as sent."""
+        node, fragment, decoders = self._node, number % self._model.num, self._decoders[worker]
+        decode = self._task.decode, payload, decoders[fragment], self._model[fragment]
+        change, decoders[fragment] = await node.compute(*decode)
+        if number == self._number:
+            self._answers[worker] = _Answer(change, steps * self._task.rows(node.world_size)[worker] ** 2, seconds)
+            self._called.discard(worker)
+        else:
+            self._dropped += 1
+
+    async def _merged(self) -> Any:
+        node, answers = self._node, [self._answers[worker] for worker in sorted(self._answers)]
+        total = sum(answer.weight for answer in answers)
+        shares, changes = [answer.weight / total for answer in answers], [answer.change for answer in answers]
+        if not self._plan.is_radial:
+            return await node.compute(self._task.weighted_sum, shares, changes)
+        polar = [await node.compute(POLAR, change) for change in changes]
+        return await node.compute(FROM_POLAR, *await node.compute(self._task.weighted_sum, shares, polar))
+
+
+def _polar(arrays: list[Any]) -> tuple[list[Any], list[Any]]:
+    """Return the norm and the direction of each array. The direction of a zero array is zero."""
+    lengths = [jnp.linalg.norm(array.ravel().astype(jnp.float32)) for array in arrays]
+    pairs = zip(arrays, lengths, strict=True)
+    return lengths, [(array / jnp.where(length > 0, length, 1)).astype(array.dtype) for array, length in pairs]
+
+
+def _from_polar(lengths: list[Any], directions: list[Any]) -> list[Any]:
+    return [(length * unit).astype(unit.dtype) for length, unit in zip(lengths, _polar(directions)[1], strict=True)]
+
+
+POLAR: Final = Kernel("polar", lazy_jit(_polar))
+FROM_POLAR: Final = Kernel("from_polar", lazy_jit(_from_polar))

@@ -1,0 +1,181 @@
+"""DeMo and SparseLoCo: each worker sends the largest components of its momentum and subtracts them from it."""
+
+from __future__ import annotations
+
+import functools
+from dataclasses import dataclass
+from typing import Annotated, Any, Final
+
+from pydantic import Field
+
+from psgdsim.base import trees
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core import collectives
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task, TrainState
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.ops import factor_kernel
+from psgdsim.strategies.common.parameters import Period, Positive
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.uncoded_means import without_codec
+from psgdsim.strategies.local.chunked_top_k import TopOfChunks
+from psgdsim.strategies.local.local_sgd import Rounds, Synced
+
+Chunk = Annotated[int, Field(ge=1, le=4096)]
+Decay = Annotated[float, Field(ge=0, le=1)]
+Bits = Annotated[int, Field(ge=1, le=8)]
+
+MAX_VALUES: Final = 2**30
+"""The maximum size of one array, because indices and their code use 32-bit integers."""
+
+_CHECK: Final = without_codec("this strategy compresses by itself; its `bits` quantises what it sends")
+
+
+def _check_sizes(task: Task, _world_size: int) -> None:
+    for name, leaf in trees.named_leaves(task.backward.shapes):
+        if leaf.size > MAX_VALUES:
+            raise ValueError(f"model: expected arrays of at most {MAX_VALUES} values; got {leaf.size} in {name}")
+
+
+_DECLARED: Final[dict[str, Any]] = {"check_task": _check_sizes, "needs_matrices": True, "is_falsifiable": False}
+
+
+@register_strategy("demo")
+def demo(
+    k: Annotated[int, Field(ge=1)] = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | None = None
+) -> Strategy:
+    """Exchange only the strongest frequencies of each worker's momentum: DeMo.
+
+    In every step `m_i <- beta m_i + g_i`; under a schedule, g_i is multiplied by its factor. Each array of m_i is cut
+    into chunks. The k largest coefficients of each chunk's cosine transform go to all workers, and are taken out of
+    m_i. Each coefficient is averaged over the workers that sent it, and the sign of the inverse transform is the
+    gradient for the scenario's optimizer. The paper's is `sgd`, at a learning rate that would suit Adam. With all
+    coefficients this is signSGD on the mean gradient.
+
+    Bytes per step: each worker multicasts 32 + 2 + lg(c / k) bits per coefficient, for chunks of c values.
+
+    Source: Peng et al., "DeMo: Decoupled Momentum Optimization", arXiv 2411.19870, as in its authors' code.
+
+    Note:
+        That code sends indices as 64-bit integers. The model `sized` needs a `width` for its arrays to be matrices.
+
+    Args:
+        k: coefficients per chunk.
+        chunk: the longest side of a chunk. Each axis of an array is split by its largest divisor up to this value, so a
+            small divisor gives little compression.
+        decay: beta.
+        bits: bits per coefficient, as in `sparse_loco`; null for float32.
+    """
+    averaging = _Sparse(TopOfChunks(chunk, k=k, has_dct=True, bits=bits), decay)
+
+    async def worker(node: Node, task: Task) -> None:
+        blocks, schedule = task.blocks(node.world_size), task.optimizer.schedule
+        state = await node.compute(task.init, 0, None)
+        average = await averaging.start(node, task, state.params)
+        state, average.memory = await node.restore((state, average.memory))
+        for step in task.steps():
+            loss, gradient = await own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
+            factor = 1.0 if schedule is None else await node.compute(factor_kernel(schedule), step)
+            signs = await node.compute(SIGNS, await average(gradient, step, factor))
+            state = await node.compute(task.apply, state, signs)
+            node.record(loss=loss)
+            if not await node.checkpoint(step, [state.params], (state, average.memory)):
+                return
+
+    return Strategy(worker, _CHECK, takes_signed_steps=True, depends_on_time=False, **_DECLARED)
+
+
+@register_strategy("sparse_loco")
+def sparse_loco(
+    period: Period = 15,
+    density: Annotated[float, Field(gt=0, le=1)] = 0.03125,
+    *,
+    bits: Bits | None = 2,
+    chunk: Chunk = 64,
+    decay: Decay = 0.95,
+    outer_learning_rate: Positive = 1.0,
+) -> Strategy:
+    """Train locally, and exchange a few per cent of the change with error feedback: SparseLoCo.
+
+    After H local steps `e_i <- beta e_i + theta_i - theta`. The largest values of each chunk of e_i are quantised, go
+    to all workers, and are taken out of e_i. Each value is averaged over the workers that sent it, and theta moves by
+    lr times that. There is no outer momentum: e_i takes its place. The quantiser sorts the values of an array into 2^b
+    bins, together six standard deviations wide, and sends the mean of each bin. With `density: 1` and `bits: null` this
+    is `local_sgd`.
+
+    Bytes per step: in H steps, each worker multicasts b + 2 + lg(1 / density) bits per value that it sends, and 2^b
+    floats per array.
+
+    Source: Sarfi, Thérien, Lidin and Belilovsky, "SparseLoCo", arXiv 2508.15706, as in its authors' code.
+
+    Note:
+        That code applies its outer learning rate twice: lr is the square of it.
+
+    Args:
+        period: local steps per round, H.
+        density: the share of each chunk that is sent, at least one value; by default 128 of 4096.
+        bits: bits per value, b; null for float32.
+        chunk: the longest side of a chunk, as in `demo`.
+        decay: beta.
+        outer_learning_rate: lr.
+    """
+
+    async def step(node: Node, task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
+        params = await node.compute(task.weighted_sum, [1.0, outer_learning_rate], [before.model, change])
+        return Synced(params, params, None)
+
+    averaging = _Sparse(TopOfChunks(chunk, density=density, bits=bits), decay)
+    return Strategy(Rounds(period, "maintain", averaging).program(step), _CHECK, depends_on_time=False, **_DECLARED)
+
+
+@dataclass(frozen=True)
+class _Sparse:
+    """Settings for sparse averaging: the compressor, and the decay of the residual."""
+
+    top: TopOfChunks
+    decay: float
+
+    async def start(self, node: Node, task: Task, like: PyTree, *, name: str = "momentum") -> _SparseMean:
+        """Create the averager."""
+        return _SparseMean(node, task, self, like, name)
+
+
+class _SparseMean(Stateful):
+    """Averages the components that the workers extract from their residuals."""
+
+    kept = ("_residual",)
+
+    def __init__(self, node: Node, task: Task, sparse: _Sparse, like: PyTree, name: str) -> None:
+        self._node, self._decay, self._name = node, sparse.decay, name
+        self._rows = list(task.rows(node.world_size))
+        self._extract, self._merge = _kernels(sparse.top)
+        self._like = like  # the same on all ranks, so that a simulation merges once for all of them
+        self._residual: Any = None
+
+    async def __call__(self, own: PyTree, step: int, factor: Any = 1.0) -> Any:
+        node = self._node
+        residual = await node.compute(FIRST_RESIDUAL, own) if self._residual is None else self._residual
+        message, self._residual = await node.compute(self._extract, residual, own, self._decay, factor)
+        messages = await collectives.all_gather(node, message, tag=f"{self._name} {step}")
+        return await node.compute(self._merge, messages, self._rows, self._like)
+
+
+@functools.lru_cache(maxsize=16)
+def _kernels(top: TopOfChunks) -> tuple[Kernel, Kernel]:
+    return Kernel("extract", lazy_jit(top.extract), "codec"), Kernel("merge", lazy_jit(top.merge), "codec")
+
+
+def _first_residual(like: PyTree) -> Any:
+    # Always float32, because bfloat16 rounds a decay of 0.999 to 1.
+    return jax.tree.map(lambda leaf: jax.numpy.zeros(leaf.shape, "float32"), like)
+
+
+def _signs(tree: PyTree) -> Any:
+    return jax.tree.map(jax.numpy.sign, tree)
+
+
+FIRST_RESIDUAL: Final = Kernel("zeros", lazy_jit(_first_residual))
+SIGNS: Final = Kernel("signs", lazy_jit(_signs))

@@ -1,0 +1,77 @@
+"""DES-LOC: the parameters and each optimizer moment are averaged with separate periods."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task, TrainState
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.local_step import local_step
+from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
+from psgdsim.strategies.common.uncoded_means import world_mean
+from psgdsim.strategies.local.local_sgd import Rounds, take_mean
+
+FIRST: Final = ("mu", "trace")
+SECOND: Final = ("nu", "v", "v_row", "v_col")
+"""The field names of the moments in optax states."""
+
+
+@register_strategy("des_loc")
+def des_loc(
+    period: Period = 32,
+    first_moment_period: Period | None = None,
+    second_moment_period: Period | None = None,
+    *,
+    algorithm: Algorithm = "auto",
+    group_size: GroupSize | None = None,
+    segments: Segments | None = None,
+) -> Strategy:
+    """Average the parameters often, and the optimizer's slower moments less often: DES-LOC.
+
+    This is `local_sgd` with period K_x, in which the workers also average the first moment of their optimizer every K_u
+    steps and the second every K_v steps, where it has them. The codec encodes the changes of the parameters; moments
+    are sent unencoded. With equal periods and `adam` this is Local Adam, `local_sgd` with `buffers: average`.
+
+    Bytes per step: 2 (N-1) m (1/K_x + 1/K_u + 1/K_v) with `adam`; by default half of Local Adam's.
+
+    Source: Iacob et al., "DES-LOC", arXiv 2505.22549, as in its first author's code.
+
+    Note:
+        As in that code, a round's first gradient is computed after averaging; descriptions of the paper compute it
+        before. Gradients are clipped only if the optimizer has `clip_norm`. If only some workers have seen a feature,
+        the others divide the averaged first moment by a second moment near 0. A larger `eps`, such as 1e-4, prevents
+        this.
+
+    Args:
+        period: steps between parameter averages, K_x.
+        first_moment_period: K_u; 3 K_x if null.
+        second_moment_period: K_v; 6 K_x if null.
+        algorithm: the all-reduce algorithm, as in `all_reduce`; with `broadcast`, moments go around a ring.
+        group_size: ranks per group, for `hierarchical` and `leaders`.
+        segments: segments per half, for `pipelined_tree`; 8 if null.
+    """
+    reducer = Reducer(algorithm, group_size, segments)
+    periods = {FIRST: first_moment_period or 3 * period, SECOND: second_moment_period or 6 * period}
+
+    async def inner(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:
+        loss, state = await local_step(node, task, state, ids, step)
+        names = {name for moment, steps in periods.items() if step % steps == 0 for name in moment}
+        due = _fields(state.opt_state, names) if names else {}
+        if not due:
+            return loss, state
+        means = await world_mean(node, task, list(due.values()), reducer, tag=f"moments {step}")
+        by_path = dict(zip(due, means, strict=True))
+        return loss, state._replace(opt_state=jax.tree_util.tree_map_with_path(by_path.get, state.opt_state))
+
+    program = Rounds(period, "maintain", reducer, inner=inner).program(take_mean)
+    return reducer.strategy(program, averages_state=True, is_falsifiable=False)
+
+
+def _fields(opt_state: Any, names: set[str]) -> dict[Any, Any]:
+    """Return the arrays in fields with these names, keyed by path."""
+    pairs = jax.tree_util.tree_leaves_with_path(opt_state)
+    return {path: leaf for path, leaf in pairs if any(getattr(key, "name", None) in names for key in path)}

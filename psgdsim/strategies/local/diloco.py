@@ -1,0 +1,92 @@
+"""DiLoCo: local steps, then an outer optimizer that takes the mean change as a pseudo-gradient."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from psgdsim.base.types import Array
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Node
+from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.task import Task, TrainState
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.elastic import MinWorkers, OnPeerLoss, refuse_beside
+from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.local_step import local_step
+from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.uncoded_means import group_mean
+from psgdsim.strategies.local.local_sgd import InnerStep, Rounds
+from psgdsim.strategies.local.outer_optimizers import momentum_rule, optimizer_rule
+
+
+@register_strategy("diloco")
+def diloco(
+    period: Period = 500,
+    *,
+    outer_learning_rate: Positive = 0.7,
+    outer_momentum: Momentum = 0.9,
+    nesterov: bool = True,
+    outer_optimizer: Optimizer | None = None,
+    replicas: GroupSize = 1,
+    algorithm: Algorithm = "auto",
+    group_size: GroupSize | None = None,
+    segments: Segments | None = None,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
+) -> Strategy:
+    """Train locally for many steps, then apply the mean pseudo-gradient with an outer optimizer: DiLoCo.
+
+    Each worker takes H steps of the scenario's optimizer (AdamW in the paper) and keeps its state. The pseudo-gradient
+    Delta is the mean of theta - theta_i. Then `b <- mu b + Delta` and `theta <- theta - lr (Delta + mu b)`, or `theta -
+    lr b` without `nesterov`. With lr = 1 and mu = 0 this is `local_sgd`.
+
+    With `replicas`, R neighbouring ranks are one worker: in every step they average their gradients around a ring, not
+    encoded. All ranks take part in the sum of a round; `algorithm: hierarchical` with `group_size` R lets each of them
+    exchange 1/R of it with the other workers.
+
+    Bytes per step: those of `local_sgd`, and 2 (R-1) m within each worker.
+
+    Source: Douillard et al., "DiLoCo", arXiv 2311.08105.
+
+    Args:
+        period: local steps per round, H.
+        outer_learning_rate: lr.
+        outer_momentum: mu.
+        nesterov: whether the outer momentum is Nesterov's.
+        outer_optimizer: any optimizer, such as `{kind: adam, learning_rate: 0.01}`, in place of the three settings
+            above; its schedule counts rounds.
+        replicas: ranks per worker, R; a divisor of world_size.
+        algorithm: how changes are summed, as in `all_reduce`.
+        group_size: ranks per group, for `hierarchical` and `leaders`.
+        segments: segments per half, for `pipelined_tree`; 8 if null.
+        on_peer_loss: as in `all_reduce`.
+        min_workers: as in `all_reduce`.
+    """
+    refuse_beside(on_peer_loss, replicas=replicas > 1)
+    reducer = Reducer(algorithm, group_size, segments)
+    outer = momentum_rule(outer_learning_rate, outer_momentum, is_nesterov=nesterov)
+    if outer_optimizer is not None:
+        outer = optimizer_rule(outer_optimizer, is_alone=outer == momentum_rule(0.7, 0.9))
+
+    def check(world_size: int, codec: Codec) -> None:
+        reducer.check(world_size, codec)
+        if world_size % replicas:
+            raise ValueError(f"replicas: expected a divisor of world_size ({world_size}); got {replicas}")
+
+    inner = local_step if replicas == 1 else _step_of_replicas(replicas)
+    rounds = Rounds(period, "maintain", reducer, inner=inner)
+    strategy = reducer.strategy(rounds.program(outer.step), check=check, averages_state=True)
+    return rounds.elastic(strategy, on_peer_loss, min_workers)
+
+
+def _step_of_replicas(replicas: int) -> InnerStep:
+    """Return the local step of a worker that consists of `replicas` ranks."""
+
+    async def inner(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:
+        loss, gradient = await own_gradient(node, task, state.params, ids, step)
+        first = node.rank - node.rank % replicas
+        mean = await group_mean(node, task, gradient, range(first, first + replicas), tag=f"gradient {step}")
+        return loss, await node.compute(task.apply, state, mean)
+
+    return inner

@@ -1,0 +1,212 @@
+"""HALoS: asynchronous local SGD within each region, and again between the regions."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from typing import Annotated, Any, Final
+
+from pydantic import Field
+
+from psgdsim.base.types import Params, PyTree
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Job, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.membership import CHANGE, DOWN, MODEL, UP, Member, Roster, Trainer, led_by_server
+from psgdsim.strategies.common.ops import DIFFERENCE
+from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.local.async_diloco import AsyncServer, Count, DelayedNesterov, Pace
+from psgdsim.strategies.local.streaming_diloco import MIX
+
+MERGE: Final = replace(MIX, is_concurrent=True)
+MOVED: Final = replace(DIFFERENCE, is_concurrent=True)
+"""A regional server's kernels do not wait for the worker on the same rank."""
+
+
+@register_strategy("halos")
+def halos(
+    period: Period = 8,
+    region_size: Count = 4,
+    accumulation: Count = 32,
+    *,
+    merge_weight: Annotated[float, Field(gt=0, le=1)] = 0.25,
+    local_learning_rate: Positive = 0.2,
+    local_momentum: Momentum = 0.9,
+    local_momentum_delay: Count = 16,
+    global_learning_rate: Positive = 0.15,
+    global_momentum: Momentum = 0.5,
+    global_momentum_delay: Count = 2,
+    dynamic_period: bool = True,
+    max_lead: Annotated[int, Field(ge=0)] = 256,
+) -> Strategy:
+    """Train asynchronously around a server in each region, and join the regions by a global server: HALoS.
+
+    Within a region this is `async_diloco`. After K updates, the regional server sends its encoded model change to the
+    global server and continues. The global server applies it, also with delayed Nesterov momentum, and replies with its
+    model Theta. The region merges it, `theta <- (1 - alpha) theta + alpha Theta`, and measures its next change from
+    there. Evaluation uses Theta. A step of the run is N local steps reported to the global server.
+
+    Bytes per step: at most 2 N m / (H K) between regions; 2 m / H for each worker but the first of its region.
+
+    Source: "HALoS: Hierarchical Asynchronous Local SGD over Slow Networks for Geo-Distributed Large Language Model
+    Training", ICML 2025, arXiv 2506.04531, as in its authors' code, whose example has these defaults.
+
+    Note:
+        A region's server runs on the rank of its first worker, so that it is in the region whatever the topology.
+        Periods follow the fastest worker of the region, not of all. A region that has made the last step of the run
+        reports at once.
+
+    Args:
+        period: local steps per round of a region's fastest worker, H.
+        region_size: neighbouring ranks per region; the last region may have fewer.
+        accumulation: worker updates per regional update, K.
+        merge_weight: alpha.
+        local_learning_rate: the factor of each change at a region's server, lr / n of `async_diloco`.
+        local_momentum: mu of a region's server.
+        local_momentum_delay: n of a region's server.
+        global_learning_rate: the factor of each change at the global server.
+        global_momentum: mu of the global server.
+        global_momentum_delay: n of the global server.
+        dynamic_period: as in `async_diloco`, but rounded up.
+        max_lead: a region blocks on the global server's reply after this many further updates.
+    """
+    plan = _Plan(accumulation, merge_weight, max_lead, dynamic_period)
+    local = local_learning_rate * local_momentum_delay, local_momentum, local_momentum_delay
+    central = global_learning_rate * global_momentum_delay, global_momentum, global_momentum_delay
+
+    def check(world_size: int, _codec: Codec) -> None:
+        if region_size > world_size:
+            raise ValueError(f"region_size: expected at most world_size ({world_size}); got {region_size}")
+
+    async def worker(node: Node, task: Task) -> None:
+        first = node.rank - node.rank % region_size
+        if node.rank == first:
+            ranks = range(first, min(first + region_size, node.world_size))
+            await _Region(node, task, ranks, plan, DelayedNesterov(*local)).run()
+            return
+        trainer = Trainer(node, task, task.first_step - 1)
+        while (order := (await node.recv(first, tag=DOWN)).payload) is not None:
+            await node.send(first, await _round(node, trainer, *order), tag=UP)
+
+    async def server(node: Node, task: Task) -> None:
+        roster = Roster(node, task, range(0, node.world_size, region_size), "fail")
+        pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=False)
+        await AsyncServer(node, task, roster, DelayedNesterov(*central), pace, None).run()
+
+    return led_by_server(worker, server, check, "fail")
+
+
+async def _round(node: Node, trainer: Trainer, params: Params, *order: int) -> tuple[Any, float]:
+    """Return the change that a worker's local steps make, and the time per step [s]."""
+    after, seconds = await trainer.train(params, *order)
+    return await node.compute(DIFFERENCE, after, params), seconds
+
+
+@dataclass(frozen=True)
+class _Plan:
+    """The settings of a region."""
+
+    accumulation: int
+    merge_weight: float
+    max_lead: int
+    is_dynamic: bool
+
+
+class _Region:
+    """The program of a region's first rank: its server, and one of its workers.
+
+    Args:
+        node: the rank.
+        task: the training task.
+        ranks: the region's workers.
+        plan: its settings.
+        model: the regional model, which applies the workers' updates.
+    """
+
+    def __init__(self, node: Node, task: Task, ranks: range, plan: _Plan, model: DelayedNesterov) -> None:
+        self._node, self._task, self._ranks, self._plan, self._model = node, task, ranks, plan, model
+        self._member, self._trainer = Member(node), Trainer(node, task, task.first_step - 1)
+        self._changes = 0  # since the last merge
+        self._progress = 0  # the run's step count in the global server's last reply
+        self._steps = 0  # local steps not counted in that reply
+        self._turn: Job | None = None
+        self._exchange: Job | None = None
+
+    async def run(self) -> None:
+        """Serve the workers until the global server ends the run."""
+        node, welcome = self._node, await self._member.join()
+        self._is_over = welcome is None
+        if welcome is not None:
+            _, self._merged, _, period, self._progress, _ = welcome
+            self._pace = Pace(period, self._plan.is_dynamic, math.ceil)
+            self._encoder = await node.compute(self._task.init_codec, self._merged)
+            await self._model.start(node, self._merged)
+        await node.gather(*(self._serve(rank) for rank in self._ranks))
+
+    async def _serve(self, rank: int) -> None:
+        """Assign rounds to one worker until the run ends."""
+        node, model, plan, staleness = self._node, self._model, self._plan, 0
+        while not self._is_over:
+            steps, version = self._pace.steps(rank), model.version
+            order = model.params, steps, self._step, staleness
+            change, self._pace.seconds[rank] = await self._ask(rank, order)
+            staleness = model.version - version
+            await self._in_turn(self._take, change, steps)
+            if self._exchange is not None and self._has_made(plan.accumulation + plan.max_lead):
+                await self._exchange.wait()
+        if rank != node.rank:
+            await node.send(rank, None, tag=DOWN)
+
+    async def _ask(self, rank: int, order: tuple[Any, ...]) -> Any:
+        if rank == self._node.rank:
+            return await _round(self._node, self._trainer, *order)
+        await self._node.send(rank, order, tag=DOWN)
+        return (await self._node.recv(rank, tag=UP)).payload
+
+    @property
+    def _step(self) -> int:
+        """The estimated step of the run, assuming that all regions are as fast as this one."""
+        return self._progress + self._steps // len(self._ranks)
+
+    def _has_made(self, changes: int) -> bool:
+        """Whether `changes` updates were applied since the last merge, or the region has reached the last step."""
+        return self._changes >= changes or self._step >= self._task.schedule.last_step
+
+    async def _in_turn(self, update: Callable[..., Awaitable[None]], *arguments: Any) -> None:
+        """Update the model after all earlier updates finish. Concurrent updates would overwrite each other."""
+
+        async def after(earlier: Job | None) -> None:
+            if earlier is not None:
+                await earlier.wait()
+            await update(*arguments)
+
+        self._turn = self._node.spawn(after(self._turn))
+        await self._turn.wait()
+
+    async def _take(self, change: PyTree, steps: int) -> None:
+        await self._model.apply(self._node, change)
+        self._changes += 1
+        self._steps += steps
+        if self._exchange is None and self._has_made(self._plan.accumulation):
+            self._exchange = self._node.spawn(self._report(self._model.params, self._steps))
+
+    async def _report(self, params: Params, steps: int) -> None:
+        """Send the model change since the last merge to the global server, and merge its reply."""
+        node = self._node
+        payload = await node.compute(MOVED, params, self._merged)
+        if self._task.uplink.has_guard:  # even a no-op encoding would queue for the rank's CPU
+            encode = self._task.encode, payload, self._encoder, node.rank, self._model.version
+            payload, self._encoder = await node.compute(*encode)
+        self._member.post(CHANGE, payload, steps, 0.0)
+        if (answer := await self._member.receive(MODEL)) is None:
+            self._is_over = True
+        else:
+            await self._in_turn(self._merge, answer, steps)
+
+    async def _merge(self, answer: tuple[Any, ...], steps: int) -> None:
+        _, params, _, _, progress, _ = answer
+        self._merged = await self._node.compute(MERGE, params, self._model.params, self._plan.merge_weight)
+        self._model.params, self._progress = self._merged, progress
+        self._changes, self._steps, self._exchange = 0, self._steps - steps, None

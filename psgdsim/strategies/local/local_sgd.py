@@ -1,0 +1,268 @@
+"""Local SGD: workers train independently and average their models periodically."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from typing import Annotated, Any, Literal, NamedTuple, Protocol
+
+from pydantic import Field
+
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task, TrainState
+from psgdsim.models.base import split_state
+from psgdsim.strategies.base import Program, Strategy, register_strategy
+from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
+from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
+from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.local_step import local_step
+from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, add_change
+from psgdsim.strategies.common.parameters import Period
+from psgdsim.strategies.common.state import Stateful
+
+Buffers = Literal["maintain", "reset", "average"]
+
+
+class Synced(NamedTuple):
+    """The state that all workers share at the end of a round.
+
+    Attributes:
+        start: the parameters from which the next round starts.
+        model: the parameters of the trained model.
+        memory: the outer optimizer's state; None before the first outer step.
+    """
+
+    start: Any
+    model: Params
+    memory: Any
+
+
+OuterStep = Callable[[Node, Task, TrainState, Synced, Any], Coroutine[Any, Any, Synced]]
+"""`(node, task, state, before, change)` -> the shared state for the next round.
+
+`state` is the worker's state after its local steps, `before` is the shared state at the start of the round, and
+`change` is the mean of w_i - before.start over the workers.
+"""
+
+InnerStep = Callable[[Node, Task, TrainState, Array, int], Coroutine[Any, Any, tuple[Any, TrainState]]]
+"""`(node, task, state, ids, step)` -> the loss, and a worker's state after a local step."""
+
+
+class Averaging(Protocol):
+    """A method of averaging over all workers, such as a `Reducer`."""
+
+    async def start(self, node: Node, task: Task, like: PyTree, /, *, name: str = ...) -> Averager:
+        """Create an averager for pytrees shaped like `like`, with `name` as the prefix of its message tags."""
+
+
+@dataclass(frozen=True)
+class Rounds:
+    """When workers average, and how.
+
+    Args:
+        period: local steps per round.
+        buffers: how the optimizer state is treated at the end of a round.
+        reducer: averages the workers' changes.
+        post_local: steps of synchronous SGD before the first round.
+        inner: the local step.
+    """
+
+    period: int
+    buffers: Buffers
+    reducer: Averaging
+    post_local: int = 0
+    inner: InnerStep = local_step
+
+    def is_end(self, step: int, last_step: float) -> bool:
+        """Whether a round ends with this step; the last one may be shorter."""
+        return (step - self.post_local) % self.period == 0 or step == last_step
+
+    def program(self, outer: OuterStep) -> Program:
+        """Return the program of a worker.
+
+        Args:
+            outer: the outer step, which applies the mean change of a round.
+        """
+
+        async def worker(node: Node, task: Task) -> None:
+            await _Worker(node, task, self, outer).run()
+
+        return worker
+
+    def elastic(self, strategy: Strategy, on_peer_loss: OnPeerLoss, min_workers: int) -> Strategy:
+        """Return a strategy with these rounds whose workers may leave and join; they vote when they average."""
+
+        def is_local(task: Task, step: int) -> bool:
+            return step > self.post_local and not self.is_end(step, task.schedule.last_step)
+
+        def shared(memory: Any) -> Any:
+            return memory | dict.fromkeys(("_fresh", "_average", "_average_gradients"), ANEW)
+
+        return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=shared)
+
+
+async def take_mean(node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
+    """Continue from the mean of the workers' models."""
+    params = await node.compute(MOVE, before.start, change)
+    return Synced(params, params, None)
+
+
+@register_strategy("local_sgd")
+def local_sgd(
+    period: Period = 8,
+    post_local: Annotated[int, Field(ge=0)] = 0,
+    buffers: Buffers = "maintain",
+    algorithm: Algorithm = "auto",
+    group_size: Annotated[int, Field(ge=1)] | None = None,
+    segments: Annotated[int, Field(ge=1, le=4096)] | None = None,
+    *,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
+) -> Strategy:
+    """Train locally, and average the models of all workers every few steps: local SGD.
+
+    After H steps `w_i <- w_i - eta g_i(w_i)`, the workers exchange their changes w_j - w, encoded, and set `w_i <- w +
+    sum_j (samples_j / samples) (w_j - w)`, with w the last average. Evaluation uses the last average. The last step of
+    a run always ends a round, also if `max_time` ends the run. H = 1 is synchronous SGD.
+
+    Bytes per step: 1/H of those of `all_reduce` with the same algorithm, so 2 (N-1) m / H for a ring.
+
+    Source: Stich, ICLR 2019 (arXiv 1805.09767); Lin et al., ICLR 2020 (arXiv 1808.07217), for `post_local`.
+
+    Args:
+        period: local steps per round, H.
+        post_local: steps of synchronous SGD before the first round (post-local SGD), during which all workers share one
+            optimizer state.
+        buffers: what happens to each worker's optimizer state (such as momentum) after a round: `maintain`, kept;
+            `reset`, cleared; `average`, averaged like the model, which sends that many more bytes.
+        algorithm: how changes are summed, as in `all_reduce`.
+        group_size: ranks per group, for `hierarchical` and `leaders`.
+        segments: segments per half, for `pipelined_tree`; 8 if null.
+        on_peer_loss: as in `all_reduce`.
+        min_workers: as in `all_reduce`.
+    """
+    reducer = Reducer(algorithm, group_size, segments)
+    rounds = Rounds(period, buffers, reducer, post_local)
+    strategy = reducer.strategy(rounds.program(take_mean), is_spmd=reducer.is_spmd, averages_state=True)
+    return rounds.elastic(strategy, on_peer_loss, min_workers)
+
+
+# --- the worker ---------------------------------------------------------------------------------------------------
+
+
+class _Worker(Stateful):
+    """The program of a worker.
+
+    Args:
+        node: its node.
+        task: the training task.
+        rounds: when it averages, and how.
+        outer: the outer step.
+    """
+
+    kept = ("_state", "_synced", "_base", "_fresh", "_average", "_average_gradients")
+
+    def __init__(self, node: Node, task: Task, rounds: Rounds, outer: OuterStep) -> None:
+        self._node, self._task, self._rounds, self._outer = node, task, rounds, outer
+
+    async def run(self) -> None:
+        """Train until the run ends."""
+        node, task, rounds = self._node, self._task, self._rounds
+        blocks = task.blocks(node.world_size)
+        self._state = await node.compute(task.init, 0, None)
+        self._fresh = self._state.opt_state
+        self._average_gradients = await rounds.reducer.start(node, task, self._state.params)
+        await self._begin_rounds()
+        self.memory = await node.restore(self.memory)
+        for step in task.steps():
+            ids = blocks.ids(step, node.rank)
+            if step <= rounds.post_local:
+                loss, gradient = await own_gradient(node, task, self._state.params, ids, step)
+                await self._step_together(gradient, step)
+            else:
+                loss, self._state = await rounds.inner(node, task, self._state, ids, step)
+                if rounds.is_end(step, task.schedule.last_step) or await node.is_last(step):
+                    await self._end_round(step)
+            node.record(loss=loss)
+            if not await node.checkpoint(step, [self._synced.model], self.memory):
+                return
+
+    async def _step_together(self, gradient: Params, step: int) -> None:
+        """Make a step of synchronous SGD."""
+        mean = await self._average_gradients(gradient, step)
+        self._state = await self._node.compute(self._task.apply, self._state, mean)
+        self._synced = Synced(self._state.params, self._state.params, None)
+        if step == self._rounds.post_local:
+            await self._begin_rounds()
+
+    async def _begin_rounds(self) -> None:
+        """Start the first round from the current model, which is the same on all workers."""
+        self._synced = Synced(self._state.params, self._state.params, None)
+        self._base = await self._shared()
+        self._average = await self._rounds.reducer.start(self._node, self._task, self._base, name="change")
+
+    async def _end_round(self, step: int) -> None:
+        """Average the workers' changes, apply the outer step, and start the next round."""
+        node, buffers = self._node, self._rounds.buffers
+        own = await node.compute(DIFFERENCE, await self._shared(), self._base)
+        change, opt_state = await self._average(own, step), self._state.opt_state
+        if buffers == "reset":
+            opt_state = self._fresh
+        elif buffers == "average":
+            change, moved = change
+            means = await node.compute(MOVE, self._base[1], moved)
+            opt_state = await node.compute(WITH_FLOATS, opt_state, means)
+        self._synced = await self._outer_step(change)
+        self._state = self._state._replace(params=self._synced.start, opt_state=opt_state)
+        self._base = await self._shared()
+
+    async def _outer_step(self, change: PyTree) -> Synced:
+        """Run the outer step. Model state is only averaged, because momentum could make variances negative."""
+        node, task, before = self._node, self._task, self._synced
+        if not task.model.has_shared_state:
+            return await self._outer(node, task, self._state, before, change)
+        start, model, moved = await node.compute(WITHOUT_STATE, before.start, before.model, change)
+        after = await self._outer(node, task, self._state, Synced(start, model, before.memory), moved)
+        start, model = await node.compute(WITH_MEAN_STATE, before.start, change, after.start, after.model)
+        return Synced(start, model, after.memory)
+
+    async def _shared(self) -> Any:
+        """Return the values to average."""
+        state = self._state
+        if self._rounds.buffers != "average":
+            return state.params
+        return state.params, await self._node.compute(FLOATS, state.opt_state)
+
+
+# --- kernels ------------------------------------------------------------------------------------------------------
+
+
+def _is_float(leaf: Array) -> bool:
+    return bool(jnp.issubdtype(leaf.dtype, jnp.floating))
+
+
+def _floats(tree: PyTree) -> list[Any]:
+    return [leaf for leaf in jax.tree.leaves(tree) if _is_float(leaf)]
+
+
+def _with_floats(tree: PyTree, floats: Any) -> Any:
+    rest = iter(floats)
+    return jax.tree.map(lambda leaf: next(rest) if _is_float(leaf) else leaf, tree)
+
+
+def _without_state(*trees: Any) -> list[Any]:
+    return [split_state(tree)[0] for tree in trees]
+
+
+def _with_mean_state(before: Any, change: PyTree, *trees: Any) -> list[Any]:
+    mean = add_change(split_state(before)[1], split_state(change)[1])
+    return [tree | mean for tree in trees]
+
+
+WITHOUT_STATE = Kernel("without_state", lazy_jit(_without_state))
+WITH_MEAN_STATE = Kernel("with_mean_state", lazy_jit(_with_mean_state))
+FLOATS = Kernel("floats", lazy_jit(_floats))
+WITH_FLOATS = Kernel("with_floats", lazy_jit(_with_floats))

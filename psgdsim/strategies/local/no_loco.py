@@ -1,0 +1,89 @@
+"""NoLoCo: DiLoCo's outer step within small random groups, without a global barrier."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from psgdsim.base import rng
+from psgdsim.base.lazy import jax
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.local_step import local_step
+from psgdsim.strategies.common.ops import ZEROS
+from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.uncoded_means import group_mean, without_codec
+
+
+@register_strategy("no_loco")
+def no_loco(
+    period: Period = 50,
+    group_size: Annotated[int, Field(ge=2)] = 2,
+    *,
+    outer_learning_rate: Positive = 0.7,
+    outer_momentum: Momentum = 0.5,
+) -> Strategy:
+    """Train locally, and take the outer step with a random partner instead of all workers: NoLoCo.
+
+    Each worker has slow weights phi_i, from which H local steps lead to theta_i. Then the workers are divided into
+    random groups, and with means over the group `delta_i <- mu delta_i + lr mean(theta_j - phi_j) - lr (phi_i -
+    mean(phi_j))` and `phi_i <- phi_i + delta_i`. The last term keeps the workers together. Evaluation uses phi of rank
+    0. With one group of all workers this is `diloco` without `nesterov`.
+
+    Bytes per step: N m / H in pairs; 2 (n-1) m / H for each group of n.
+
+    Source: "NoLoCo: No-all-reduce Low Communication Training Method for Large Models", arXiv 2506.10911, as in its
+    authors' code.
+
+    Note:
+        That code sends changes and slow weights. Their sum theta_j is sufficient and halves the bytes. The paper also
+        routes activations randomly between pipeline stages; here each worker has the whole model. Its equation 2 has a
+        separate factor for the last term, here lr, and a minus sign before the mean change, which would increase the
+        loss.
+
+    Args:
+        period: local steps per round, H.
+        group_size: workers per group, n; leftover workers join the other groups.
+        outer_learning_rate: lr.
+        outer_momentum: mu.
+    """
+    outer = outer_learning_rate, outer_momentum
+
+    async def worker(node: Node, task: Task) -> None:
+        blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
+        state, slow, momentum = await node.restore((state, state.params, await node.compute(ZEROS, state.params)))
+        for step in task.steps():
+            loss, state = await local_step(node, task, state, blocks.ids(step, node.rank), step)
+            if step % period == 0 or step == task.schedule.last_step or await node.is_last(step):
+                [group] = (each for each in groups(task.seed, step, node.world_size, group_size) if node.rank in each)
+                mean = await group_mean(node, task, state.params, group, tag=f"model {step}")
+                slow, momentum = await node.compute(PULL, slow, momentum, mean, *outer)
+                state = state._replace(params=slow)
+            node.record(loss=loss)
+            if not await node.checkpoint(step, [slow], (state, slow, momentum)):
+                return
+
+    check = without_codec("whole models are sent, to changing partners")
+    return Strategy(worker, check, is_replicated=False, is_falsifiable=False, depends_on_time=False)
+
+
+def groups(seed: int, step: int, world_size: int, size: int) -> list[list[int]]:
+    """Return the groups of the round that ends with a step.
+
+    Example:
+        >>> [len(group) for group in groups(seed=1, step=50, world_size=5, size=2)]
+        [3, 2]
+    """
+    order, num = rng.stream(seed, "groups", step).permutation(world_size), max(1, world_size // size)
+    return [sorted(order[first::num].tolist()) for first in range(num)]
+
+
+def _pull(slow: Any, momentum: Any, mean: Any, rate: Any, kept: Any) -> tuple[Any, Any]:
+    momentum = jax.tree.map(lambda delta, theta, phi: kept * delta + rate * (theta - phi), momentum, mean, slow)
+    return jax.tree.map(lambda phi, delta: phi + delta, slow, momentum), momentum
+
+
+PULL = Kernel("pull", lazy_jit(_pull))

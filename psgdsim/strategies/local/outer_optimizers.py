@@ -1,0 +1,223 @@
+"""Local steps with an outer optimizer, which treats the negative mean change of a round as a pseudo-gradient."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Params, PyTree
+from psgdsim.base.xla.jit import jit_of, lazy_jit
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.task import Task, TrainState
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.elastic import MinWorkers, OnPeerLoss
+from psgdsim.strategies.common.ops import ZEROS, factor_kernel
+from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.local.local_sgd import Buffers, Rounds, Synced
+
+
+@register_strategy("slow_mo")
+def slow_mo(
+    period: Period = 12,
+    *,
+    slow_learning_rate: Positive = 1.0,
+    slow_momentum: Momentum = 0.7,
+    buffers: Buffers = "reset",
+    algorithm: Algorithm = "auto",
+    group_size: GroupSize | None = None,
+    segments: Segments | None = None,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
+) -> Strategy:
+    """Train locally, average, and apply the change with a slow momentum: SlowMo.
+
+    After tau local steps from x_0, the mean over the workers is x_tau. Then `v <- beta v + x_tau - x_0` and
+    `x_0 <- x_0 + alpha v`. With alpha = 1 and beta = 0 this is `local_sgd`; with tau = 1, alpha = 1 and plain SGD,
+    synchronous SGD with momentum beta; with one worker and beta = 0, Lookahead.
+
+    Bytes per step: those of `local_sgd`.
+
+    Source: Wang, Tantia, Ballas and Rabbat, ICLR 2020 (arXiv 1910.00643), algorithm 1.
+
+    Note:
+        The paper's momentum u is -v / gamma, where gamma is the learning rate. Under a schedule, v is therefore
+        multiplied by the ratio of this round's learning rate to the previous round's, at most 2. At learning rate 0 the
+        model does not move.
+
+    Args:
+        period: local steps per round, tau.
+        slow_learning_rate: alpha.
+        slow_momentum: beta; the paper uses 0.4 to 0.8.
+        buffers: what happens to each worker's optimizer state after a round, as in `local_sgd`; the paper uses `reset`
+            for SGD with momentum and `maintain` for Adam.
+        algorithm: how changes are summed, as in `all_reduce`.
+        group_size: ranks per group, for `hierarchical` and `leaders`.
+        segments: segments per half, for `pipelined_tree`; 8 if null.
+        on_peer_loss: as in `all_reduce`.
+        min_workers: as in `all_reduce`.
+    """
+    reducer = Reducer(algorithm, group_size, segments)
+
+    async def step(node: Node, task: Task, state: TrainState, before: Synced, change: PyTree) -> Synced:
+        now, schedule = 1.0, task.optimizer.schedule
+        if schedule is not None:
+            now = await node.compute(factor_kernel(schedule), state.step)
+        memory, then = before.memory or (await node.compute(ZEROS, before.model), now)
+        settings = now, then, slow_learning_rate, slow_momentum
+        params, memory = await node.compute(SLOW_MOMENTUM, before.model, memory, change, *settings)
+        return Synced(params, params, (memory, now))
+
+    rounds = Rounds(period, buffers, reducer)
+    return rounds.elastic(reducer.strategy(rounds.program(step), averages_state=True), on_peer_loss, min_workers)
+
+
+@register_strategy("bmuf")
+def bmuf(
+    period: Period = 8,
+    *,
+    block_learning_rate: Positive = 1.0,
+    block_momentum: Momentum | None = None,
+    nesterov: bool = False,
+    buffers: Buffers = "maintain",
+    algorithm: Algorithm = "auto",
+    group_size: GroupSize | None = None,
+    segments: Segments | None = None,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
+) -> Strategy:
+    """Train locally, and apply the mean change with a block momentum: BMUF.
+
+    Blockwise model-update filtering. A round starts from W_b; after `period` local steps, G is the mean of w_i - W_b
+    over the workers. Then `Delta <- eta Delta + zeta G` and `W <- W + Delta`. The next round starts from W, or from W +
+    eta Delta with `nesterov`. Evaluation uses W. A constant G moves W by G zeta / (1 - eta) per round, which is N G by
+    default. Without `nesterov` and at a constant learning rate, this is `slow_mo` with beta = eta and alpha = zeta.
+
+    Bytes per step: those of `local_sgd`.
+
+    Source: Chen and Huo, ICASSP 2016.
+
+    Args:
+        period: local steps per round (block).
+        block_learning_rate: zeta.
+        block_momentum: eta; 1 - 1 / N if null, for the N workers that are present.
+        nesterov: whether to use Nesterov's momentum.
+        buffers: what happens to each worker's optimizer state after a round, as in `local_sgd`.
+        algorithm: how changes are summed, as in `all_reduce`.
+        group_size: ranks per group, for `hierarchical` and `leaders`.
+        segments: segments per half, for `pipelined_tree`; 8 if null.
+        on_peer_loss: as in `all_reduce`.
+        min_workers: as in `all_reduce`.
+    """
+    reducer = Reducer(algorithm, group_size, segments)
+
+    async def step(node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
+        momentum = 1 - 1 / node.world_size if block_momentum is None else block_momentum
+        memory, ahead = await _memory(node, before), momentum if nesterov else 0.0
+        settings = block_learning_rate, momentum, ahead
+        return Synced(*await node.compute(BLOCK_MOMENTUM, before.model, memory, change, *settings))
+
+    rounds = Rounds(period, buffers, reducer)
+    return rounds.elastic(reducer.strategy(rounds.program(step), averages_state=True), on_peer_loss, min_workers)
+
+
+@dataclass(frozen=True)
+class OuterRule:
+    """An outer optimizer, for a model or a fragment of one.
+
+    Args:
+        kernel: `(model, state, change, *settings) -> (model, state)`.
+        settings: the kernel's trailing arguments.
+        fresh: `(model) -> state`, the initial state; None if the kernel creates it.
+    """
+
+    kernel: Kernel
+    settings: tuple[float, ...] = ()
+    fresh: Kernel | None = None
+
+    async def start(self, node: Node, model: Params) -> Any:
+        """Return the initial optimizer state."""
+        return None if self.fresh is None else await node.compute(self.fresh, model)
+
+    async def apply(self, node: Node, model: Params, memory: Any, change: PyTree) -> Any:
+        """Apply the workers' mean change; return the model and the optimizer state."""
+        return await node.compute(self.kernel, model, memory, change, *self.settings)
+
+    async def step(self, node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
+        """The outer step for `Rounds`."""
+        memory = await self.start(node, before.model) if before.memory is None else before.memory
+        params, memory = await self.apply(node, before.model, memory, change)
+        return Synced(params, params, memory)
+
+
+def momentum_rule(rate: float, momentum: float, *, is_nesterov: bool = True) -> OuterRule:
+    """Return the outer optimizer of DiLoCo: SGD with momentum."""
+    return OuterRule(NESTEROV if is_nesterov else HEAVY_BALL, (rate, momentum), ZEROS)
+
+
+def optimizer_rule(optimizer: Optimizer, *, is_alone: bool) -> OuterRule:
+    """Wrap any optimizer as an outer optimizer. `is_alone` means that the settings it replaces were not given."""
+    if not is_alone:
+        raise ValueError(
+            "outer_optimizer: expected no outer_learning_rate or setting of the outer momentum beside it, as it has "
+            "its own settings"
+        )
+
+    def outer_update(model: Params, memory: Any, change: PyTree) -> tuple[Any, Any]:
+        transform, schedule = optimizer.transform(), optimizer.schedule
+        # The state is a flat list of arrays, because a checkpoint cannot restore optax's state classes.
+        fresh, structure = jax.tree.flatten((jnp.int32(1), transform.init(model)))
+        number, opt_state = jax.tree.unflatten(structure, memory or fresh)
+        direction, opt_state = transform.update(jax.tree.map(jnp.negative, change), opt_state, model)
+        rate = optimizer.learning_rate * (1.0 if schedule is None else schedule.factor(number))
+        model = jax.tree.map(lambda x, d: (x + rate * d).astype(x.dtype), model, direction)
+        return model, jax.tree.leaves((number + 1, opt_state))
+
+    return OuterRule(Kernel("outer_update", jit_of(optimizer, outer_update)))
+
+
+async def _memory(node: Node, before: Synced) -> Any:
+    """Return the current momentum, initially zeros."""
+    return await node.compute(ZEROS, before.model) if before.memory is None else before.memory
+
+
+# --- kernels ------------------------------------------------------------------------------------------------------
+
+
+def _slow_momentum(
+    model: Params, memory: Any, change: PyTree, now: Any, then: Any, alpha: Any, beta: Any
+) -> tuple[Any, Any]:
+    # Either learning rate may be 0. The lower bound makes 0 / 0 evaluate to 0.
+    highest = jnp.maximum(jnp.maximum(then, now / 2), SMALLEST)
+    kept = beta * now / highest
+    memory = jax.tree.map(lambda v, c: (kept * v).astype(v.dtype) + c, memory, change)
+    return jax.tree.map(lambda x, v: x + alpha * v, model, memory), memory
+
+
+def _block_momentum(
+    model: Params, memory: Any, change: PyTree, zeta: Any, eta: Any, ahead: Any
+) -> tuple[Any, Any, Any]:
+    memory = jax.tree.map(lambda d, g: eta * d + zeta * g, memory, change)
+    model = jax.tree.map(lambda w, d: w + d, model, memory)
+    return jax.tree.map(lambda w, d: w + ahead * d, model, memory), model, memory
+
+
+def _heavy_ball(model: Params, memory: Any, change: PyTree, rate: Any, momentum: Any) -> tuple[Any, Any]:
+    memory = jax.tree.map(lambda b, c: momentum * b - c, memory, change)
+    return jax.tree.map(lambda x, b: x - rate * b, model, memory), memory
+
+
+def _nesterov(model: Params, memory: Any, change: PyTree, rate: Any, momentum: Any) -> tuple[Any, Any]:
+    memory = jax.tree.map(lambda b, c: momentum * b - c, memory, change)
+    return jax.tree.map(lambda x, b, c: x - rate * (momentum * b - c), model, memory, change), memory
+
+
+SMALLEST = 2.0**-126
+"""The smallest normal float32, which no hardware flushes to zero."""
+
+SLOW_MOMENTUM = Kernel("slow_momentum", lazy_jit(_slow_momentum))
+BLOCK_MOMENTUM = Kernel("block_momentum", lazy_jit(_block_momentum))
+HEAVY_BALL = Kernel("heavy_ball", lazy_jit(_heavy_ball))
+NESTEROV = Kernel("nesterov", lazy_jit(_nesterov))

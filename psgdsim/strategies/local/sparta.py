@@ -1,0 +1,114 @@
+"""SPARTA: after every step, workers average a small random part of their parameters."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from psgdsim.base import rng, trees
+from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Array, Params
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.codecs.base import Codec
+from psgdsim.codecs.selection import random_places
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task, TrainState
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.local_step import local_step
+from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.uncoded_means import without_codec, world_mean
+from psgdsim.strategies.local.demo import MAX_VALUES
+from psgdsim.strategies.local.local_sgd import Rounds
+from psgdsim.strategies.local.outer_optimizers import momentum_rule
+
+
+@register_strategy("sparta")
+def sparta(
+    density: Annotated[float, Field(gt=0, le=1)] = 0.005,
+    period: Period | None = None,
+    *,
+    outer_learning_rate: Positive = 0.7,
+    outer_momentum: Momentum = 0.9,
+    algorithm: Algorithm = "auto",
+    group_size: GroupSize | None = None,
+    segments: Segments | None = None,
+) -> Strategy:
+    """Average a small random part of the parameters after every local step: SPARTA.
+
+    All workers draw the same indices from the seed and the step, so only values are sent, unencoded. Evaluation uses
+    the model of rank 0. With `period`, this runs within `diloco` rounds: the codec encodes their pseudo-gradients, and
+    evaluation uses their model. With p = 1 this is `local_sgd` with a period of 1.
+
+    Bytes per step: 2 (N-1) p m, and with `period` those of `diloco`.
+
+    Source: sparse parameter averaging as in EXO Gym, its authors' code (github.com/exo-explore/gym).
+
+    Note:
+        That code draws each index with probability p; here the count is fixed. Workers wait for each average.
+
+    Args:
+        density: the share of the parameters that is averaged in a step, p; at least one.
+        period: local steps per round of `diloco`; null for no rounds.
+        outer_learning_rate: as in `diloco`, with `period`.
+        outer_momentum: as in `diloco`, with `period`.
+        algorithm: the all-reduce algorithm, as in `all_reduce`; with `broadcast`, parameters go around a ring.
+        group_size: ranks per group, for `hierarchical` and `leaders`.
+        segments: segments per half, for `pipelined_tree`; 8 if null.
+    """
+    reducer, outer = Reducer(algorithm, group_size, segments), (outer_learning_rate, outer_momentum)
+
+    async def inner(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:
+        loss, state = await local_step(node, task, state, ids, step)
+        places, values = await node.compute(draw_kernel(task.seed, density), state.params, step)
+        means = await world_mean(node, task, values, reducer, tag=f"drawn {step}")
+        return loss, state._replace(params=await node.compute(PUT, state.params, places, means))
+
+    if period is not None:
+        rounds = Rounds(period, "maintain", reducer, inner=inner)
+        return reducer.strategy(rounds.program(momentum_rule(*outer).step), is_falsifiable=False)
+    if outer != (0.7, 0.9):
+        raise ValueError("expected a period beside outer_learning_rate or outer_momentum: local steps per outer step")
+
+    def check(world_size: int, codec: Codec) -> None:
+        without_codec("without `period` only parameters are sent, as they are")(world_size, codec)
+        reducer.check(world_size, codec)
+
+    async def worker(node: Node, task: Task) -> None:
+        blocks, state = task.blocks(node.world_size), await node.restore(await node.compute(task.init, 0, None))
+        for step in task.steps():
+            loss, state = await inner(node, task, state, blocks.ids(step, node.rank), step)
+            node.record(loss=loss)
+            if not await node.checkpoint(step, [state.params], state):
+                return
+
+    return reducer.strategy(worker, check=check, is_replicated=False, is_falsifiable=False)
+
+
+@functools.lru_cache(maxsize=16)
+def draw_kernel(seed: int, density: float) -> Kernel:
+    """Return `(params, step) -> (places, values)`, each a list with a vector per piece of the parameters."""
+
+    def draw(params: Params, step: Any) -> tuple[list[Any], list[Any]]:
+        key, vectors = jax.random.fold_in(rng.key(seed, "sparta"), step), list(itertools.chain(*_pieces(params)))
+        places = [random_places(key, vector.size, max(1, round(density * vector.size))) for vector in vectors]
+        return places, [vector[drawn] for vector, drawn in zip(vectors, places, strict=True)]
+
+    return Kernel("draw", lazy_jit(draw))
+
+
+def _pieces(params: Params) -> list[list[Any]]:
+    """Return the parameters of each dtype as vectors short enough for 32-bit indices."""
+    return [jnp.array_split(vector, -(-vector.size // MAX_VALUES)) for vector in trees.vectors(params)]
+
+
+def _put(params: Params, places: list[Any], values: list[Any]) -> Any:
+    drawn, new = iter(places), iter(values)
+    changed = [[piece.at[next(drawn)].set(next(new)) for piece in pieces] for pieces in _pieces(params)]
+    return trees.from_vectors([jnp.concatenate(pieces) for pieces in changed], params)
+
+
+PUT = Kernel("put", lazy_jit(_put))

@@ -1,0 +1,265 @@
+"""Streaming DiLoCo: model fragments are averaged in turn, overlapped with training."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Params, PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.codecs.base import Codec
+from psgdsim.core.codec_kernels import UPLINK
+from psgdsim.core.collectives import all_gather
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
+from psgdsim.strategies.common.local_step import local_step
+from psgdsim.strategies.common.ops import DIFFERENCE
+from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.summable_payloads import Gathered, SummableCodec
+from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, optimizer_rule
+from psgdsim.strategies.sync.overlap import Channel
+
+
+@register_strategy("streaming_diloco")
+def streaming_diloco(
+    period: Period = 100,
+    fragments: Annotated[int, Field(ge=1, le=10_000)] = 3,
+    delay: Annotated[int, Field(ge=0)] = 1,
+    mixing: Annotated[float, Field(ge=0, lt=1)] = 0.5,
+    *,
+    outer_learning_rate: Positive = 0.4,
+    outer_momentum: Momentum = 0.9,
+    outer_optimizer: Optimizer | None = None,
+    algorithm: Algorithm = "auto",
+    group_size: GroupSize | None = None,
+    segments: Segments | None = None,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
+) -> Strategy:
+    """Average one model fragment at a time, overlapped with training: Streaming DiLoCo.
+
+    The model's arrays are split into P fragments of about equal size. Every H steps, the outer optimizer applies a
+    fragment's pseudo-gradient, as in `diloco`. The fragments take turns, H / P steps apart. Each exchange overlaps with
+    the next tau steps. Then each worker mixes the result into its own parameters: `theta_i <- alpha theta_i + (1 -
+    alpha) theta`. With P = 1, tau = 0 and alpha = 0 this is `diloco`. Evaluation uses theta. The last step averages all
+    fragments.
+
+    Bytes per step: the same as `local_sgd`, but only m / P at a time, so the network may be P times slower. Each
+    exchange also has tau more steps to finish.
+
+    Source: Douillard et al., "Streaming DiLoCo with overlapping communication", arXiv 2501.18512, algorithm 2.
+
+    Note:
+        The paper assigns whole transformer blocks round-robin; here arrays are assigned by size, largest first. The
+        paper sends 4 bits per value; here the scenario's `codec` decides, and quantisers need `algorithm: broadcast`.
+        In the paper's example no fragment is sent before step H; here the first is sent at step H / P.
+
+    Args:
+        period: local steps between two exchanges of a fragment, H.
+        fragments: P.
+        delay: steps between the beginning of an exchange and the use of its result, tau; less than `period`.
+        mixing: alpha, the weight of a worker's own parameters.
+        outer_learning_rate: as in `diloco`.
+        outer_momentum: as in `diloco`.
+        outer_optimizer: as in `diloco`. It treats each fragment as a model with unnamed arrays: `clip_norm` applies per
+            fragment, and `muon` cannot distinguish embeddings from other matrices.
+        algorithm: how changes are summed, as in `all_reduce`.
+        group_size: ranks per group, for `hierarchical` and `leaders`.
+        segments: segments per half, for `pipelined_tree`; 8 if null.
+        on_peer_loss: as in `all_reduce`.
+        min_workers: as in `all_reduce`.
+    """
+    if delay >= period:
+        raise ValueError(f"delay: expected less than the period, {period}; got {delay}")
+    if fragments > period:
+        raise ValueError(f"fragments: expected at most one per step of a period, {period}; got {fragments}")
+    reducer = Reducer(algorithm, group_size, segments)
+    outer = momentum_rule(outer_learning_rate, outer_momentum)
+    if outer_optimizer is not None:
+        outer = optimizer_rule(outer_optimizer, is_alone=outer == momentum_rule(0.4, 0.9))
+
+    async def worker(node: Node, task: Task) -> None:
+        blocks = task.blocks(node.world_size)
+        state = await node.compute(task.init, 0, None)
+        model = _Fragments(node, task, _fitted(reducer, task.codec), outer, mixing)
+        await model.start(state.params, fragments)
+        state, model.memory = await node.restore((state, model.memory))
+        for step in task.steps():
+            loss, state = await local_step(node, task, state, blocks.ids(step, node.rank), step)
+            is_last = step >= task.schedule.last_step or await node.is_last(step)
+            params = await model.end_step(state.params, step, period, delay, is_last=is_last)
+            state = state._replace(params=params)
+            node.record(loss=loss)
+            if not await node.checkpoint(step, [model.shared(params)], (state, model.memory)):
+                await model.finish()
+                return
+
+    def is_local(task: Task, step: int) -> bool:
+        num = min(fragments, len(task.backward.leaf_nbytes))
+        return all((step - _first_step(i, num, period) - delay) % period for i in range(num))
+
+    strategy = reducer.strategy(
+        worker,
+        check=partial(_check, reducer),
+        choose=lambda _, codec: {"algorithm": _fitted(reducer, codec).algorithm},
+    )
+    return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=_without_codecs)
+
+
+def _first_step(fragment: int, num: int, period: int) -> int:
+    """Return the step at which the first exchange of one of `num` fragments begins."""
+    return (fragment + 1) * period // num
+
+
+def _without_codecs(saved: Any) -> Any:
+    """Return a worker's state for a new view, in which the exchanges in flight begin again."""
+    state, model = saved
+    return state, {"_parts": [part | {"channel": part["channel"] | {"_ride": ANEW}} for part in model["_parts"]]}
+
+
+def _fitted(reducer: Reducer, codec: Codec) -> Reducer:
+    """Resolve the algorithm `auto`: a fragment is either summed in one round or gathered."""
+    if reducer.algorithm != "auto":
+        return reducer
+    return replace(reducer, algorithm="ring" if codec.is_summable else "broadcast")
+
+
+def _check(given: Reducer, world_size: int, codec: Codec) -> None:
+    reducer = _fitted(given, codec)
+    reducer.check(world_size, codec)
+    if codec.is_structured:
+        raise ValueError("codec: expected one that does not look at single arrays, as a fragment has only some")
+    if not codec.is_summable and reducer.algorithm != "broadcast":
+        raise ValueError("codec: expected one whose payloads can be added in one round, such as identity or cast")
+
+
+@dataclass
+class _Fragment(Stateful):
+    """Some arrays of the model, averaged together.
+
+    Args:
+        places: their leaf indices in the model.
+        channel: averages their changes.
+        shared: the arrays that all workers agree on.
+        momentum: the outer optimizer's state.
+    """
+
+    kept = ("channel", "shared", "momentum")
+
+    places: Sequence[int]
+    channel: Channel
+    shared: list[Any]
+    momentum: Any
+
+
+class _Fragments(Stateful):
+    """A worker's model, in fragments.
+
+    Args:
+        node: the worker.
+        task: the training task.
+        reducer: the averaging settings.
+        outer: the outer optimizer.
+        mixing: the weight of the worker's own parameters.
+    """
+
+    kept = ("_parts",)
+
+    def __init__(self, node: Node, task: Task, reducer: Reducer, outer: OuterRule, mixing: float) -> None:
+        self._node, self._task, self._reducer, self._outer, self._mixing = node, task, reducer, outer, mixing
+        self._parts: list[_Fragment] = []
+
+    async def start(self, params: Params, num: int) -> None:
+        """Assign the arrays to fragments."""
+        node, leaves = self._node, jax.tree.leaves(params)
+        sizes = [leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in leaves]
+        for i, places in enumerate(deal(sizes, num)):
+            channel, shared = self._channel(f"fragment {i}"), [leaves[place] for place in places]
+            await channel.start(shared)
+            self._parts.append(_Fragment(places, channel, shared, await self._outer.start(node, shared)))
+
+    def _channel(self, name: str) -> Channel:
+        node, task = self._node, self._task
+        coding, rows = task.coding(task.codec, f"{UPLINK}, {name}"), task.rows(node.world_size)
+        if self._reducer.algorithm == "broadcast":
+            return Channel(node, Gathered(node, task, coding, rows), all_gather, name)
+        return Channel(node, SummableCodec(node, task, coding, rows), self._reducer.total, name)
+
+    async def end_step(self, params: Params, step: int, period: int, delay: int, *, is_last: bool) -> Any:
+        """Begin and end the exchanges that are due; return the worker's parameters.
+
+        Args:
+            params: the parameters after the step.
+            step: the step that has ended.
+            period: steps between two exchanges of a fragment.
+            delay: steps from the start of an exchange to its use.
+            is_last: whether this is the last step, so that all in-flight exchanges must finish.
+        """
+        leaves, structure = jax.tree.flatten(params)
+        for i, part in enumerate(self._parts):
+            begin = _first_step(i, len(self._parts), period)
+            if part.channel.is_in_flight and (is_last or (step - begin - delay) % period == 0):
+                await self._end(part, leaves)
+            if is_last or (step - begin) % period == 0:
+                own = [leaves[place] for place in part.places]
+                await part.channel.begin(await self._node.compute(DIFFERENCE, own, part.shared), step)
+                if is_last or not delay:
+                    await self._end(part, leaves)
+        return jax.tree.unflatten(structure, leaves)
+
+    async def finish(self) -> None:
+        """Finish the in-flight exchanges when a target stops the run, so that byte counts do not depend on timing."""
+        for part in self._parts:
+            await part.channel.end()
+
+    async def _end(self, part: _Fragment, leaves: list[Any]) -> None:
+        """Apply the outer step to a fragment, and mix the result into the worker's parameters."""
+        node, change = self._node, await part.channel.end()
+        part.shared, part.momentum = await self._outer.apply(node, part.shared, part.momentum, change)
+        own = [leaves[place] for place in part.places]
+        for place, leaf in zip(part.places, await node.compute(MIX, own, part.shared, self._mixing), strict=True):
+            leaves[place] = leaf
+
+    def shared(self, params: Params) -> Any:
+        """Return the model that all workers agree on; `params` has its structure."""
+        by_place = {place: leaf for part in self._parts for place, leaf in zip(part.places, part.shared, strict=True)}
+        return jax.tree.unflatten(jax.tree.structure(params), [by_place[i] for i in range(len(by_place))])
+
+
+def deal(sizes: Sequence[int], num: int) -> list[list[int]]:
+    """Assign items to `num` bins greedily: the largest first, each to the bin that is currently smallest.
+
+    Args:
+        sizes: the size of each item.
+        num: the number of bins, capped at the number of items.
+
+    Returns:
+        The item indices in each bin, ascending.
+
+    Example:
+        >>> deal([5, 1, 3, 3], 2)
+        [[0, 1], [2, 3]]
+    """
+    heaps: list[list[int]] = [[] for _ in range(min(num, len(sizes)))]
+    for place in sorted(range(len(sizes)), key=lambda place: -sizes[place]):
+        min(heaps, key=lambda heap: sum(sizes[each] for each in heap)).append(place)
+    return [sorted(heap) for heap in heaps]
+
+
+def _mix(own: PyTree, shared: Any, share: Any) -> Any:
+    return jax.tree.map(lambda a, b: (share * a + (1 - share) * b).astype(a.dtype), own, shared)
+
+
+MIX = Kernel("mix", lazy_jit(_mix))
+"""`(own, shared, share) -> tree`: `share * own + (1 - share) * shared`."""

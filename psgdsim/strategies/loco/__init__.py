@@ -1,1 +1,0 @@
-"""Low-communication training: the descendants of DiLoCo, and their rivals."""

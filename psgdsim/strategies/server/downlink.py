@@ -1,0 +1,134 @@
+"""Downlink compression for `parameter_server`: the server sends the difference from each worker's copy.
+
+Both sides add the decoded difference to that copy. Values that the codec drops remain in the next difference, which
+gives error feedback without a separate residual.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+from psgdsim.base.types import Params
+from psgdsim.codecs.base import Codec
+from psgdsim.core.codec_kernels import DOWNLINK, Coding
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
+from psgdsim.strategies.common.state import Stateful
+
+
+@dataclass(frozen=True, eq=False)
+class Holding:
+    """The model copy and the downlink codec state shared by some workers. Instances compare by identity.
+
+    Attributes:
+        params: the workers' parameters.
+        encoder: the codec state on the server.
+        decoder: the codec state on the workers.
+    """
+
+    params: Params
+    encoder: Any
+    decoder: Any
+
+
+class Holdings:
+    """The server's record of each worker's copy of the model.
+
+    Workers that have received the same replies share one holding, so their next reply is encoded only once.
+
+    Args:
+        node: the server.
+        task: the training task.
+        codec: the codec of the replies.
+    """
+
+    def __init__(self, node: Node, task: Task, codec: Codec) -> None:
+        self._node, self._coding = node, task.coding(codec, DOWNLINK)
+        self._by_worker: dict[int, Holding] = {}
+        self._num_coded = 0
+
+    async def begin(self, params: Params) -> None:
+        """Record that all workers start with these parameters."""
+        self._fresh = await self._node.compute(self._coding.init, params)
+        self._begin_version(0, params)
+        self._by_worker = dict.fromkeys(range(self._node.world_size), self._whole)
+
+    @property
+    def memory(self) -> Any:
+        """The workers' copy and both codec states. Valid only if all workers have received the same replies."""
+        same = self._by_worker[0]
+        return self._num_coded, (same.params, same.encoder, same.decoder)
+
+    @memory.setter
+    def memory(self, memory: Any) -> None:
+        self._num_coded, same = memory
+        self._by_worker = dict.fromkeys(range(self._node.world_size), Holding(*same))
+
+    def _begin_version(self, version: int, params: Params) -> None:
+        self._version, self._whole = version, Holding(params, self._fresh, self._fresh)
+        self._answers: dict[Holding, tuple[Any, Holding]] = {}
+
+    def params_of(self, worker: int) -> Any:
+        """Return the parameters that a worker holds once all replies have arrived."""
+        return self._by_worker[worker].params
+
+    def hand_over(self, worker: int, params: Params, version: int) -> None:
+        """Record that a worker is sent these parameters uncompressed."""
+        if version != self._version:
+            self._begin_version(version, params)
+        self._by_worker[worker] = self._whole
+
+    async def encode(self, worker: int, params: Params, version: int) -> Any:
+        """Return the payload that moves a worker's copy towards these parameters."""
+        if version != self._version:
+            self._begin_version(version, params)
+        before = self._by_worker[worker]
+        if before not in self._answers:
+            self._answers[before] = await self._code(before, params)
+        payload, self._by_worker[worker] = self._answers[before]
+        return payload
+
+    async def _code(self, before: Holding, params: Params) -> tuple[Any, Holding]:
+        compute, coding = self._node.compute, self._coding
+        difference = await compute(DIFFERENCE, params, before.params)
+        self._num_coded += 1
+        payload, encoder = await compute(coding.encode, difference, before.encoder, self._node.rank, self._num_coded)
+        change, decoder = await compute(coding.decode, payload, before.decoder, difference)
+        return payload, Holding(await compute(MOVE, before.params, change), encoder, decoder)
+
+
+@dataclass
+class Held(Stateful):
+    """A worker's copy of a server's model.
+
+    Args:
+        node: the worker.
+        coding: the coding of the replies; None if they are uncompressed parameters.
+        params: the worker's parameters; not stored if replies are uncompressed.
+        decoder: the codec state on the worker.
+    """
+
+    kept: ClassVar[tuple[str, ...]] = ("params", "decoder")
+
+    node: Node
+    coding: Coding | None
+    params: Any = None
+    decoder: Any = None
+
+    async def take(self, answer: Any) -> Any:
+        """Apply a reply and return the worker's new parameters."""
+        if self.coding is None:
+            return answer
+        change, self.decoder = await self.node.compute(self.coding.decode, answer, self.decoder, self.params)
+        self.params = await self.node.compute(MOVE, self.params, change)
+        return self.params
+
+
+async def hold(node: Node, task: Task, codec: Codec | None, params: Params) -> Held:
+    """Return a worker's copy, initialized to these parameters."""
+    if codec is None:
+        return Held(node, None)
+    coding = task.coding(codec, DOWNLINK)
+    return Held(node, coding, params, await node.compute(coding.init, params))

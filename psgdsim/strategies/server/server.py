@@ -1,0 +1,332 @@
+"""The server of `parameter_server`: it collects gradients, updates the model and replies to the senders.
+
+A worker's payload None requests the model. Any other is the parameter version, an encoded gradient, and either the term
+or, for a server that calls its workers, whether the worker waits for a reply.
+
+A worker's term is the number of times it has requested the model, and the server includes it in the reply to that
+request. The reply to a gradient is tagged with its term and version, so that a restarted worker never accepts a reply
+meant for its previous incarnation.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Coroutine, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, ClassVar, Final, NamedTuple
+
+from psgdsim.base.per_rank import ByRank
+from psgdsim.base.types import Params
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Message, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.common.aggregation import Aggregation
+from psgdsim.strategies.common.aggregator import Aggregator
+from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.workers import PUSH, Tolerated, Workers
+from psgdsim.strategies.delay_compensation import DelayCompensation
+from psgdsim.strategies.server.downlink import Holdings
+
+Outcome = tuple[int, int]
+"""The model version that a gradient produced, and the gradient's staleness."""
+
+
+QUESTION_TAG: Final = "pull"
+"""The tag of the reply to a model request."""
+
+
+def answer_tag(version: int, term: int) -> str:
+    """Return the tag of the reply to a gradient with this version and term."""
+    return f"{QUESTION_TAG} {version}, term {term}"
+
+
+@dataclass(frozen=True)
+class Rule:
+    """When the server updates the model, with what, and how it answers.
+
+    Args:
+        num_gradients: the number of gradients per update; None for one from every live worker.
+        is_waiting: whether the server finishes sending its replies before it continues.
+        is_distinct: whether the gradients must come from distinct workers. If not, workers get an immediate reply.
+        is_discounted: whether a gradient of staleness tau > 1 is weighted by 1 / tau.
+        awaits_lost: whether an update that needs a lost worker waits until it rejoins.
+        compensation: the correction for stale gradients, or None.
+        downlink: the codec of the replies; None to send uncompressed parameters.
+        aggregation: combines the gradients; None for the sample-weighted mean.
+        attackers: the groups of workers whose gradients are forged.
+    """
+
+    num_gradients: int | None = None
+    is_waiting: bool = True
+    is_distinct: bool = True
+    is_discounted: bool = False
+    awaits_lost: bool = False
+    compensation: DelayCompensation | None = None
+    downlink: Codec | None = None
+    aggregation: Aggregation | None = None
+    attackers: Sequence[Attackers] = ()
+
+    def is_enough(self, num: int) -> bool:
+        """Whether `num` gradients reach the fixed number that an update needs."""
+        return self.num_gradients is not None and num >= self.num_gradients
+
+    def num_updates(self, step: int, world_size: int) -> int:
+        """Return the number of updates in a step, so that each step uses `world_size` gradients on average."""
+        if self.num_gradients is None:
+            return 1
+        before, after = (-(-steps * world_size // self.num_gradients) for steps in (step - 1, step))
+        return after - before
+
+
+class Push(NamedTuple):
+    """A gradient, the parameter version at which it was computed, and the reply its worker requests."""
+
+    worker: int
+    version: int
+    gradient: Params
+    wants: int
+
+    @property
+    def answer_tag(self) -> str:
+        """The tag of the reply, if `wants` is a term."""
+        return answer_tag(self.version, self.wants)
+
+
+class Server(Stateful):
+    """The program of the server.
+
+    When a run resumes, asynchronous workers start without state, as after a crash, and request the model again.
+
+    Args:
+        node: its node.
+        task: the training task.
+        rule: the update rule.
+        tolerated: the errors that do not end the run.
+    """
+
+    kept: ClassVar[tuple[str, ...]] = ("_state", "_version")
+
+    def __init__(self, node: Node, task: Task, rule: Rule, tolerated: Tolerated) -> None:
+        self._node, self._task, self._rule = node, task, rule
+        self._workers = Workers(node, task, tolerated, lambda error: self._lose(error.peer))
+        self._aggregator = Aggregator(node, task, rule.aggregation, rule.attackers)
+        self._rows = task.rows(node.world_size)
+        self._version = 0
+        self._owing = set(range(node.world_size))  # workers that have not pushed since their last reply
+        self._due: set[int] = set()  # workers that have pushed and await a reply
+        self._terms: Counter[int] = Counter()
+        self._read: dict[int, Any] = {}  # these three only for delay compensation
+        self._memories: dict[int, Any] = {}
+        self._blank: Any = None
+        self._holdings = None if rule.downlink is None else Holdings(node, task, rule.downlink)
+
+    async def run(self, *, is_led: bool) -> None:
+        """Update the model until the run ends, then stop the workers if the server leads."""
+        self._state = await self._begin()
+        await self._workers.start(self._state.params)
+        if self._rule.compensation is not None:
+            self._blank = await self._node.compute(self._rule.compensation.start, self._state.params)
+        if self._holdings is not None:
+            await self._holdings.begin(self._state.params)
+        self.memory = await self._aggregator.restore(self.memory, self._state.params)
+        for step in itertools.count(self._task.first_step):
+            staleness: list[int] = []
+            for _ in range(self._rule.num_updates(step, self._node.world_size)):
+                staleness += await self._update(step)
+            if not self._rule.is_waiting:
+                self._node.record(staleness=sum(staleness) / len(staleness))
+            self._node.record(version=self._version)
+            # If the workers lead too, checkpoint their copy of the model.
+            params = self._state.params if is_led else self._params_of(0)
+            if not await self._node.checkpoint(step, [params], self._aggregator.saved(self.memory)):
+                break
+        if is_led:
+            await self._dismiss()
+
+    async def _begin(self) -> Any:
+        """Return the initial training state."""
+        return await self._node.compute(self._task.init, 0, None)
+
+    async def _update(self, step: int) -> list[int]:
+        """Update the model once; return the staleness of each gradient."""
+        pushes = await self._collect()
+        staleness = [self._version - push.version for push in pushes]
+        await self._apply(pushes, step)
+        # Unless workers must be distinct, all but the last already have their reply.
+        due = [push for push in pushes[0 if self._rule.is_distinct else -1 :] if push.worker in self._due]
+        contents = [await self._content(push.worker) for push in due]
+        answers = [
+            self._answer(push.worker, push.answer_tag, content, self._version - 1 - push.version)
+            for push, content in zip(due, contents, strict=True)
+        ]
+        if self._rule.awaits_lost:
+            self._owing |= self._workers.lost
+        if self._rule.is_waiting:
+            await self._node.gather(*answers)
+        else:
+            for answer in answers:
+                self._node.spawn(answer)
+        return staleness
+
+    async def _dismiss(self) -> None:
+        """Reply to each worker's next push with a stop message."""
+        while self._owing - self._workers.lost:
+            message = await self._workers.receive()
+            if message is not None:
+                self._owing.discard(message.src)
+                tag = QUESTION_TAG if message.payload is None else answer_tag(*message.payload[::2])
+                await self._workers.send(message.src, None, tag=tag)
+
+    # --- gradients ------------------------------------------------------------------------------------------------
+
+    async def _collect(self) -> list[Push]:
+        """Return the gradients for one update, in worker order if workers are distinct, otherwise in arrival order."""
+        pushes: dict[int, Push] = {}
+        while not pushes or (self._owing and not self._rule.is_enough(len(pushes))):
+            message = await self._receive_gradient()
+            if message is None:
+                continue
+            if self._rule.is_distinct:
+                pushes[message.src] = await self._take(message)
+            else:
+                push = pushes[len(pushes)] = await self._take(message)
+                if not self._rule.is_enough(len(pushes)):
+                    content = await self._content(push.worker)
+                    self._node.spawn(self._answer(push.worker, push.answer_tag, content, self._version - push.version))
+        return [pushes[place] for place in sorted(pushes)]
+
+    async def _take(self, message: Message) -> Push:
+        """Decode a gradient, and correct it if it is stale."""
+        worker, (version, payload, wants) = message.src, message.payload
+        self._owing.discard(worker)
+        self._due.add(worker)
+        like = self._state.params
+        gradient = await self._workers.decode(worker, payload, like)
+        rule = self._rule.compensation
+        if rule is not None:
+            gradient, self._memories[worker] = await self._node.compute(
+                rule.compensate, gradient, like, self._read[worker], self._memories[worker]
+            )
+        return Push(worker, version, gradient, wants)
+
+    async def _apply(self, pushes: Sequence[Push], step: int) -> None:
+        """Apply the mean of gradients."""
+        workers, gradients = [push.worker for push in pushes], [push.gradient for push in pushes]
+        if self._rule.is_discounted:
+            rows = sum(self._rows[worker] for worker in workers)
+            shares = [self._rows[push.worker] / rows / max(1, self._version - push.version) for push in pushes]
+            await self._step(await self._node.compute(self._task.weighted_sum, shares, gradients), step)
+        else:
+            await self._step(await self._combined(workers, gradients, step), step)
+
+    async def _combined(self, workers: Sequence[int], gradients: Sequence[Params], step: int) -> Any:
+        """Return the mean or the aggregate of these workers' gradients."""
+        if len(workers) == 1 and self._rule.aggregation is None:
+            return gradients[0]
+        gradients = await self._aggregator.attacked(workers, gradients, step)
+        return await self._aggregator.combined([self._rows[worker] for worker in workers], gradients, self._version)
+
+    async def _step(self, gradient: Params, step: int) -> None:
+        """Apply a gradient."""
+        state = self._state
+        if self._task.optimizer.schedule is not None:
+            state = state._replace(step=step - 1)  # schedules count steps, and a step may have many updates
+        self._state = await self._node.compute(self._task.apply, state, gradient)
+        self._version += 1
+
+    # --- answers --------------------------------------------------------------------------------------------------
+
+    async def _content(self, worker: int) -> Any:
+        """Return the reply's payload: the current parameters, or their encoded difference."""
+        if self._holdings is None:
+            return self._state.params
+        return await self._holdings.encode(worker, self._state.params, self._version)
+
+    def _params_of(self, worker: int) -> Any:
+        """Return the parameters that a worker will hold after the current reply."""
+        return self._state.params if self._holdings is None else self._holdings.params_of(worker)
+
+    def _answer(self, worker: int, tag: str, content: Any, number: int) -> Coroutine[Any, Any, None]:
+        """Return a coroutine that sends a worker the current model, with its gradient's staleness or its term."""
+        self._owing.add(worker)
+        self._due.discard(worker)
+        if self._rule.compensation is not None:
+            self._read[worker] = self._params_of(worker)
+        return self._workers.send(worker, (content, self._version, number), tag=tag)
+
+    # --- membership ---------------------------------------------------------------------------------------------------
+
+    async def _receive_gradient(self) -> Message | None:
+        """Return the next gradient, or None if a worker joins first, or is lost while others remain."""
+        message = await self._workers.receive()
+        if message is None:
+            self._workers.require_any()
+            return None
+        if message.payload is None:
+            self._welcome(message.src)
+            return None
+        return message
+
+    def _lose(self, worker: int) -> None:
+        """Mark a worker as lost. With `awaits_lost`, updates that need it still wait for it."""
+        self._due.discard(worker)
+        if not self._rule.awaits_lost:
+            self._owing.discard(worker)
+
+    def _welcome(self, worker: int) -> None:
+        """Send the model to a worker that joins or rejoins."""
+        self._workers.rejoin(worker)
+        self._memories[worker] = self._blank
+        self._terms[worker] += 1
+        if self._holdings is not None:
+            self._holdings.hand_over(worker, self._state.params, self._version)
+        self._node.spawn(self._answer(worker, QUESTION_TAG, self._state.params, self._terms[worker]))
+
+
+class SynchronousServer(Server):
+    """A server that waits for all workers in every step and cannot continue without one."""
+
+    kept = ("_state", "_version", "_decoder_memories", "_downlink_memory")
+
+    async def _update(self, step: int) -> list[int]:
+        """Update the model once; return the staleness, which is always 0."""
+        node, task, params = self._node, self._task, self._state.params
+        workers = range(node.world_size)
+
+        async def take(message: Message) -> Any:
+            _, payload, _ = message.payload
+            decoder = self._kept[message.src]
+            gradient, self._kept[message.src] = await node.compute(task.decode, payload, decoder, params)
+            return gradient
+
+        gradients = await node.recv_each(workers, take, tag=PUSH)
+        await self._step(await self._combined(workers, gradients, step), step)
+        content = await self._content(0)  # all workers have received the same replies
+        await node.send_each(workers, (content, self._version, 0), tag=answer_tag(self._version - 1, 0))
+        return [0]
+
+    @cached_property
+    def _kept(self) -> ByRank:
+        """The codec state for each worker."""
+        return ByRank(range(self._node.world_size), self._workers.fresh)
+
+    @property
+    def _decoder_memories(self) -> list[Any]:
+        return [self._kept[worker] for worker in range(self._node.world_size)]
+
+    @_decoder_memories.setter
+    def _decoder_memories(self, memories: list[Any]) -> None:
+        for worker, memory in enumerate(memories):
+            self._kept[worker] = memory
+
+    @property
+    def _downlink_memory(self) -> Any:
+        return None if self._holdings is None else self._holdings.memory
+
+    @_downlink_memory.setter
+    def _downlink_memory(self, memory: Any) -> None:
+        if self._holdings is not None:
+            self._holdings.memory = memory

@@ -1,0 +1,222 @@
+"""The workers of `parameter_server`: one awaits a reply to each gradient, and the others are called by the server."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Coroutine, Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+from psgdsim.base.types import Params, Payload
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Job, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.workers import LEAVE, PUSH, Tolerated
+from psgdsim.strategies.server.downlink import Held, hold
+from psgdsim.strategies.server.server import QUESTION_TAG, Outcome, answer_tag
+from psgdsim.strategies.server.shards import Shards
+
+
+async def work(node: Node, task: Task, downlink: Codec | None, *, is_led: bool) -> None:
+    """Compute and push gradients, each at the parameters from the servers' last replies."""
+    blocks, shards = task.blocks(node.world_size), Shards(node)
+    answer = await _ask(node) if is_led else ((await node.compute(task.init, 0, None)).params, 0, 0)
+    if answer is None:
+        return
+    params, version, term = answer
+    ends = await _begin_codecs(node, task, downlink, await shards.cut(params))
+    if not is_led:
+        params, version, ends.memory = await node.restore((params, version, ends.memory))
+
+    async def push(step: int) -> Any:  # a function, so that its arrays are freed on return
+        losses, gradients = await node.compute(
+            task.gradients, [params], [blocks.ids(step, node.rank)], *task.draws(step)
+        )
+        payloads: list[Any] = []
+        whole = gradients[0]
+        if node.num_servers > 1 and task.uplink.has_guard:  # skip an update on all shards or on none
+            whole = await node.compute(task.uplink.guard, whole, node.rank, step)
+        for place, part in enumerate(await shards.cut(whole)):
+            key = shards.stream(node.rank, place)
+            encode = task.encode, part, ends.encoders[place], key, step
+            payload, ends.encoders[place] = await node.compute(*encode)
+            payloads.append(payload)
+        pairs = zip(node.servers, payloads, strict=True)
+        await node.gather(*(node.send(server, (version, payload, term), tag=PUSH) for server, payload in pairs))
+        return losses[0]
+
+    for step in itertools.count(1 if is_led else task.first_step):
+        loss = await push(step)
+        answers = [(await node.recv(server, tag=answer_tag(version, term))).payload for server in node.servers]
+        if answers[0] is None:
+            return
+        _, made, staleness = answers[0]
+        node.record(loss=loss, staleness=staleness, version=version + staleness + 1)
+        taken = [await held.take(part) for held, (part, _, _) in zip(ends.held, answers, strict=True)]
+        params, version = await shards.join(taken, params), made
+        if is_led:
+            node.end_step(step)
+        elif not await node.checkpoint(step, [params], (params, version, ends.memory)):
+            return
+
+
+async def _ask(node: Node) -> Any:
+    """Ask the server for the model; return it with its version and the worker's term, or None if the run is over."""
+    [server] = node.servers
+    await node.send(server, None, tag=PUSH)
+    return (await node.recv(server, tag=QUESTION_TAG)).payload
+
+
+@dataclass
+class _Ends(Stateful):
+    """A worker's uplink and downlink codec state for each server's shard."""
+
+    kept: ClassVar[tuple[str, ...]] = ("encoders", "held")
+
+    encoders: list[Any]
+    held: list[Held]
+
+
+async def _begin_codecs(node: Node, task: Task, downlink: Codec | None, parts: Sequence[Any]) -> _Ends:
+    """Return a worker's initial codec state."""
+    encoders = [await node.compute(task.init_codec, part) for part in parts]
+    return _Ends(encoders, [await hold(node, task, downlink, part) for part in parts])
+
+
+class CalledWorker:
+    """A worker that computes until the server calls, and then restarts from the parameters it receives.
+
+    Each of its gradients that the server applies counts as a step. The step ends when the worker starts its next
+    gradient or is called.
+
+    Args:
+        node: its node.
+        task: the training task.
+        tolerated: the errors that do not end the run.
+    """
+
+    def __init__(self, node: Node, task: Task, tolerated: Tolerated) -> None:
+        self._node, self._task, self._tolerated = node, task, tolerated
+        [self._server] = node.servers
+        self._blocks = task.blocks(node.world_size)
+        self._draws = itertools.count(1)
+        self._encoder: Any = None
+        # For each pushed gradient with an unknown outcome: its loss, and the time at which the next one started.
+        self._losses: list[tuple[Any, Any]] = []
+        self._steps = itertools.count(1)
+
+    async def run(self) -> None:
+        """Request the model, then follow the server's calls until the run is over."""
+        await self._node.send(self._server, None, tag=PUSH)
+        job: Job | None = None
+        while True:
+            params, version, outcomes, lead = (await self._node.recv(self._server, tag=QUESTION_TAG)).payload
+            if job is not None:
+                job.cancel()
+            self._hear(outcomes)
+            if params is None:
+                await self._node.send(self._server, LEAVE, tag=PUSH)
+                return
+            if self._encoder is None:
+                self._encoder = await self._node.compute(self._task.init_codec, params)
+            job = self._begin(params, version, lead)
+
+    def _hear(self, outcomes: Sequence[Outcome]) -> None:
+        """End a step for each applied gradient. A call may report on gradients from before a crash."""
+        for (loss, moment), (made, staleness) in zip(self._losses, outcomes, strict=False):
+            self._node.record(loss=loss, staleness=staleness, version=made)
+            self._node.end_step(next(self._steps), moment)
+        del self._losses[: len(outcomes)]
+
+    def _begin(self, params: Params, version: int, lead: int) -> Job:
+        """Start to compute."""
+        return self._node.spawn(self._guarded(self._compute(params, version, lead)))
+
+    async def _guarded(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        with contextlib.suppress(*self._tolerated):  # the receive loop sees the loss too
+            await coroutine
+
+    async def _compute(self, params: Params, version: int, lead: int) -> None:
+        """Compute and push gradients until the worker must wait for a call."""
+        raise NotImplementedError
+
+    async def _gradient(self, params: Params) -> tuple[Any, Any]:
+        """Return the gradient of the next batch and its encoded payload."""
+        if self._losses:
+            self._losses[-1] = self._losses[-1][0], self._node.moment()
+        draw = next(self._draws)
+        ids = [self._blocks.ids(draw, self._node.rank)]
+        losses, gradients = await self._node.compute(self._task.gradients, [params], ids, *self._task.draws(draw))
+        payload, encoder = await self._node.compute(
+            self._task.encode, gradients[0], self._encoder, self._node.rank, draw
+        )
+        self._encoder = encoder  # nothing blocks before the send, so the codec state matches what is sent
+        self._losses.append((losses[0], None))
+        return gradients[0], payload
+
+    def _push(self, version: int, payload: Payload, *, is_asking: bool) -> Job:
+        """Start sending a gradient. A call does not cancel the send."""
+        send = self._node.send(self._server, (version, payload, is_asking), tag=PUSH)
+        return self._node.spawn(self._guarded(send))
+
+
+class RestartedWorker(CalledWorker):
+    """Compute gradients at the parameters of the last call, no more than the server can use.
+
+    Args:
+        node: its node.
+        task: the training task.
+        tolerated: the errors that do not end the run.
+        num: the maximum number of gradients per call, each on different samples.
+    """
+
+    def __init__(self, node: Node, task: Task, tolerated: Tolerated, *, num: int) -> None:
+        super().__init__(node, task, tolerated)
+        self._num = num
+
+    def _begin(self, params: Params, version: int, lead: int) -> Job:
+        self._losses.clear()  # gradients without an outcome arrived too late
+        return super()._begin(params, version, lead)
+
+    async def _compute(self, params: Params, version: int, _lead: int) -> None:
+        for _ in range(self._num):
+            _, payload = await self._gradient(params)
+            # Send one at a time: a backlog at the next call would delay the gradients that the server then needs.
+            await self._push(version, payload, is_asking=False).wait()
+
+
+class BoundedWorker(CalledWorker):
+    """Compute gradients at a cached copy of the model, and request a new one when it may be too stale.
+
+    Args:
+        node: its node.
+        task: the training task.
+        tolerated: the errors that do not end the run.
+        bound: the maximum lead over the slowest worker, as known from its copy, at which it may start another gradient;
+            None to request the model after every gradient.
+    """
+
+    def __init__(self, node: Node, task: Task, tolerated: Tolerated, *, bound: int | None) -> None:
+        super().__init__(node, task, tolerated)
+        self._bound = bound
+        self._state: Any = None
+
+    async def _compute(self, params: Params, version: int, lead: int) -> None:
+        while True:
+            gradient, payload = await self._gradient(params)
+            lead += 1
+            is_asking = self._bound is None or lead > self._bound
+            self._push(version, payload, is_asking=is_asking)  # no need to wait: every gradient is used
+            if is_asking:
+                return
+            params = await self._apply(params, gradient)
+            version += 1  # the copy includes this worker's own updates
+
+    async def _apply(self, params: Params, gradient: Params) -> Any:
+        """Apply the worker's own gradient to its copy, using a local optimizer state."""
+        if self._state is None:
+            self._state = await self._node.compute(self._task.init, 0, None)
+        self._state = await self._node.compute(self._task.apply, self._state._replace(params=params), gradient)
+        return self._state.params

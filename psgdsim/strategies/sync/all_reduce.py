@@ -1,0 +1,248 @@
+"""Bulk-synchronous SGD: every rank computes a gradient and applies the mean over all ranks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from psgdsim.base.lazy import jnp
+from psgdsim.base.types import Params
+from psgdsim.base.units import Duration, Size
+from psgdsim.codecs.base import Codec
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task
+from psgdsim.data.assignment import AssignmentName, assign
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
+from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic, refuse_beside
+from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.sync.overlap import Buckets, DoubleBuffer
+
+
+@register_strategy("all_reduce")
+def all_reduce(
+    algorithm: Algorithm = "auto",
+    redundancy: Annotated[int, Field(ge=1)] = 1,
+    assignment: AssignmentName = "cyclic",
+    group_size: Annotated[int, Field(ge=1)] | None = None,
+    segments: Annotated[int, Field(ge=1, le=4096)] | None = None,
+    *,
+    accumulation: Annotated[int, Field(ge=1)] = 1,
+    bucket_size: Annotated[Size, Field(gt=0)] | None = None,
+    double_buffer: bool = False,
+    channels: Annotated[int, Field(ge=1, le=64)] | None = None,
+    chunk: Annotated[Size, Field(gt=0)] | None = None,
+    round_time: Duration | None = None,
+    extra_bytes: Annotated[Size, Field(ge=4)] | None = None,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
+) -> Strategy:
+    """Average the gradients of all ranks in every step: synchronous SGD without a server.
+
+    `w <- w - eta sum_b (samples_b / samples) g_b(w)` over all blocks b of samples. docs/strategies.md lists the time
+    and the bytes of each algorithm.
+
+    With `bucket_size`, communication overlaps with the backward pass. A third of the compute time goes to the forward
+    pass; the rest is divided among the model's stages by their number of multiplications, from the last stage to the
+    first. The sum of a bucket starts once its layers are done and the previous sum has finished. A codec keeps a
+    separate state for each bucket.
+
+    With `double_buffer`, a step takes the longer of computing and summing, and gradients are applied one step late:
+    w_{t+1} = w_t - eta g(w_{t-1}). The first step has no gradient to apply, so T steps make T - 1 updates; `staleness`
+    is 0 at first and 1 from the third step on.
+
+    Bytes per step: 2 (N-1) m for N ranks and m bytes of gradient with `ring` and most others; N (N-1) m with
+    `broadcast` over unicast.
+
+    Source: Thakur, Rabenseifner and Gropp, IJHPCA 19(1), 2005; Patarasuk and Yuan, JPDC 69(2), 2009 (ring); Li et al.,
+    VLDB 2020, arXiv 2006.15704 (buckets); Li et al., NeurIPS 2018, arXiv 1811.03619 (double buffer: Pipe-SGD, K = 2).
+
+    Note:
+        With `bucket_size`, the backward pass of a stage computes the stage's activations again from its inputs, but no
+        matrix product twice.
+
+    Args:
+        algorithm: `auto`, `ring` if the codec's payloads can be summed and `broadcast` otherwise; the run's
+            scenario.yaml shows the choice. `broadcast`, every rank sends its encoded gradient to all others. All other
+            algorithms need a codec whose payloads can be summed: `ring`, fewest bytes; `direct`, as few, and parts go
+            straight to the rank that adds them up, as in Hivemind; `recursive_doubling`, fewest messages in a row;
+            `halving_doubling`, few of both; `tree`, up and down a binomial tree; `pipelined_tree`, in segments along
+            two trees; `hierarchical`, within groups, then between all ranks of the groups; `leaders`, within groups,
+            then between their first ranks.
+        redundancy: number of ranks that compute each block. More than 1 costs compute time and gains nothing here; the
+            strategies `gradient_coding` and `coded_shuffle` make use of it.
+        assignment: which ranks compute which blocks if `redundancy` is more than 1.
+        group_size: neighbouring ranks per group, for `hierarchical` (a divisor of world_size) and `leaders`.
+        segments: segments per half of the gradient, for `pipelined_tree`; 8 if null.
+        accumulation: number of micro-batches that a rank's samples are computed in, one after the other, before
+            gradients are exchanged. Needs less memory for activations; time and results are the same, except for
+            rounding. `batch_size` counts the samples of all micro-batches.
+        bucket_size: smallest size of a bucket of gradients, such as 25 MiB; null sums all gradients at once at the end.
+        double_buffer: whether to sum the gradients of a step while the next ones are computed.
+        channels: for `ring` with `chunk`: rings side by side, each for its share of the gradient; 1 if null.
+        chunk: for `ring`: the amount each channel forwards at once while more is in flight, such as 1 MiB, as in NCCL;
+            null forwards whole parts. Affects only simulated times.
+        round_time: fixed overhead per step besides compute and network time, such as Hivemind's search for peers.
+        extra_bytes: size of additional data summed in each step, such as a model's buffers. It uses the same algorithm
+            but no codec, consists of zeros, and affects only time and bytes.
+        on_peer_loss: `fail`, losing a worker ends the run; `drop`, the others repeat the step without it, and it may
+            rejoin; `wait`, they pause until it is back. Groups that no longer fit the workers fall back to a ring.
+        min_workers: with `drop` or `wait`, training pauses while there are fewer workers.
+    """
+    refuse_beside(on_peer_loss, redundancy=redundancy > 1, chunk=chunk is not None)
+    if algorithm == "auto" and (chunk or extra_bytes or bucket_size or double_buffer):
+        algorithm = "ring"  # these rule out `broadcast`
+    if chunk is not None and algorithm != "ring":
+        raise ValueError(f"chunk: expected algorithm 'ring'; got {algorithm!r}")
+    if channels is not None and chunk is None:
+        raise ValueError(f"channels: expected chunk beside it, such as 1 MiB; got {channels} alone")
+    if extra_bytes is not None and (algorithm == "broadcast" or double_buffer):
+        raise ValueError("extra_bytes: expected neither algorithm 'broadcast' nor double_buffer beside it")
+    reducer = Reducer(algorithm, group_size, segments, None if chunk is None else chunk * (channels or 1))
+    plan = _Plan(reducer, redundancy, assignment, accumulation, bucket_size, double_buffer, round_time, extra_bytes)
+    is_spmd = reducer.is_spmd and redundancy == accumulation == 1 and bucket_size is None and not double_buffer
+    is_spmd = is_spmd and extra_bytes is None
+    strategy = reducer.strategy(
+        plan.work,
+        check=plan.check,
+        check_task=plan.check_task if accumulation > 1 else None,
+        num_blocks=plan.num_blocks,
+        needs_stages=bucket_size is not None,
+        needs_plain_ring=chunk is not None,
+        is_spmd=is_spmd,
+        evaluates_average=True,
+        averages_state=not double_buffer,
+    )
+    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], ANEW))
+
+
+def _zeros(num: int) -> Any:
+    return jnp.zeros(num, jnp.float32)
+
+
+_ZEROS = Kernel("zeros", _zeros)
+
+
+@dataclass(frozen=True)
+class _Plan:
+    """The settings of the strategy."""
+
+    reducer: Reducer
+    redundancy: int
+    assignment: AssignmentName
+    accumulation: int
+    bucket_size: float | None
+    double_buffer: bool
+    round_time: float | None
+    extra_bytes: float | None
+
+    def check(self, world_size: int, codec: Codec) -> None:
+        """Validate the settings for this world size and codec, or raise `ValueError`."""
+        assign(self.assignment, world_size, self.redundancy)
+        self.reducer.check(world_size, codec)
+        ways = {"redundancy": self.redundancy, "accumulation": self.accumulation, "bucket_size": self.bucket_size}
+        used = [name for name, value in ways.items() if value not in (1, None)]
+        if len(used) > 1:
+            raise ValueError(f"{used[1]}: expected at most one of {', '.join(ways)}; got {' and '.join(used)}")
+        if self.double_buffer and self.bucket_size is not None:
+            raise ValueError("double_buffer: expected false with bucket_size; got true")
+        if self.double_buffer or self.bucket_size is not None:
+            self._check_sums("double_buffer" if self.double_buffer else "bucket_size", codec)
+        if self.bucket_size is not None and codec.is_structured:
+            raise ValueError(
+                "bucket_size: expected null with a codec that looks at single arrays of the model, such as layers, as "
+                f"a bucket has only some of them; got {self.bucket_size:g} bytes"
+            )
+
+    def check_task(self, task: Task, world_size: int) -> None:
+        """Raise `ValueError` if a rank has fewer samples per step than micro-batches."""
+        rows = task.rows(world_size)
+        if self.accumulation > min(rows):
+            raise ValueError(
+                f"strategy.accumulation: expected at most as many micro-batches as rank {rows.index(min(rows))} "
+                f"has samples per step, {min(rows)}; got {self.accumulation}"
+            )
+
+    def _check_sums(self, name: str, codec: Codec) -> None:
+        """Raise `ValueError` unless a collective can sum the gradients in a single round."""
+        if self.reducer.algorithm == "broadcast":
+            raise ValueError(f"{name}: expected an algorithm that adds up gradients on the way; got 'broadcast'")
+        if not codec.is_summable:
+            raise ValueError(
+                f"{name}: expected a codec whose payloads can be added in one round, such as identity, cast, random_k "
+                "or count_sketch; got one that takes several rounds"
+            )
+
+    def num_blocks(self, world_size: int) -> int:
+        """Return the number of blocks that a step's samples are split into."""
+        return len(assign(self.assignment, world_size, self.redundancy).holders)
+
+    async def work(self, node: Node, task: Task) -> None:
+        """Run the training loop."""
+        state = await node.compute(task.init, 0, None)
+        extra = None if self.extra_bytes is None else await node.compute(_ZEROS, round(self.extra_bytes / 4))
+        mean = self._mean(node, task)
+        await mean.start(state.params)
+        state, mean.memory = await node.restore((state, mean.memory))
+        for step in task.steps():
+            if self.round_time:
+                await node.sleep(self.round_time)
+            if extra is not None and self.bucket_size is not None:  # as individual messages, like the buckets
+                await self.reducer.total(node, extra, tag=f"extra {step}")
+            elif extra is not None:
+                await node.collective(self.reducer.total, extra, tag=f"extra {step}")
+            loss, gradient = await mean(state.params, step)
+            if gradient is not None:
+                state = await node.compute(task.apply, state, gradient)
+            node.record(loss=loss, staleness=mean.staleness(step))
+            model = await task.evaluated(node, state)
+            if not await node.checkpoint(step, [model], (state, mean.memory)):
+                await mean.end()
+                return
+
+    def _mean(self, node: Node, task: Task) -> _InTurn | DoubleBuffer | Buckets:
+        if self.bucket_size is not None:
+            return Buckets(node, task, self.reducer, self.bucket_size)
+        contribution: Contribution
+        if self.accumulation > 1:
+            contribution = MicroBatches(node, task, self.accumulation)
+        else:
+            contribution = Blocks(node, task, assign(self.assignment, node.world_size, self.redundancy))
+        return (DoubleBuffer if self.double_buffer else _InTurn)(node, task, self.reducer, contribution)
+
+
+class _InTurn(Stateful):
+    """Computes this rank's gradient, then averages it, without overlap.
+
+    Args:
+        node: this rank.
+        task: the training task.
+        reducer: the averaging settings.
+        contribution: computes this rank's gradient.
+    """
+
+    kept = ("_average",)
+
+    def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:
+        self._node, self._task, self._reducer, self._contribution = node, task, reducer, contribution
+        self._average: Averager
+
+    async def start(self, params: Params) -> None:
+        """Initialize the codec state."""
+        rows = self._contribution.rows
+        self._average = await self._reducer.start(self._node, self._task, params, rows=rows)
+
+    async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
+        """Return this rank's loss and the mean gradient of all ranks."""
+        loss, own = await self._contribution(params, step)
+        return loss, await self._average(own, step)
+
+    def staleness(self, _step: int) -> int:
+        """Return 0: each step applies a gradient of the current model."""
+        return 0
+
+    async def end(self) -> None:
+        """Do nothing: no sum outlives its step."""

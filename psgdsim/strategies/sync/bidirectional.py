@@ -1,0 +1,103 @@
+"""A server that replies with an encoded gradient, which all ranks apply: Signum, EF21-BC, DoubleSqueeze."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from psgdsim.base.types import Params, PyTree
+from psgdsim.codecs.base import Codec
+from psgdsim.core.codec_kernels import DOWNLINK
+from psgdsim.core.node import Message, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.aggregation import Aggregation
+from psgdsim.strategies.common.aggregator import Aggregator
+from psgdsim.strategies.common.attacks import Attackers
+
+
+@register_strategy("bidirectional")
+def bidirectional(downlink: Codec | None = None, aggregation: Aggregation | None = None) -> Strategy:
+    """Compress the gradients sent to a server and the mean that it sends back; each rank runs the optimizer.
+
+    In every step the server decodes all gradients, takes their mean, weighted by sample count, and sends it to all
+    workers, encoded by `downlink`. All ranks apply what that decodes to. The `downlink` of `parameter_server` codes
+    differences of models instead. With the optimizer `sgd`, the codecs make the method:
+
+    - `ef21` both ways is EF21-BC. Here its state starts at 0; the authors' code starts with uncompressed gradients.
+      Source: Fatkhullin, Sokolov, Gorbunov, Li and Richtárik, "EF21 with Bells & Whistles", arXiv 2110.03294.
+    - `error_feedback` both ways is DoubleSqueeze. Source: Tang et al., ICML 2019, arXiv 1905.05957.
+    - `worker_momentum` of `sign` up and `sign` down, with the aggregation `median`, is Signum with majority vote; a tie
+      counts as +1. Source: Bernstein, Zhao, Azizzadenesheli and Anandkumar, ICLR 2019, arXiv 1810.05291.
+
+    Bytes per step: N payloads up and N down.
+
+    Args:
+        downlink: codec of the server's answers; null for the scenario's `codec`.
+        aggregation: a robust rule that replaces the mean, to tolerate faulty workers; null for the mean.
+    """
+    plan = _Plan(downlink, aggregation)
+    return Strategy(
+        plan.run,
+        plan.check,
+        server=plan.run,
+        num_servers=1,
+        has_downlink_feedback=False,
+        is_attackable=True,
+        depends_on_time=False,
+    )
+
+
+@dataclass(frozen=True)
+class _Plan:
+    """The settings of the strategy."""
+
+    downlink: Codec | None
+    aggregation: Aggregation | None
+
+    def check(self, world_size: int, _codec: Codec) -> None:
+        if self.aggregation is not None:
+            self.aggregation.check(world_size)
+
+    async def run(self, node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
+        """Run the training loop of a worker or the server."""
+        down = task.coding(self.downlink or task.codec, DOWNLINK)
+        state = await node.compute(task.init, 0, None)
+        workers = range(node.world_size) if node.role == "server" else [node.rank]
+        uplinks = dict.fromkeys(workers, await node.compute(task.init_codec, state.params))
+        encoder = decoder = await node.compute(down.init, state.params)
+        aggregator = Aggregator(node, task, self.aggregation, attackers)
+        state, uplinks, encoder, decoder = await aggregator.restore((state, uplinks, encoder, decoder), state.params)
+        for step in task.steps():
+            if node.role == "server":
+                gradients = await self._collect(node, task, state.params, uplinks, step)
+                gradients = await aggregator.attacked(workers, gradients, step)
+                mean = await aggregator.combined(task.rows(node.world_size), gradients, step)
+                answer, encoder = await node.compute(down.encode, mean, encoder, node.rank, step)
+                await node.send_each(workers, answer, tag=f"mean {step}")
+            else:
+                await self._push(node, task, state.params, uplinks, step)
+                answer = (await node.recv(node.servers[0], tag=f"mean {step}")).payload
+            gradient, decoder = await node.compute(down.decode, answer, decoder, state.params)
+            state = await node.compute(task.apply, state, gradient)
+            if not await node.checkpoint(step, [state.params], aggregator.saved((state, uplinks, encoder, decoder))):
+                return
+
+    async def _push(self, node: Node, task: Task, params: Params, uplinks: dict[int, Any], step: int) -> None:
+        """Send this worker's gradient and update its codec state in `uplinks`."""
+        ids = task.blocks(node.world_size).ids(step, node.rank)
+        [loss], [gradient] = await node.compute(task.gradients, [params], [ids], *task.draws(step))
+        payload, uplinks[node.rank] = await node.compute(task.encode, gradient, uplinks[node.rank], node.rank, step)
+        node.record(loss=loss)
+        await node.send(node.servers[0], payload, tag=f"gradient {step}")
+
+    async def _collect(self, node: Node, task: Task, like: PyTree, uplinks: dict[int, Any], step: int) -> Any:
+        """Return all workers' gradients and update their codec states in `uplinks`."""
+
+        async def take(message: Message) -> Any:
+            src = message.src
+            gradient, uplinks[src] = await node.compute(task.decode, message.payload, uplinks[src], like)
+            return gradient
+
+        return await node.recv_each(range(node.world_size), take, tag=f"gradient {step}")

@@ -1,0 +1,160 @@
+"""1-bit Adam: with the second moment frozen, Adam's step is linear in the momentum, which can be sent as signs."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final, NamedTuple
+
+from pydantic import Field
+
+from psgdsim.base.lazy import flatten_util, jnp
+from psgdsim.base.types import Params, PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.codecs.base import Codec
+from psgdsim.codecs.packing import pack_codes, unpack_codes
+from psgdsim.core.collectives.base import Group
+from psgdsim.core.collectives.direct import all_to_all
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.optimizers import Decay, Positive
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.uncoded_means import RING, world_mean
+
+
+@register_strategy("one_bit_adam")
+def one_bit_adam(
+    warmup_steps: Annotated[int, Field(ge=1)] = 100, *, b1: Decay = 0.9, b2: Decay = 0.999, eps: Positive = 1e-8
+) -> Strategy:
+    """Run Adam for a while, then freeze its second moment and average momenta at one bit per value: 1-bit Adam.
+
+    During the warm-up, g is the mean gradient from a ring all-reduce: `u <- b1 u + (1 - b1) g` and `v <- b2 v + (1 -
+    b2) g^2`. Afterwards v is frozen. Each worker encodes `b1 u + (1 - b1) g_i` as its signs times its root mean square,
+    and sends the j-th of N parts to rank j. Rank j averages these parts, encodes the mean in the same way, and sends it
+    to all ranks as the new u. Both encodings use error feedback. In both phases, `w <- w - learning_rate u / (sqrt(v) +
+    eps)`.
+
+    The scenario's optimizer must be `sgd`: it gives the learning rate, its schedule, and a `weight_decay` as in AdamW.
+
+    Bytes per step: 2 (N-1) m in the warm-up; then 2 N (N-1) (ceil(D / (8 N)) + 4) for D parameters, about 1/32 of it.
+
+    Source: Tang et al., ICML 2021, arXiv 2102.02888; the authors' `OnebitAdam` in DeepSpeed.
+
+    Note:
+        As in DeepSpeed, there is no bias correction. All arrays form one vector, padded to whole bytes per part. A sign
+        cannot represent 0, so u is set to 0 where v is 0; DeepSpeed uses a mask for this. Where v is small but not 0,
+        steps are huge: if training diverges after the warm-up, raise `eps`.
+
+    Args:
+        warmup_steps: steps before v is frozen.
+        b1: decay rate of the momentum u.
+        b2: decay rate of the second moment v.
+        eps: added to the denominator.
+    """
+
+    def check(_world_size: int, codec: Codec) -> None:
+        if not codec.is_identity:
+            raise ValueError(
+                "codec: expected identity with strategy 'one_bit_adam', which compresses the momentum itself"
+            )
+
+    async def worker(node: Node, task: Task) -> None:
+        blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
+        state, memory = await node.restore((state, await node.compute(START, state.params, node.world_size)))
+        for step in task.steps():
+            loss, gradient = await own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
+            if step <= warmup_steps:
+                mean = await world_mean(node, task, gradient, RING, tag=f"gradient {step}")
+                memory = await node.compute(WARM_UP, mean, memory, b1, b2)
+            else:
+                memory = await _average_momenta(node, task, gradient, memory, b1, step)
+            state = await node.compute(task.apply, state, await node.compute(DIRECTION, memory, eps, state.params))
+            node.record(loss=loss)
+            if not await node.checkpoint(step, [state.params], (state, memory)):
+                return
+
+    return Strategy(worker, check, needs_sgd=True, is_falsifiable=False, takes_signed_steps=True, depends_on_time=False)
+
+
+class _Memory(NamedTuple):
+    """The state of a rank, in float32. The model is split into N parts of n values.
+
+    Attributes:
+        momentum: u, `(N, n)`.
+        squares: v, `(N, n)`.
+        residual: the compression error of this rank's momentum, `(N, n)`.
+        mean_residual: the compression error of the mean of this rank's part, `(n,)`.
+    """
+
+    momentum: Any
+    squares: Any
+    residual: Any
+    mean_residual: Any
+
+
+async def _average_momenta(node: Node, task: Task, gradient: Params, memory: _Memory, b1: float, step: int) -> Any:
+    """Return the state after a compressed step."""
+    group, shares = Group(node), [rows / task.global_rows for rows in task.rows(node.world_size)]
+    parts, residual = await node.compute(ENCODE, gradient, memory, b1)
+    received = await all_to_all(group, parts, f"signs {step}")
+    mean, mean_residual = await node.compute(ENCODE_MEAN, memory.mean_residual, received, shares)
+    means = await all_to_all(group, [mean] * group.size, f"mean signs {step}")
+    return _Memory(await node.compute(DECODE, means, memory.squares), memory.squares, residual, mean_residual)
+
+
+# --- kernels ------------------------------------------------------------------------------------------------------
+
+
+def _in_parts(tree: PyTree, num: int) -> Any:
+    vector = flatten_util.ravel_pytree(tree)[0].astype(jnp.float32)
+    return jnp.pad(vector, (0, -vector.size % (8 * num))).reshape(num, -1)
+
+
+def _start(params: Params, num: int) -> _Memory:
+    zeros = jnp.zeros_like(_in_parts(params, num))
+    return _Memory(zeros, zeros, zeros, zeros[0])
+
+
+def _warm_up(gradient: Params, memory: _Memory, b1: float, b2: float) -> _Memory:
+    g = _in_parts(gradient, len(memory.momentum))
+    return memory._replace(momentum=b1 * memory.momentum + (1 - b1) * g, squares=b2 * memory.squares + (1 - b2) * g * g)
+
+
+def _to_signs(values: Any) -> tuple[Any, Any, Any]:
+    """Return the root mean square, the packed signs, and the residual."""
+    scale, is_positive = jnp.sqrt(jnp.mean(values * values)), values >= 0
+    return scale, pack_codes(is_positive.reshape(-1), 1), values - jnp.where(is_positive, scale, -scale)
+
+
+def _from_signs(payloads: list[tuple[Any, Any]]) -> Any:
+    """Decode `(scale, signs)` pairs, one row each."""
+    scales, signs = (jnp.stack(each) for each in zip(*payloads, strict=True))
+    is_positive = unpack_codes(signs.reshape(-1), 1, 8 * signs.size).reshape(len(payloads), -1) == 1
+    return jnp.where(is_positive, scales[:, None], -scales[:, None])
+
+
+def _encode(gradient: Params, memory: _Memory, b1: float) -> tuple[list[tuple[Any, Any]], Any]:
+    num = len(memory.momentum)
+    scale, signs, residual = _to_signs(b1 * memory.momentum + (1 - b1) * _in_parts(gradient, num) + memory.residual)
+    return [(scale, part) for part in signs.reshape(num, -1)], residual
+
+
+def _encode_mean(residual: Any, payloads: list[tuple[Any, Any]], shares: list[float]) -> tuple[tuple[Any, Any], Any]:
+    scale, signs, residual = _to_signs(jnp.sum(jnp.asarray(shares)[:, None] * _from_signs(payloads), 0) + residual)
+    return (scale, signs), residual
+
+
+def _decode(payloads: list[tuple[Any, Any]], squares: Any) -> Any:
+    return _from_signs(payloads) * (squares > 0)
+
+
+def _direction(memory: _Memory, eps: float, like: PyTree) -> Any:
+    vector, unravel = flatten_util.ravel_pytree(like)
+    return unravel((memory.momentum / (jnp.sqrt(memory.squares) + eps)).reshape(-1)[: vector.size].astype(vector.dtype))
+
+
+START: Final = Kernel("start_moments", lazy_jit(_start, static=("num",)))
+WARM_UP: Final = Kernel("moments", lazy_jit(_warm_up))
+ENCODE: Final = Kernel("encode", lazy_jit(_encode), "codec")
+ENCODE_MEAN: Final = Kernel("encode_mean", lazy_jit(_encode_mean), "codec")
+DECODE: Final = Kernel("decode", lazy_jit(_decode), "codec")
+DIRECTION: Final = Kernel("direction", lazy_jit(_direction))

@@ -1,0 +1,221 @@
+"""All-reduces that overlap with computation: of the previous step's gradient, or of the finished layers.
+
+An in-flight sum does not wait for kernels, because its additions run in a separate thread.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.core.codec_kernels import UPLINK
+from psgdsim.core.node import Job, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.common.averaging import Reducer, Sum
+from psgdsim.strategies.common.gradients import Contribution
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.summable_payloads import Gathered, SummableCodec, tagged
+
+
+class Channel(Stateful):
+    """Averages a pytree over all workers in the background, one at a time.
+
+    An in-flight sum cannot be checkpointed. Its inputs are saved instead, and a resumed run restarts it.
+
+    Args:
+        node: this rank.
+        coder: encodes the updates and decodes the result.
+        total: the collective that sums vectors; `all_gather` for `Gathered` payloads.
+        name: the prefix of the message tags.
+    """
+
+    def __init__(self, node: Node, coder: SummableCodec | Gathered, total: Sum, name: str) -> None:
+        self._node, self._ride, self._total, self._name = node, coder, total, name
+        self.job: Job | None = None
+        self._begun: dict[str, Any] | None = None
+
+    @property
+    def is_in_flight(self) -> bool:
+        """Whether an average has begun and not ended, possibly before the run was resumed."""
+        return self._begun is not None
+
+    @property
+    def memory(self) -> Any:
+        """The codec state. While a sum is in flight, the state from before it began, plus its input."""
+        return self._begun or {"_ride": self._ride.memory}
+
+    @memory.setter
+    def memory(self, memory: Any) -> None:
+        self._ride.memory = memory["_ride"]
+        self._begun = memory if "own" in memory else None
+
+    async def start(self, like: PyTree) -> None:
+        """Initialize the codec state for pytrees shaped like `like`."""
+        self._structure: Any = jax.tree.structure(like)
+        await self._ride.start(like)
+
+    async def begin(self, own: PyTree, step: int, after: Job | None = None) -> None:
+        """Encode this rank's contribution and start the sum.
+
+        Args:
+            own: this rank's contribution.
+            step: the current step.
+            after: a job that must finish before anything is sent.
+        """
+        self._begun = {"_ride": self._ride.memory, "own": _leaves(own), "step": step}
+        vectors = await self._ride.encode(own, step)
+        self.job = self._node.spawn(self._add(vectors, f"{self._name} {step}", after))
+
+    async def _add(self, vectors: Sequence[Array], tag: str, after: Job | None) -> list[Any]:
+        if after is not None:
+            await after.wait()
+        return [await self._total(self._node, vector, tag=name) for vector, name in tagged(vectors, tag)]
+
+    async def end(self) -> Any:
+        """Wait for the in-flight average and return it, or return None if there is none."""
+        if self._begun is None:
+            return None
+        if self.job is None:
+            await self.begin(self._structure.unflatten(self._begun["own"]), self._begun["step"])
+        assert self.job is not None
+        job, self.job, self._begun = self.job, None, None
+        return await self._ride.decode(await job.wait())
+
+
+class DoubleBuffer(Stateful):
+    """Averages the previous step's gradient while this step's is computed.
+
+    Args:
+        node: this rank.
+        task: the training task.
+        reducer: the averaging settings; `broadcast` is not supported.
+        contribution: computes this rank's gradient.
+    """
+
+    kept = ("_channel",)
+
+    def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:
+        self._contribution = contribution
+        coder = SummableCodec(node, task, task.uplink, contribution.rows)
+        self._channel = Channel(node, coder, reducer.total, "gradient")
+
+    async def start(self, params: Params) -> None:
+        """Initialize the codec state."""
+        await self._channel.start(params)
+
+    async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
+        """Return this step's loss and the previous step's mean gradient, which is None in the first step."""
+        loss, own = await self._contribution(params, step)
+        mean = await self._channel.end()
+        await self._channel.begin(own, step)
+        return loss, mean
+
+    def staleness(self, step: int) -> int:
+        """Return the staleness, in updates, of the gradient that a step applies.
+
+        The first gradient is applied to the model at which it was computed.
+        """
+        return int(step > 2)
+
+    async def end(self) -> None:
+        """Wait for the last sum, which is never applied."""
+        await self._channel.end()
+
+
+class Buckets(Stateful):
+    """Averages the gradient in buckets of layers. Later layers are in flight while earlier ones are computed.
+
+    Buckets are added up one after the other, in the order in which backpropagation fills them.
+
+    Args:
+        node: this rank.
+        task: the training task.
+        reducer: the averaging settings; `broadcast` is not supported.
+        bucket_size: the minimum size of every bucket but the last [byte].
+    """
+
+    kept = ("_channels",)
+
+    def __init__(self, node: Node, task: Task, reducer: Reducer, bucket_size: float) -> None:
+        self._node, self._task = node, task
+        self._blocks = task.blocks(node.world_size)
+        backward = task.backward
+        order = [leaf for stage in reversed(backward.leaves) for leaf in stage]
+        self._buckets = fill(order, backward.leaf_nbytes, bucket_size)
+        rows = task.rows(node.world_size)
+        names = [f"bucket {i}" for i in range(len(self._buckets))]
+        coders = [SummableCodec(node, task, task.coding(task.codec, f"{UPLINK}, {name}"), rows) for name in names]
+        self._channels = [Channel(node, coder, reducer.total, name) for coder, name in zip(coders, names, strict=True)]
+
+    async def start(self, params: Params) -> None:
+        """Initialize a codec state for each bucket."""
+        leaves = dict(enumerate(_leaves(params)))
+        for channel, bucket in zip(self._channels, self._buckets, strict=True):
+            await channel.start(self._named(leaves, bucket))
+
+    async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
+        """Return this rank's loss and the mean gradient of all ranks."""
+        node, backward = self._node, self._task.backward
+        ids = self._blocks.ids(step, node.rank)
+        loss, inputs, slope = await node.compute(backward.forward, params, ids)
+        gradients: dict[int, Any] = {}
+        num_begun = 0
+        for place in reversed(range(len(backward.stages))):
+            own = backward.stages[place].own(params)
+            gradient, slope = await node.compute(backward.back[place], own, inputs.pop(), slope)
+            gradients.update(zip(backward.leaves[place], _leaves(gradient), strict=True))
+            num_begun += await self._begin_full(gradients, num_begun, step)
+        return loss, await self._end_all()
+
+    async def _begin_full(self, gradients: dict[int, Any], first: int, step: int) -> int:
+        """Start the sums of all buckets that are now full, and return their number."""
+        full = list(itertools.takewhile(lambda bucket: gradients.keys() >= set(bucket), self._buckets[first:]))
+        for i, bucket in enumerate(full, start=first):
+            await self._channels[i].begin(
+                self._named(gradients, bucket), step, self._channels[i - 1].job if i else None
+            )
+        return len(full)
+
+    def _named(self, leaves: Mapping[int, Any], bucket: Sequence[int]) -> dict[str, Any]:
+        """Return the leaves of a bucket by name."""
+        return {self._task.backward.leaf_names[i]: leaves[i] for i in bucket}
+
+    async def _end_all(self) -> Any:
+        leaves: dict[str, Any] = {}
+        for channel in self._channels:
+            leaves |= await channel.end()
+        return self._task.backward.whole([leaves[name] for name in self._task.backward.leaf_names])
+
+    def staleness(self, _step: int) -> int:
+        """Return 0: each step applies a gradient of the current model."""
+        return 0
+
+    async def end(self) -> None:
+        """Do nothing: no sum outlives its step."""
+
+
+def fill(leaves: Sequence[int], nbytes: Sequence[int], bucket_size: float) -> list[list[int]]:
+    """Assign leaves to buckets in the given order. A bucket is full once it holds `bucket_size` bytes.
+
+    Args:
+        leaves: the leaf indices.
+        nbytes: the size of each leaf, by index [byte].
+        bucket_size: the minimum size of every bucket but the last [byte].
+
+    Example:
+        >>> fill([2, 1, 0], [8, 4, 3], 6)
+        [[2, 1], [0]]
+    """
+    buckets: list[list[int]] = [[]]
+    for leaf in leaves:
+        if sum(nbytes[i] for i in buckets[-1]) >= bucket_size:
+            buckets.append([])
+        buckets[-1].append(leaf)
+    return buckets
+
+
+def _leaves(tree: PyTree) -> list[Any]:
+    return jax.tree.leaves(tree)

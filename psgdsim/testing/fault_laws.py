@@ -1,0 +1,134 @@
+"""The laws that a run must keep under faults, checked against the same run without them."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed, StrategyError
+from psgdsim.base.lazy import jax, np
+from psgdsim.core.node import Kernel
+from psgdsim.core.task import TrainState
+from psgdsim.core.trace import Outcome
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.values import Digests, numbers
+
+JUMP: Final = 0.5
+"""The share of its progress that the loss must give up at once to count as a jump."""
+
+NOISE: Final = 3.0
+"""A jump also exceeds the largest rise of the run without faults this many times."""
+
+ENDLESS: Final = 1000.0
+"""A run never ends if it takes this many times the time without faults, beyond `real.join_timeout`."""
+
+Place = tuple[int, int]
+"""A rank and a step."""
+
+
+@dataclass
+class Observed:
+    """A simulated run, and the facts that its ranks have passed to `checkpoint`.
+
+    Attributes:
+        outcome: its outcome.
+        ends: the steps that ranks have ended, in order.
+        models: a digest of the models of each.
+        updates: the number of updates that its optimizers have counted.
+        batches: the sample ids of its last gradient.
+    """
+
+    outcome: Outcome = field(init=False)
+    ends: list[Place] = field(default_factory=list)
+    models: dict[Place, str] = field(default_factory=dict)
+    updates: dict[Place, tuple[int, ...]] = field(default_factory=dict)
+    batches: dict[Place, list[list[int]]] = field(default_factory=dict)
+
+    @property
+    def losses(self) -> list[float]:
+        """The training loss of each evaluation."""
+        return [row["train_loss"] for row in self.outcome.evals if row["model"] == 0]
+
+
+class _ObservedNode(SimNode):
+    def __init__(self, simulation: Simulation, rank: int, observed: Observed) -> None:
+        super().__init__(simulation, rank)
+        self._observed, self._batch = observed, list[list[int]]()
+
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        if kernel.rows is not None:
+            leaves = jax.tree.leaves(arguments)
+            self._batch = [leaf.tolist() for leaf in leaves if type(leaf) is np.ndarray and leaf.dtype.kind == "i"]
+        return await super().compute(kernel, *arguments)
+
+    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
+        seen, place = self._observed, (self.rank, step)
+        parts = jax.tree.leaves(state, is_leaf=lambda part: isinstance(part, TrainState))
+        seen.ends.append(place)
+        seen.models[place], seen.batches[place] = Digests().of(models), self._batch
+        seen.updates[place] = tuple(int(numbers(part.step)) for part in parts if isinstance(part, TrainState))
+        return await super().checkpoint(step, models, state)
+
+
+def observe(experiment: Experiment, calm: Observed | None = None) -> Observed:
+    """Simulate an experiment; given the run without faults, end it with an error if it seems endless."""
+    observed, simulation = Observed(), Simulation(experiment, has_shortcuts=False)
+    simulation.nodes[:] = [_ObservedNode(simulation, rank, observed) for rank in range(experiment.num_ranks)]
+    simulation.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
+    if calm is not None:
+        limit = ENDLESS * calm.outcome.time + experiment.scenario.real.join_timeout
+        simulation.env.at(limit, simulation.look)  # finds a deadlock, which the next event would hide
+        simulation.env.at(2 * limit, lambda: simulation.fail(0, StrategyError("the run never ends")))
+    observed.outcome = simulation.run()
+    if isinstance(observed.outcome.error, Interrupted):
+        raise KeyboardInterrupt  # Hypothesis would shrink any other exception
+    return observed
+
+
+def flaws(experiment: Experiment, run: Observed, calm: Observed) -> Iterator[str]:
+    """Yield the laws that a run with faults has broken. It may fail, if a lost rank is given as the reason."""
+    error, strategy = run.outcome.error, experiment.strategy
+    if isinstance(error, Deadlock):
+        yield str(error)
+    elif error is not None and not isinstance(error, RankFailed | PeerLost):
+        yield f"an error: {error}"
+    if strategy.is_lock_step and not strategy.num_servers:
+        yield from _repeats(run, calm)
+        yield from _differences("have counted different numbers of updates for their learning rates", run.updates)
+        yield from _differences("have unequal replicas", run.models if strategy.is_replicated else {})
+    yield from _jumps(run, calm)
+
+
+def _repeats(run: Observed, calm: Observed) -> Iterator[str]:
+    last: dict[int, int] = {}
+    for rank, step in run.ends:
+        if step <= last.get(rank, 0):
+            yield f"a step is applied twice: rank {rank} ends step {step} after step {last[rank]}"
+        elif run.batches[rank, step] != calm.batches.get((rank, step), run.batches[rank, step]):
+            yield f"rank {rank} uses other samples in step {step} than it does without faults"
+        last[rank] = step
+
+
+def _differences(what: str, found: dict[Place, Any]) -> Iterator[str]:
+    firsts: dict[int, dict[Any, int]] = defaultdict(dict)
+    for (rank, step), value in found.items():
+        firsts[step].setdefault(value, rank)
+    for step, ranks in sorted(firsts.items()):
+        if len(ranks) > 1:
+            yield f"ranks {' and '.join(map(str, sorted(ranks.values())[:2]))} {what} after step {step}"
+
+
+def _jumps(run: Observed, calm: Observed) -> Iterator[str]:
+    noise = max([0.0, *(after - before for before, after in itertools.pairwise(calm.losses))])
+    rows = [row for row in run.outcome.evals if row["model"] == 0]
+    for (before, after), row in zip(itertools.pairwise(run.losses), rows[1:], strict=True):
+        progress = calm.losses[0] - before
+        is_visible = progress > JUMP * (calm.losses[0] - min(calm.losses))
+        if not math.isfinite(after) or (is_visible and after - before > max(JUMP * progress, NOISE * noise)):
+            yield f"the loss jumps from {before:.4g} to {after:.4g} in step {row['step']}"

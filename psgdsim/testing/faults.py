@@ -1,0 +1,186 @@
+"""Search for the faults that break a strategy: Hypothesis draws fault scripts, and shrinks the first find."""
+
+from __future__ import annotations
+
+import os
+import random
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.user_cache import user_cache_folder
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
+from psgdsim.scenario.yaml.writer import write
+from psgdsim.testing.fault_laws import Observed, flaws, observe
+from psgdsim.testing.schedules import Spec, tiny_scenario
+
+MAX_EVENTS: Final = 5
+TICKS: Final = 64
+"""Times are multiples of the run's duration without faults, divided by this."""
+
+MAX_EVALUATIONS: Final = 32
+
+Data = Mapping[str, Any]
+
+
+class Event(NamedTuple):
+    """One fault of a script.
+
+    Attributes:
+        kind: as in a scenario.
+        rank: the worker, modulo their number.
+        gap: the ticks since the previous event; None for the last moment of the recovery from that event, which random
+            times would rarely hit.
+        length: its ticks; None for the rest of the run.
+        is_pair: whether a cut separates two workers from the rest, instead of one.
+    """
+
+    kind: str
+    rank: int
+    gap: int | None
+    length: int | None
+    is_pair: bool
+
+
+class Find(NamedTuple):
+    """A scenario with the smallest fault script that was found, and the law that its run breaks."""
+
+    scenario: Data
+    flaw: str
+
+    def __str__(self) -> str:
+        return f"{self.flaw}\nThis scenario shows it:\n\n{write(self.scenario)}"
+
+
+class _Subject:
+    """A scenario, prepared for many runs."""
+
+    def __init__(self, data: Data, on_end: Callable[[Exception | None], None] = lambda _error: None) -> None:
+        self._on_end = on_end
+        self._data = {key: value for key, value in data.items() if key not in ("faults", "sweep", "checkpoint")}
+        self._data["execution"] = "exact"
+        experiment = build(from_dict(self._data))
+        schedule = experiment.task.schedule
+        if schedule.last_step == 0 or not experiment.task.model.has_values:
+            raise ScenarioError("--faults: expected a scenario that trains a model for at least one step")
+        every = 1 + min(schedule.last_step, 10_000) // (MAX_EVALUATIONS + 1)
+        task = replace(experiment.task, schedule=replace(schedule, evaluate_every=int(every), evaluates_start=True))
+        scenario = experiment.scenario.model_copy(update={"trace": "off"})
+        self._experiment = replace(experiment, scenario=scenario, task=task)
+        self._calm = observe(self._experiment)
+        if self._calm.outcome.error is not None:
+            raise self._calm.outcome.error
+        self._tick = self._calm.outcome.time / TICKS
+
+    def try_script(self, script: Sequence[Event]) -> Find | None:
+        """Return the flaw that a script brings out, if any."""
+        faults: list[Data] = []
+        now = 0.0
+        try:
+            for event in script:
+                now = self._end_of_recovery(faults, now) if event.gap is None else now + event.gap * self._tick
+                if event.kind != "join" or self._experiment.strategy.elasticity is not None:
+                    faults.append(self._fault(event, now))
+            run = self._run(faults)
+        except ScenarioError:  # such as a cut through the middle of a host
+            return None
+        self._on_end(run.outcome.error)
+        flaw = next(flaws(self._experiment, run, self._calm), None)
+        return None if flaw is None else Find({**self._data, "faults": faults}, flaw)
+
+    def _run(self, faults: Sequence[Data]) -> Observed:
+        specs = from_dict({**self._data, "faults": faults}).faults
+        return observe(replace(self._experiment, faults=tuple(spec.build() for spec in specs)), self._calm)
+
+    def _end_of_recovery(self, faults: Sequence[Data], now: float) -> float:
+        """Return a time just before the next new member has its state [s]; `now` if there is none."""
+        history = self._run(faults).outcome.membership if faults else None
+        for change in () if history is None else history.changes:
+            if change.time > now and change.recover_s > 0:
+                return change.time - min(change.recover_s, self._tick) / 4
+        return now
+
+    def _fault(self, event: Event, now: float) -> Data:
+        kind, size = event.kind, self._experiment.world_size
+        ranks = [event.rank % size, *[(event.rank + 1) % size] * (event.is_pair and size > 2)]
+        who = {"ranks": ranks} if kind == "cut" else {"rank": ranks[0]}
+        fault = {"kind": kind, **who, "at": f"{now:.6g} s", **({"factor": 8} if kind == "slow" else {})}
+        length = event.length or (TICKS if kind == "slow" else None)  # lasting slowdowns would multiply without bound
+        if length is None or kind == "join":
+            return fault
+        # Half of the freezes and cuts outlast the timeout, however short the run is.
+        is_long = kind in ("freeze", "cut") and length % 2 == 0
+        seconds = length * self._tick + is_long * self._experiment.scenario.real.heartbeat_timeout
+        return {**fault, "restart_after" if kind == "crash" else "for": f"{seconds:.4g} s"}
+
+
+def search_faults(
+    scenarios: Sequence[Data],
+    num_scripts: int = 100,
+    seed: int = 0,
+    on_end: Callable[[Exception | None], None] = lambda _error: None,
+) -> Find | None:
+    """Run scenarios under random crashes, returns, freezes, cuts, delays and late joins, in place of their own faults.
+
+    A run may end with an error that names a lost rank. It must not deadlock, fail otherwise, or lose half its progress
+    in the training loss at once. Without servers and in lock step, no rank may apply a step twice or use other samples
+    than without faults, and after every step all ranks must have the same count of updates and equal replicas.
+
+    Args:
+        scenarios: as plain data; a find is shrunk towards the first one.
+        num_scripts: the number of scripts to try in all.
+        seed: determines the scripts.
+        on_end: called with the error of each run, or None if it completed.
+
+    Returns:
+        The find with the smallest script, or None.
+
+    Raises:
+        PsgdsimError: Hypothesis is not installed, or a scenario fails without faults.
+    """
+    cache = user_cache_folder() or Path(tempfile.gettempdir())
+    os.environ.setdefault("HYPOTHESIS_STORAGE_DIRECTORY", str(cache / "psgdsim" / "hypothesis"))
+    try:
+        import hypothesis
+        from hypothesis import strategies as st
+    except ModuleNotFoundError:
+        raise PsgdsimError('a search for faults needs Hypothesis: pip install -e ".[faults]"') from None
+    subjects = [_Subject(each, on_end) for each in scenarios]
+    events = st.builds(
+        Event,
+        kind=st.sampled_from(["crash", "crash", "crash", "freeze", "cut", "slow", "join"]),
+        rank=st.integers(0, max(each["world_size"] for each in scenarios) - 1),
+        gap=st.integers(0, TICKS * 3 // 4) | st.integers(0, 4) | st.none(),
+        length=st.integers(1, 4) | st.integers(1, TICKS // 2) | st.none(),
+        is_pair=st.booleans(),
+    )
+    cases = st.tuples(st.sampled_from(subjects), st.lists(events, min_size=1, max_size=MAX_EVENTS))
+    phases = hypothesis.Phase.generate, hypothesis.Phase.shrink
+    settings = hypothesis.settings(max_examples=num_scripts, database=None, deadline=None, phases=phases)
+    try:
+        subject, script = hypothesis.find(
+            cases,
+            lambda case: case[0].try_script(case[1]) is not None,
+            settings=settings,
+            random=random.Random(seed),  # noqa: S311 - no secret
+        )
+    except hypothesis.errors.NoSuchExample:
+        return None
+    return subject.try_script(script)
+
+
+def churn_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:
+    """Return a tiny scenario in which faults matter: messages take a third of the time, and the rate decays."""
+    schedule = {"kind": "step_decay", "every_steps": 3, "factor": 0.8}
+    return {
+        **tiny_scenario(strategy, world_size),
+        "model": {"kind": "quadratic", "dim": 2, "noise": 0.05},
+        "optimizer": {"kind": "sgd", "learning_rate": 0.1, "schedule": schedule},
+        "topology": {"kind": "star", "bandwidth": "8 kbit/s", "latency": "10 ms"},
+        "real": {"heartbeat_timeout": "2 s"},
+        "max_steps": 12,
+    }

@@ -1,0 +1,129 @@
+"""What bounds runs: paths by hand, shares by closed forms, and settings that might have been different."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+import psgdsim
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.cli.app import main
+from psgdsim.core.trace import Event
+from psgdsim.report.explain import explain, explain_record, what_if
+from psgdsim.report.explain.critical_path import CriticalPath
+from psgdsim.report.explain.explanation import Record, Step
+
+MS = 10**6
+
+SIZED: dict[str, Any] = {
+    "name": "sized",
+    "world_size": 4,
+    "model": {"kind": "sized", "parameters": 40_000},
+    "data": {"kind": "none"},
+    "batch_size": 1,
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce"},
+    "topology": {"kind": "star", "bandwidth": "80 Mbit/s", "latency": "1 ms"},
+    "compute": {"kind": "constant", "time": "14 ms"},
+    "max_steps": 5,
+}
+
+
+def _path(events: dict[int, list[Event]], rank: int, time: float) -> list[tuple[int, int, int, str]]:
+    pieces = CriticalPath(events).until(rank, time)
+    return [
+        (piece.start // MS, piece.end // MS, piece.rank, piece.event.name if piece.event else "") for piece in pieces
+    ]
+
+
+def test_a_path_goes_back_through_messages_and_the_processors_queue():
+    slow = [
+        Event("compute", "gradients", 0.0, 0.010, 1),
+        Event("encode", "encode", 0.004, 0.012, 1),  # asked for at 4 ms, while the processor was busy
+        Event("send", "update", 0.012, 0.015, 1, 0, 100),
+    ]
+    fast = [
+        Event("compute", "gradients", 0.0, 0.003, 1),
+        Event("receive", "update", 0.012, 0.015, 1, 1, 100),
+        Event("compute", "apply", 0.015, 0.015, 1),
+        Event("compute", "gradients", 0.016, 0.020, 2),
+    ]
+    assert _path({0: fast, 1: slow}, 0, 0.020) == [
+        (0, 10, 1, "gradients"),
+        (10, 12, 1, "encode"),
+        (12, 15, 1, "update"),
+        (15, 16, 0, ""),
+        (16, 20, 0, "gradients"),
+    ]
+
+
+def test_ranks_that_meet_without_a_message_wait_for_the_last():
+    events = {0: [Event("compute", "a", 0.0, 0.001, 1), Event("compute", "b", 0.005, 0.007, 2)]}
+    events[1] = [Event("compute", "c", 0.0, 0.005, 1)]
+    assert _path(events, 0, 0.007) == [(0, 5, 1, "c"), (5, 7, 0, "b")]
+
+
+def test_shares_of_a_ring_follow_its_closed_form(tmp_path):
+    """6 messages of 10,000 parameters each step: 6 ms of latency, 40 kB and headers at 80 Mbit/s."""
+    run = psgdsim.run(SIZED, out=tmp_path / "run")
+    found, step = explain(tmp_path / "run"), run.summary["time_s"] / 5
+    parts = {bound.what: (bound.part, bound.rounds) for bound in found.bounds}
+    assert parts["gradients"] == (pytest.approx(0.014 / step), 0)
+    assert parts["latency of messages"] == (pytest.approx(0.006 / step), 0)
+    links = next(what for what in parts if what.startswith("links host"))
+    assert parts[links] == (pytest.approx(1 - 0.020 / step), 5)
+    assert found.rounds == 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "strategy",
+    [
+        {"kind": "fedavg", "client_fraction": 0.25, "local_steps": 1},
+        {"kind": "fedbuff", "client_fraction": 0.5, "buffer_size": 8, "local_epochs": 1},
+        {"kind": "parameter_server", "sync": "async"},
+        {"kind": "parameter_server"},
+        {"kind": "ad_psgd"},
+    ],
+)
+def test_the_steps_are_those_of_the_run_if_workers_make_more_or_fewer(strategy, tiny, tmp_path):
+    run = psgdsim.run(tiny | {"world_size": 4, "strategy": strategy, "batch_size": 128}, out=tmp_path / "run")
+    found = explain(run.folder)
+    assert found.rounds == sum(bound.rounds for bound in found.bounds) == run.summary["steps"]
+    assert what_if(run.folder, "seed=1").explanation == found
+
+
+def test_a_command_names_the_slow_rank_and_marks_it_once(tmp_path, capsys):
+    slow = {"kind": "fixed_slow_set", "time": "10 ms", "delay": "20 ms", "ranks": [2]}
+    psgdsim.run({**SIZED, "compute": slow}, out=tmp_path / "run")
+    for _ in range(2):
+        with pytest.raises(SystemExit, match="0"):
+            main(["explain", str(tmp_path / "run")])
+    assert "gradients of rank 2, 2.0 times the mean" in capsys.readouterr().out
+    rows = json.loads((tmp_path / "run" / "trace.json").read_text())["traceEvents"]
+    marks = [row for row in rows if row["pid"] == 1_000_000 and row["ph"] == "X"]
+    assert sum(row["name"].startswith("gradients") for row in marks) == 5
+    assert sum(row["dur"] for row in marks) / 1e6 == pytest.approx(psgdsim.load_run(tmp_path / "run").summary["time_s"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", ["topology.bandwidth=8 Mbit/s", "target_accuracy=0.99"])
+def test_what_if_says_what_a_run_would(tiny, tmp_path, change):
+    psgdsim.run(tiny, out=tmp_path / "run")
+    then = psgdsim.run(tiny, out=tmp_path / "then", overrides=[change]).summary
+    found = what_if(tmp_path / "run", change)
+    assert (found.seconds, found.steps) == (then["time_s"], then["steps"])
+    assert found.explanation == explain(tmp_path / "then")
+
+
+def test_a_run_without_a_timeline_says_what_to_do(tmp_path):
+    psgdsim.run({**SIZED, "trace": "steps"}, out=tmp_path / "run")
+    with pytest.raises(PsgdsimError, match="trace=full"):
+        explain(tmp_path / "run")
+
+
+def test_the_time_before_a_run_was_resumed_is_no_pause():
+    found = explain_record(Record({0: [Event("compute", "gradients", 5.0, 6.0, 6)]}, [Step(0, 6.0)], None, begin=5.0))
+    assert (found.seconds, [bound[:3] for bound in found.bounds]) == (1, [("gradients", 1, 1)])

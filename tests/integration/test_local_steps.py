@@ -1,0 +1,183 @@
+"""A compiled loop of local steps has the times and values of single steps, and older runs continue without it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+import pytest
+
+import psgdsim
+from psgdsim.core import run_checkpoints
+from psgdsim.core.node import Kernel, Node
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
+from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.ranks.resuming import Resuming
+from psgdsim.sim.run import run_sim
+from psgdsim.sim.values import chains
+from psgdsim.sim.values.one_by_one import OneByOne
+
+pytestmark = pytest.mark.slow
+
+FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 2}
+SCENARIO = {
+    "name": "local",
+    "world_size": 2,
+    "model": {"kind": "mlp", "hidden": [4], "activation": "tanh"},
+    "data": {"kind": "synthetic_classification", "num_samples": 16, "num_features": 3, "num_classes": 2},
+    "batch_size": 2,
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": FEDAVG,
+    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
+    "compute": {"kind": "shifted_exponential", "shift": "1 ms", "mean": "5 ms"},
+    "max_steps": 3,
+}
+CASES = {
+    "every correction, dropout and a short last batch": {
+        "model": {**SCENARIO["model"], "dropout": 0.3},
+        "batch_size": 3,
+        "optimizer": {
+            "kind": "momentum",
+            "learning_rate": 0.1,
+            "schedule": {"kind": "cosine", "total_steps": 4},
+        },
+        "strategy": {**FEDAVG, "proximal": 0.5, "control_variates": True},
+    },
+    "more steps than one call has": {"strategy": {**FEDAVG, "local_epochs": 17}, "max_steps": 1},
+    "work that is cancelled": {
+        "strategy": {**FEDAVG, "timeout": "20 ms", "quorum": 0.5},
+        "faults": [{"kind": "slow", "rank": 1, "factor": 5, "at": "10 ms"}],
+    },
+}
+DROPOUT = {"model": {**SCENARIO["model"], "dropout": 0.3}}
+SCHEDULED = {"optimizer": {"kind": "adam", "learning_rate": 0.01, "schedule": {"kind": "cosine", "total_steps": 20}}}
+CHAINED = {
+    "local_sgd": {"strategy": {"kind": "local_sgd", "period": 70}, "max_steps": 73, **DROPOUT},
+    "des_loc": {"strategy": {"kind": "des_loc", "period": 4, "first_moment_period": 3}, **SCHEDULED},
+    "no_loco": {"strategy": {"kind": "no_loco", "period": 4}},
+    "streaming_diloco": {
+        "strategy": {"kind": "streaming_diloco", "period": 6, "fragments": 2, "delay": 1},
+        "codec": {"kind": "cast", "dtype": "bfloat16"},
+        "codec_rate": "10 kB/s",
+    },
+    "async_diloco": {"strategy": {"kind": "async_diloco", "period": 4}, **SCHEDULED},
+    "easgd": {"strategy": {"kind": "easgd", "period": 4}, "max_steps": 3},
+}
+"""Strategies that end a step of the run after each local step."""
+
+
+@pytest.fixture
+def unfused(monkeypatch):
+    """Return a function after which simulations make the calls of older versions."""
+    start = Resuming.__init__
+
+    def start_unfused(self, *arguments):
+        start(self, *arguments)
+        self.fuses_steps = False
+
+    return lambda: monkeypatch.setattr(Resuming, "__init__", start_unfused)
+
+
+def simulate(experiment):
+    outcome = run_sim(experiment)
+    assert outcome.error is None
+    return outcome
+
+
+def clock_of(outcome):
+    """Return everything that does not depend on values."""
+    rows = [{**row, "loss": None} for report in outcome.reports for row in report.rows]
+    names = ("gradients", "model", "push")
+    return outcome.time, rows, [[each for each in report.events if each.name in names] for report in outcome.reports]
+
+
+def values_of(outcome):
+    losses = [row["loss"] for report in outcome.reports[:2] for row in report.rows]
+    return np.concatenate([losses, *map(np.ravel, jax.tree.leaves(outcome.models))])
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_loop_has_the_times_and_values_of_single_steps(case, monkeypatch, unfused):
+    experiment = build(from_dict(SCENARIO | CASES[case]))
+    at_once = simulate(experiment)
+    monkeypatch.setattr(SimNode, "iterate", Node.iterate)  # as in real mode
+    in_turn = simulate(experiment)
+    unfused()
+    in_parts = simulate(experiment)
+    assert clock_of(at_once) == clock_of(in_turn) == clock_of(in_parts)
+    assert values_of(at_once).tobytes() == values_of(in_turn).tobytes()
+    np.testing.assert_allclose(values_of(at_once), values_of(in_parts), rtol=1e-4, atol=1e-6)
+
+
+@pytest.mark.parametrize("case", CHAINED)
+def test_chained_steps_have_the_times_and_values_of_single_steps(case, monkeypatch, unfused):
+    experiment, lengths, run = build(from_dict(SCENARIO | {"max_steps": 9} | CHAINED[case])), [], chains.Chain.run
+    monkeypatch.setattr(chains.Chain, "run", lambda self: lengths.append(len(self.calls)) or run(self))
+    at_once = simulate(experiment)
+    assert max(lengths) >= min(3, experiment.task.schedule.last_step)
+    monkeypatch.setattr(chains, "MAX_CHAINED", 1)  # as in real mode
+    in_turn = simulate(experiment)
+    unfused()
+    in_parts = simulate(experiment)
+    assert clock_of(at_once) == clock_of(in_turn) == clock_of(in_parts)
+    assert values_of(at_once).tobytes() == values_of(in_turn).tobytes()
+    np.testing.assert_allclose(values_of(at_once), values_of(in_parts), rtol=1e-3, atol=1e-4)
+
+
+def test_a_chain_is_cut_where_a_state_is_still_used():
+    def chained(state, calls):
+        lengths.append(len(calls))
+        return state + np.cumsum([0, *(each for [each] in calls[:-1])]), state + np.sum(calls)
+
+    kernel, lengths = Kernel("add", lambda state, more: (state, state + more), "gradient", chained=chained), []
+    deferred, state, numbers = chains.Chains(kernel, 1), np.int64(0), []
+    for more in range(1, 7):
+        number, state = deferred.call(state, more)
+        numbers.append(number)
+        if more == 3:
+            kept = state
+    assert not lengths
+    assert [each.numbers for each in (state, kept, *numbers)] == [21, 6, 0, 1, 3, 6, 10, 15]
+    assert lengths == [2, 3]
+
+
+def test_a_client_makes_one_call_per_round(monkeypatch):
+    names, call = [], OneByOne.call
+    monkeypatch.setattr(OneByOne, "call", lambda self, kernel, *a: names.append(kernel.name) or call(self, kernel, *a))
+    simulate(build(from_dict(SCENARIO)))
+    assert (names.count("gradients"), names.count("apply")) == (2 * 3, 0)
+
+
+@pytest.mark.parametrize("strategy", [FEDAVG, {"kind": "local_sgd"}], ids=lambda each: each["kind"])
+def test_an_optimizer_may_change_the_type_of_its_state(strategy, unfused):
+    def update(gradient, state, _params):
+        return jax.tree.map(lambda leaf: -leaf * (1 + state), gradient), state + jnp.float32(0.25)
+
+    experiment = build(from_dict(SCENARIO | {"strategy": strategy}))
+    transform = optax.GradientTransformation(lambda _: jnp.int32(0), update)
+    optimizer = replace(experiment.task.optimizer, transform=lambda: transform)
+    experiment = replace(experiment, task=replace(experiment.task, optimizer=optimizer))
+    at_once = simulate(experiment)
+    unfused()
+    np.testing.assert_allclose(values_of(at_once), values_of(simulate(experiment)), rtol=1e-4, atol=1e-6)
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("strategy", [FEDAVG, {"kind": "easgd", "period": 3}], ids=lambda each: each["kind"])
+def test_a_run_resumes_with_the_calls_that_it_began_with(strategy, is_old, tmp_path, monkeypatch, unfused):
+    scenario, folder = SCENARIO | {"strategy": strategy, "checkpoint": {"every": "1 steps"}}, tmp_path / "cut"
+    if is_old:
+        unfused()
+    whole = psgdsim.run(scenario, out=tmp_path / "whole")
+    psgdsim.run(scenario | {"max_steps": 1}, out=folder)
+    monkeypatch.undo()
+    if is_old:
+        state = run_checkpoints.load(folder, 1)
+        del state.ranks[0]["fuses_steps"]
+        run_checkpoints.save(folder, state, 1)
+    psgdsim.resume(folder, overrides="max_steps=2")
+    assert psgdsim.resume(folder, overrides="max_steps=3").summary["params_sha256"] == whole.summary["params_sha256"]

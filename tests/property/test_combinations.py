@@ -1,0 +1,157 @@
+"""No mode, shortcut or combination changes the answer: laws over scenarios drawn from the registries.
+
+`pytest tests/property/test_combinations.py --combinations 200` draws more; `--combinations 200..400` continues.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import signal
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from combinations import draw
+from run_folders import assert_same_results, retimed
+
+import psgdsim
+from psgdsim.cli import main
+from psgdsim.report.explain import what_if
+from psgdsim.runs.retiming import is_time_free
+from psgdsim.scenario import from_dict
+from psgdsim.sim import run as engines
+
+SCRIPTED = {"PeerLost", "RankFailed"}
+"""The errors with which a crash or a cut may end a run."""
+
+
+class Case:
+    """A drawn scenario and its plain run."""
+
+    def __init__(self, seed: int, folder: Path) -> None:
+        self.seed, self.folder, self.scenario = seed, folder, draw(seed)
+        print(json.dumps(self.scenario))  # shown if a law fails
+        self.plain = self.run("plain")
+
+    def run(self, name: str, progress: Any = None, **changes: Any) -> psgdsim.RunResult:
+        scenario = self.scenario | {"execution": "exact"} | changes
+        return psgdsim.run(scenario, out=self.folder / name, progress=progress, check=False)
+
+    @property
+    def is_excused(self) -> bool:
+        """Whether the run failed because of its faults, or because it diverged."""
+        error = self.plain.summary["error"]
+        is_disturbed = "faults" in self.scenario or "changes" in self.scenario
+        return (is_disturbed and error["type"] in SCRIPTED) or "NaN or infinity" in error["message"]
+
+
+def _assert_same_course(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
+    assert got.summary["status"] == "completed", got.summary["error"]
+    assert got.summary["steps"] == expected.summary["steps"]
+    assert got.summary["bytes"]["sent"] == expected.summary["bytes"]["sent"]
+    assert got.summary["time_s"] == pytest.approx(expected.summary["time_s"], rel=1e-6)
+
+
+def _assert_same(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
+    _assert_same_course(got, expected)
+    assert got.summary["params_sha256"] == expected.summary["params_sha256"]
+    assert got.summary["final"] == expected.summary["final"]
+
+
+def _check_recording(case: Case) -> None:
+    """Trace levels, evaluations and checkpoints change nothing."""
+    changes: dict[str, Any] = {"trace": "off" if case.scenario["trace"] in (None, "full") else "full"}
+    if not {"target", "target_accuracy"} & case.scenario.keys():
+        changes["evaluate"] = case.scenario.get("evaluate", {}) | {"every": "1 step"}
+    _assert_same(case.run("recorded", checkpoint={"every": "2 steps"}, **changes), case.plain)
+
+
+def _check_engines(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The engine that a large run would get has the same times and bytes, and the same values but for rounding."""
+    with monkeypatch.context() as patch:
+        patch.setattr(engines, "pays_off", lambda *_: True)
+        quick = case.run("quick", execution="batched")
+    _assert_same_course(quick, case.plain)
+    is_smooth = "codec" not in case.scenario and case.scenario["optimizer"]["kind"] in ("sgd", "momentum")
+    if is_smooth and case.plain.summary["params_sha256"] is not None:
+        for name, array in case.plain.params.items():
+            tolerance = 1e-4 if array.dtype == np.float32 and "dtype" not in case.scenario["model"] else 2e-2
+            np.testing.assert_allclose(np.float32(quick.params[name]), np.float32(array), tolerance, tolerance)
+
+
+def _check_resume(case: Case) -> None:
+    """A run that is interrupted and resumed equals an unbroken one."""
+
+    def interrupt(_time: float, step: int, *_: Any) -> None:
+        if step == 3:
+            signal.raise_signal(signal.SIGTERM)
+
+    if case.plain.summary["steps"] > 3:
+        stopped = case.run("resumed", interrupt, checkpoint={"every": "2 steps"})
+        _assert_same(stopped if stopped.error is None else psgdsim.resume(stopped.folder), case.plain)
+
+
+def _check_what_if(case: Case) -> None:
+    other = case.run("other", codec_rate="10 MB/s")
+    if other.error is None:
+        found = what_if(case.plain.folder, "codec_rate=10 MB/s")
+        assert (found.steps, found.seconds) == (other.summary["steps"], pytest.approx(other.summary["time_s"]))
+
+
+def _check_retiming(case: Case) -> None:
+    """If the strategy declares that time does not matter, another clock gives the same values, with or without them."""
+    if is_time_free(from_dict(case.scenario)) and case.plain.summary["params_sha256"] is not None:
+        changes = {"compute": {"kind": "shifted_exponential", "shift": "1 us", "mean": "40 ms"}, "execution": "exact"}
+        full = case.run("slower", **changes)
+        if full.error is None:
+            assert full.summary["params_sha256"] == case.plain.summary["params_sha256"]
+            assert_same_results(retimed(case.scenario | changes, case.plain.folder, case.folder / "retimed"), full)
+
+
+def _call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, str]:
+    handler = signal.getsignal(signal.SIGINT)
+    with pytest.raises(SystemExit) as ended:
+        main([str(argument) for argument in arguments])
+    signal.signal(signal.SIGINT, handler)
+    out, err = capsys.readouterr()
+    return int(ended.value.code or 0), out if not ended.value.code else err
+
+
+def _check_tools(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
+    """The tools work in any order, agree with the folder, and leave its results as they were."""
+    run, folder = case.plain, case.folder
+    has_events = case.scenario["trace"] == "full" or (case.scenario["trace"] is None and run.summary["world_size"] < 64)
+    commands = [
+        ["compare", run.folder, "--json"],
+        ["report", run.folder, "-o", folder / "report.html"],
+        ["export", run.folder, "--to", "tensorboard"],
+        *[["plot", run.folder, "--kind", "loss", "-o", folder / "loss.svg"]]
+        * (run.summary["params_sha256"] is not None),
+        *[["explain", run.folder, "--json"]] * has_events,
+        *[["plot", run.folder, "--kind", "timeline", "-o", folder / "timeline.svg"]] * has_events,
+    ]
+    random.Random(case.seed).shuffle(commands)
+    shown = capsys.readouterr().out
+    answers = [(command[0], *_call(capsys, *command)) for command in commands]
+    print(shown)
+    assert [answer for answer in answers if answer[1]] == []
+    [[row]] = [json.loads(out) for name, _, out in answers if name == "compare"]
+    assert row["measures"]["time [s]"]["mean"] == pytest.approx(run.summary["time_s"])
+    assert psgdsim.load_run(run.folder).summary == run.summary
+
+
+@pytest.mark.slow
+def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    case = Case(combination, tmp_path)
+    if case.plain.error is not None:
+        assert case.is_excused, case.plain.error
+        return
+    _check_recording(case)
+    _check_engines(case, monkeypatch)
+    _check_resume(case)
+    _check_what_if(case)
+    _check_retiming(case)
+    _check_tools(case, capsys)

@@ -1,0 +1,58 @@
+"""Real workers that leave and join without a server."""
+
+from __future__ import annotations
+
+import pytest
+from churn import scenario, spec, views
+
+import psgdsim
+from psgdsim.real.launchers import namespaces
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(300)]
+
+EMULATED = {"emulate": "user", "heartbeat_timeout": "60 s"}
+FEEDBACK = {"kind": "error_feedback", "codec": {"kind": "top_k", "k": 2}}
+
+
+@pytest.mark.parametrize("kind", ["all_reduce", "streaming_diloco", "sgp"])
+def test_both_modes_and_a_replay_end_with_the_same_bits(kind, tmp_path):
+    evaluate = {"every": "4 steps", "metrics": ["replica_distance"]}
+    given = scenario(spec(kind), real={**EMULATED, "record": "order"}, evaluate=evaluate)
+    sim, real = (psgdsim.run(given, mode=mode, out=tmp_path / mode) for mode in ("sim", "real"))
+    assert real.summary["params_sha256"] == sim.summary["params_sha256"] == psgdsim.replay(real.folder).params_sha256
+    assert views(real.summary["membership"]) == views(sim.summary["membership"])
+    assert real.evals["replica_distance"] == pytest.approx(sim.evals["replica_distance"], abs=1e-6)
+
+
+def test_a_run_resumes_across_changes_of_membership(tmp_path):
+    given = scenario(spec("diloco"), codec=FEEDBACK, real=EMULATED, checkpoint={"every": "4 steps"})
+    whole = psgdsim.run(given, out=tmp_path / "sim")
+    part = psgdsim.run({**given, "max_steps": 8}, mode="real", out=tmp_path / "real")
+    resumed = psgdsim.resume(part.folder, overrides="max_steps=16")
+    assert resumed.summary["params_sha256"] == whole.summary["params_sha256"]
+    assert resumed.summary["resumed"][0]["lost_ranks"] == [0]
+
+
+@pytest.mark.parametrize(
+    ("fault", "emulate"),
+    [({"kind": "freeze", "rank": 0}, "kernel"), ({"kind": "cut", "ranks": [0]}, "user")],
+    ids=["freeze", "cut"],
+)
+def test_a_silent_worker_is_replaced_and_a_slow_copy_starves_no_heartbeat(fault, emulate, tmp_path):
+    """The copy takes 6 s, longer than the timeout; on the kernel's links, heartbeats queue behind it."""
+    if emulate == "kernel" and (missing := namespaces.missing()):
+        pytest.skip(f"needs {missing}")
+    given = scenario(
+        spec("local_sgd", on_peer_loss="wait", period=2),
+        world_size=3,
+        model={"kind": "quadratic", "dim": 100_000},
+        data={"kind": "none"},
+        codec={"kind": "top_k", "k": 2},
+        topology={"kind": "star", "bandwidth": "1 Mbit/s", "latency": "1 ms"},
+        faults=[{**fault, "at_step": 3, "for": "6 s"}],
+        real={"emulate": emulate, "heartbeat_timeout": "4 s"},
+        max_steps=4,
+    )
+    sim, real = (psgdsim.run(given, mode=mode, out=tmp_path / mode).summary for mode in ("sim", "real"))
+    assert views(real["membership"]) == views(sim["membership"]) == [(0, [0, 1, 2]), (3, [0, 1, 2])]
+    assert real["params_sha256"] == sim["params_sha256"]

@@ -1,0 +1,64 @@
+"""Federated, robust and few-bit methods end with the same bits and bytes in both modes, also after `resume`."""
+
+from __future__ import annotations
+
+import pytest
+from by_hand import SCENARIO, TOP_K
+from patience import PATIENT
+
+import psgdsim
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+YOGI = {"server_optimizer": {"kind": "fed_yogi", "learning_rate": 0.1}}
+RINGMASTER = {"kind": "parameter_server", "sync": "ringmaster", "delay_threshold": 1, "interrupt": True}
+PERSONAL = {
+    "kind": "fedavg",
+    "local_steps": 3,
+    "stragglers": 0.5,
+    "local_parameters": ["bias"],
+    "selection": {"kind": "power_of_choice", "pool": 2},
+}
+TWINS = {
+    "fedavg": ({"client_fraction": 1.0, "local_epochs": 1, "proximal": 0.1, "control_variates": True, **YOGI}, {}),
+    "personal fedavg": (PERSONAL, {"faults": [{"kind": "byzantine", "ranks": [1], "attack": {"kind": "label_flip"}}]}),
+    "parameter_server": (
+        {"aggregation": {"kind": "bucketing", "then": {"kind": "centered_clipping", "radius": 0.3}}},
+        {"world_size": 3, "faults": [{"kind": "byzantine", "ranks": [1], "attack": {"kind": "alie", "z": 1}}]},
+    ),
+    "fedbuff": ({"buffer_size": 2}, {}),  # one client at a time, so that no order depends on time
+    "fedasync": ({"proximal": 0.1}, {"faults": [{"kind": "byzantine", "ranks": [0, 1]}]}),  # and no codec
+    "ringmaster": (RINGMASTER, {"world_size": 1}),  # with more, time decides what is dropped
+    "choco_sgd": ({"graph": "complete"}, {"codec": TOP_K}),
+    "marina": ({}, {"codec": TOP_K}),
+    "one_bit_adam": ({"warmup_steps": 1}, {}),
+    "bidirectional": (
+        {"aggregation": {"kind": "median"}, "downlink": {"kind": "ef21", "codec": TOP_K}},
+        {
+            "codec": {"kind": "worker_momentum", "codec": TOP_K},
+            "faults": [{"kind": "byzantine", "ranks": [1], "noise": 0.1}],
+        },
+    ),
+}
+RESUMED = ("one_bit_adam", "parameter_server")
+
+
+@pytest.mark.parametrize("kind", TWINS)
+def test_both_modes_end_with_the_same_bits_and_bytes(kind, tmp_path):
+    settings, changes = TWINS[kind]
+    scenario = {**SCENARIO, **PATIENT, "world_size": 2, "strategy": {"kind": kind, **settings}, **changes}
+    sim = psgdsim.run(scenario, out=tmp_path / "sim")
+    if kind in RESUMED:
+        half = {**scenario, "max_steps": 4, "checkpoint": {"every": "4 steps"}}
+        real = psgdsim.resume(psgdsim.run(half, mode="real", out=tmp_path / "real").folder, overrides="max_steps=8")
+    else:
+        real = psgdsim.run(scenario, mode="real", out=tmp_path / "real")
+    assert real.summary["params_sha256"] == sim.summary["params_sha256"]
+    assert real.summary["bytes"]["sent"] == sim.summary["bytes"]["sent"]
+
+
+def test_a_real_ringmaster_applies_no_old_gradient_and_is_replayed(tmp_path):
+    scenario = {**SCENARIO, **PATIENT, "world_size": 2, "strategy": RINGMASTER}
+    real = psgdsim.run(scenario, mode="real", out=tmp_path / "real", overrides="real.record=order")
+    assert real.summary["staleness"]["max"] == 0
+    assert psgdsim.replay(real.folder).params_sha256 == real.summary["params_sha256"]

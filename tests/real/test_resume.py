@@ -1,0 +1,167 @@
+"""Real runs that are killed and go on: ranks in lock step end as if nothing had happened, bit for bit."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+from patience import PATIENT
+
+import psgdsim
+from psgdsim.base.errors import RankFailed
+from psgdsim.core import run_checkpoints
+from psgdsim.runs.resume import restart
+
+SCENARIO: dict[str, Any] = {
+    "name": "killed",
+    "world_size": 2,
+    "batch_size": 8,
+    "max_steps": 60,
+    "model": {"kind": "mlp", "hidden": [6]},
+    "data": {"kind": "digits"},
+    "evaluate": {"every": "20 steps"},
+    "optimizer": {"kind": "momentum", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce"},
+    "codec": {"kind": "error_feedback", "codec": {"kind": "random_k", "ratio": 0.2}},
+    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
+    "checkpoint": {"every": "10 steps"},
+}
+
+IDENTITY = {"kind": "identity"}
+
+PAUSING = """
+import os
+from psgdsim.strategies import Strategy, register_strategy
+from psgdsim.strategies.sync.all_reduce import all_reduce
+
+@register_strategy("pausing")
+def pausing(dies: bool = False) -> Strategy:
+    '''Synchronous SGD that loses a rank in the 35th step, or stands still in the 43rd.'''
+    inner = all_reduce()
+
+    async def worker(node, task):
+        checkpoint = node.checkpoint
+
+        async def slowly(step, models, state=None):
+            if step > 30 and task.first_step == 1:
+                if dies and node.rank == 1 and step == 35:
+                    os._exit(1)
+                if step == 43:
+                    open(f"at 43, rank {node.rank}", "w").close()
+                    await node.sleep(600)
+                await node.sleep(0.1 if dies else 0)
+            return await checkpoint(step, models, state)
+
+        node.checkpoint = slowly
+        await inner.worker(node, task)
+
+    return Strategy(worker, inner.check, inner.num_blocks)
+"""
+
+
+@pytest.mark.slow
+def test_a_killed_run_goes_on_bit_for_bit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "pausing_strategy.py").write_text(PAUSING)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.syspath_prepend(str(tmp_path))
+    scenario = {**SCENARIO, "strategy": {"kind": "pausing"}, "plugins": ["pausing_strategy"]}
+    scenario["checkpoint"] = {"every": "25 steps"}
+    whole = psgdsim.run(SCENARIO, mode="real", out=tmp_path / "whole")
+
+    file, part = tmp_path / "scenario.yaml", tmp_path / "part"
+    file.write_text(psgdsim.scenario.dump(psgdsim.scenario.from_dict(scenario)))
+    command = [sys.executable, "-m", "psgdsim", "run", str(file), "--mode", "real", "--out", str(part)]
+    with subprocess.Popen(command, cwd=tmp_path) as process:
+        end = time.monotonic() + 200
+        while len(list(tmp_path.glob("at 43*"))) < 2 and time.monotonic() < end:
+            time.sleep(0.05)
+        process.send_signal(signal.SIGKILL)
+
+    assert psgdsim.load_run(part).summary["status"] == "killed"
+    again = psgdsim.resume(part)
+    assert again.summary["resumed"] == [{"was": "killed", "after_step": 42, "lost_steps": 0, "lost_ranks": []}]
+    assert again.summary["params_sha256"] == whole.summary["params_sha256"]
+    assert again.summary["bytes"]["sent"] == whole.summary["bytes"]["sent"]
+    for run in (whole, again):
+        assert run.steps["step"].tolist() == [step for step in range(1, 61) for _ in range(2)]
+    assert again.steps["loss"].tolist() == whole.steps["loss"].tolist()
+    assert again.evals["test_loss"].tolist() == whole.evals["test_loss"].tolist()
+
+
+@pytest.mark.slow
+def test_a_run_that_loses_a_rank_starts_again_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "pausing_strategy.py").write_text(PAUSING)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.syspath_prepend(str(tmp_path))
+    strategy = {"kind": "pausing", "dies": True}
+    scenario = {**SCENARIO, "strategy": strategy, "plugins": ["pausing_strategy"]}
+    failed = psgdsim.run(scenario, mode="real", out=tmp_path / "run", check=False)
+    assert failed.summary["status"] == "failed"
+    said: list[str] = []
+    again = restart(failed, 3, announce=said.append)
+    assert said[0].endswith("the run resumes from its last checkpoint; restarts left: 2")
+    assert again.summary["status"] == "completed"
+    whole = psgdsim.run(SCENARIO, out=tmp_path / "whole", overrides="execution=exact")
+    assert again.summary["params_sha256"] == whole.summary["params_sha256"]
+
+
+@pytest.mark.slow
+def test_a_run_is_saved_when_it_is_time(tmp_path: Path) -> None:
+    endless = {**SCENARIO, "max_steps": 10**9, "checkpoint": {"every": "200 ms", "keep": 9}}
+    file, out = tmp_path / "scenario.json", tmp_path / "run"
+    file.write_text(json.dumps(endless))
+    command = [sys.executable, "-m", "psgdsim", "run", str(file), "--mode", "real", "--out", str(out)]
+    with subprocess.Popen(command) as process:
+        end = time.monotonic() + 200
+        while len(run_checkpoints.saved_steps(out)) < 3:
+            assert process.poll() is None
+            assert time.monotonic() < end
+            time.sleep(0.05)
+        process.terminate()
+
+
+@pytest.mark.slow
+def test_the_model_of_an_asynchronous_server_goes_on(tmp_path: Path) -> None:
+    strategy = {"kind": "parameter_server", "sync": "async"}
+    scenario = {**SCENARIO, "strategy": strategy, "max_steps": 20, "codec": IDENTITY}
+    scenario["optimizer"] = {"kind": "sgd", "learning_rate": 0.1}  # with momentum, stale gradients may raise the loss
+    [before] = psgdsim.run(scenario, mode="real", out=tmp_path / "run").evals["train_loss"]
+    again = psgdsim.resume(tmp_path / "run", overrides="max_steps=40")
+    assert again.summary["steps"] == 40
+    lost = {"was": "completed", "after_step": 20, "lost_steps": 0, "lost_ranks": [0, 1]}
+    assert psgdsim.load_run(again.folder).summary["resumed"] == [lost]
+    assert again.evals["step"].tolist() == [20, 40]
+    assert again.evals["train_loss"][0] == before
+    assert again.evals["train_loss"][1] < before
+
+
+@pytest.mark.slow
+def test_a_checkpoint_of_ranks_that_run_freely_has_the_evaluations_before_it(tmp_path: Path) -> None:
+    scenario = {**SCENARIO, "strategy": {"kind": "parameter_server", "sync": "async"}, "codec": IDENTITY}
+    changes = ["max_steps=20", "evaluate.every=5 steps", "checkpoint={every: 10 steps, keep: 2}"]
+    psgdsim.run(scenario, mode="real", out=tmp_path, overrides=changes)
+    (tmp_path / "checkpoints" / "step-20.safetensors").unlink()
+    assert psgdsim.resume(tmp_path, overrides="max_steps=25").evals["step"].tolist() == [5, 10, 15, 20, 25]
+
+
+def test_a_strategy_that_cannot_be_saved_says_so_at_once(tmp_path: Path) -> None:
+    strategy = {"kind": "handing_over", "flaw": "hands over nothing"}
+    with pytest.raises(RankFailed, match="the strategy cannot be saved: its program hands no state to"):
+        psgdsim.run({**SCENARIO, "strategy": strategy, "plugins": ["handing_over"]}, mode="real", out=tmp_path / "run")
+
+
+@pytest.mark.slow
+@pytest.mark.real
+def test_shares_that_were_under_way_are_sent_again(tmp_path: Path) -> None:
+    scenario = {**SCENARIO, **PATIENT, "strategy": {"kind": "sgp", "tau": 2}, "codec": IDENTITY, "max_steps": 8}
+    psgdsim.run(scenario, mode="real", out=tmp_path / "run", overrides="max_steps=4")
+    again = psgdsim.resume(tmp_path / "run", overrides="max_steps=8")
+    whole = psgdsim.run(scenario, out=tmp_path / "whole", overrides="execution=exact")
+    assert again.summary["params_sha256"] == whole.summary["params_sha256"]

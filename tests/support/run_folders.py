@@ -1,0 +1,30 @@
+"""Runs that take their values from another run, and the comparison of whole run folders."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from psgdsim import RunResult, scenario
+from psgdsim.runs.execute import execute
+from psgdsim.runs.folder import Start
+
+OWN_KEYS = ("wall_s", "compile_s", "values_from")
+
+
+def retimed(settings: dict[str, Any], source: Path, out: Path) -> RunResult:
+    """Run a scenario as a sweep does when the run in `source` differs from it only in its clock."""
+    resolved, written = scenario.read_as_written(settings)
+    return execute(resolved, "sim", out, Start(written, source=source))
+
+
+def assert_same_results(got: RunResult, expected: RunResult) -> None:
+    def files(run: RunResult) -> dict[str, bytes]:
+        found = {file.relative_to(run.folder).as_posix(): file for file in run.folder.rglob("*") if file.is_file()}
+        return {name: file.read_bytes() for name, file in found.items() if name not in ("summary.json", "params.npz")}
+
+    summaries = [{key: value for key, value in run.summary.items() if key not in OWN_KEYS} for run in (got, expected)]
+    assert summaries[0] == summaries[1]
+    first, second = files(got), files(expected)
+    assert [name for name in first | second if first.get(name) != second.get(name)] == []
+    assert list(got.params) == list(expected.params)

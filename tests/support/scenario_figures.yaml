@@ -1,0 +1,188 @@
+# The figures in the `# See:` lines of scenarios/, and the runs that they come from: scenario -> run -> figures.
+# scenario_figures.py explains the notation.
+ad_psgd_8nodes:
+  "": steps=150 accuracy=0.93
+  "compute.delay=0 s": steps=150 accuracy=0.94
+  "strategy={kind: d_psgd, graph: ring}": steps=42 accuracy=0.90
+  "strategy={kind: all_reduce, algorithm: ring}": steps=36 accuracy=0.89
+all_reduce_16nodes:
+  "max_steps=2": extra_ms=0.53
+  "max_steps=2; strategy.algorithm=halving_doubling": extra_ms=0.56
+  "max_steps=2; strategy.algorithm=tree": extra_ms=1.07
+  "max_steps=2; strategy.algorithm=ring": extra_ms=1.66
+  "max_steps=2; model.hidden=[512, 512]": extra_ms=4.1
+  "max_steps=2; model.hidden=[512, 512]; strategy.algorithm=halving_doubling": extra_ms=2.2
+  "max_steps=2; model.hidden=[512, 512]; strategy.algorithm=ring": extra_ms=3.3
+async_8nodes:
+  "": s=1.93 staleness=6.9 max_staleness=21
+  "compute.delay=0 s": s=1.86
+  "strategy.sync=bsp": s=4.84
+  "strategy.sync=bsp; compute.delay=0 s": s=1.86
+backup_16nodes:
+  "": s=7.8 MB=371 accuracy=0.95
+  "strategy={kind: parameter_server}": s=18.6 MB=335 accuracy=0.95
+  "strategy.backup=4": s=7.2 MB=418 accuracy=0.95
+byzantine_9nodes_sweep:
+  "": accuracy<0.2
+  "row 2": accuracy>0.85
+ccdc_8nodes:
+  "": gradients=1.1 accuracy=0.84
+  derived: 8/7
+ccdc_8nodes_sweep:
+  "": accuracy=0.95
+  derived: C(8,7) 7/24
+codecs_8nodes:
+  "": MB=21.4 s=5.5 accuracy=0.94
+  "codec={kind: identity}": MB=168 s=15.8 accuracy=0.94
+codecs_8nodes_sweep:
+  "": MB~58.7
+  "row 25": MB~0.87
+  "row 19": steps~50
+diloco_1b_64nodes:
+  "max_steps=500": computing=61
+  "strategy.period=100; max_steps=100": computing=24
+  "strategy={kind: all_reduce}; max_steps=1": computing=0.3
+diloco_bandwidth_2nodes:
+  "row 1": computing=1.2
+  "row 2": computing=56
+  "row 3": computing=88
+  derived: table 4 of arXiv 2501.18512
+diloco_family_8nodes:
+  "": s=46 MB=1.1 accuracy>0.9
+  "row 3": MB~0.21 accuracy>0.9
+  "row 6": MB=0.51 accuracy>0.9
+  "row 7": s=23 accuracy>0.9
+diloco_gpt_8nodes:
+  "max_steps=60": ms=70
+  "row 1; max_steps=10": ms~345
+diloco_spot_8nodes:
+  "": s~890
+  "row 4": s~1100
+  "row 6": s~1960
+double_compression_8nodes:
+  "": down~2.5 s~7.9 accuracy=0.96
+  "strategy.downlink=null": down=184 s~22.4 accuracy=0.96
+easgd_8nodes:
+  "": s=3.56 accuracy=0.87
+  "compute.delay=0 s": s=3.41
+  "strategy.sync=bsp": s=8.81 accuracy=0.89
+f1_20clients:
+  "": mean_f1~0.94 worst_f1~0.83
+faults_8nodes:
+  "": s=2.10
+  "faults=[]; changes=[]": s=1.50
+  "faults=[]": s=1.70
+faults_async_8nodes:
+  "": s=1.43 max_staleness=57
+  "faults=[]; changes=[]": s=1.35
+  "strategy.sync=bsp": s=1.79
+fedavg_20clients:
+  "": steps~4 MB~4.2 s~4.9
+  "strategy.full_batch=true; strategy.local_epochs=1": steps~74 MB~78 s~66
+federated_10clients_sweep:
+  "": s~100 MB~4.54
+  "row 4": s~16.9 MB~0.657
+few_bits_5nodes_sweep:
+  "": steps~160 MB~98.9
+  "row 5": MB~1.51
+gossip_16nodes:
+  "": s=2.9 accuracy=0.90
+  "strategy={kind: all_reduce, algorithm: ring}": s=20.4 accuracy=0.94
+  "strategy={kind: sgp}": s=4.5 accuracy=0.94
+gradient_coding_8nodes:
+  "": s=2.07
+  "strategy={kind: parameter_server}": s=2.57
+  "strategy.stragglers=2": s=2.39
+lag_8nodes:
+  "": up~3.4 accuracy=0.93
+  "strategy={kind: parameter_server}": up=6.6 accuracy=0.93
+  "strategy.trigger=server": up~0.95 down~0.95
+local_sgd_8nodes:
+  "": MB=41 s=10.4 accuracy=0.93
+  "strategy={kind: all_reduce}": MB=324 s=40.5 accuracy=0.93
+  "data.partition={kind: label_shards}": accuracy=0.89
+models_8nodes_sweep:
+  "max_steps=2": speedup=1.8
+  "row 6; max_steps=2": speedup=4.2
+networks_8nodes_sweep:
+  "row 1": s~0.37
+  "row 3": s~12.2
+  "row 6": s~1.4
+  "row 9": s~2.1
+optimizers_8nodes_sweep:
+  "": steps~50 MB~73.6
+  "row 9": steps~30
+  "row 5": steps~110 MB~21.0
+  "row 11": steps~60 MB~8.83
+overlap_8nodes:
+  "max_steps=2": ms=46
+  "max_steps=2; strategy.bucket_size=null": ms=57
+  "max_steps=2; strategy.bucket_size=1 MiB": ms=51
+  "max_steps=2; strategy={kind: all_reduce, double_buffer: true}": ms=30
+plain_8nodes:
+  "max_steps=2": gradients=8
+  "max_steps=2; topology.multicast=unicast": gradients=56
+power_sgd_8nodes:
+  "": MB=22 s=9.0 accuracy=0.96
+  "codec={kind: identity}": MB=324 s=11.4 accuracy=0.96
+ring_8nodes:
+  "": gradients=14 s=2.9
+  derived: 7/4
+ringmaster_16nodes:
+  "": loss~0.25
+  "strategy={kind: asgd}": loss>1
+  "strategy={kind: ssgd}": loss~1.7
+  "strategy={kind: asgd}; optimizer.learning_rate=0.05": loss~0.25
+servers_16nodes:
+  "": s=5.0 accuracy=0.96 staleness=3.0
+  "strategy.k=16": s=10.7 accuracy=0.93
+  "strategy.k=1": s=4.3 staleness=14.9
+servers_sharded_16nodes:
+  "max_steps=3; strategy.servers=1": ms=47.2
+  "max_steps=3": ms=27.1
+  "max_steps=3; strategy.servers=16": ms=22.1
+  "max_steps=3; strategy.servers=16; hosts.servers=beside": ms=22.0
+  "max_steps=3; strategy={kind: all_reduce, algorithm: ring}": ms=27.6
+slow_mo_8nodes:
+  "": accuracy=0.96 MB=41 s=10.4
+  "strategy={kind: local_sgd, period: 8}": accuracy=0.93 MB=41 s=10.4
+  "strategy={kind: diloco, period: 8}": accuracy=0.96
+speedup_64nodes:
+  derived: 126 = 2 * (64 - 1)
+ssp_8nodes:
+  "": s=4.3 accuracy=0.96
+  "strategy.staleness_bound=0": s=8.7 accuracy=0.96
+  "strategy={kind: parameter_server, sync: async}": s=3.7 accuracy=0.96
+stale_16nodes:
+  "": accuracy~0.79 s=2.4 max_staleness=15
+  "strategy.delay_compensation=null": accuracy<0.5 s=2.4
+  "strategy={kind: parameter_server}": accuracy=0.84 s=2.4
+stochastic_coding_8nodes:
+  "": s=2.13 accuracy=0.93
+  "strategy.code=cyclic_repetition; strategy.copies=null": s=2.68 accuracy=0.94
+  "strategy={kind: parameter_server}": s=3.69 accuracy=0.94
+  "strategy.copies=1": s=1.58 accuracy=0.94
+stragglers_16nodes:
+  "": s=18.1 accuracy=0.94
+  "strategy={kind: parameter_server, sync: backup, backup: 2}": s=7.9 accuracy=0.94
+  "strategy={kind: ad_psgd}": s=6.5 accuracy=0.93
+  "strategy={kind: local_sgd, period: 8}": s=14.4 accuracy=0.94
+strategies_8nodes_sweep:
+  "": s~5.8
+  "row 7": s~2.2 MB~11.8
+  "row 8": s~15
+  "row 9": s~17
+top_k_8nodes:
+  "": up~2.5 s~22.4 accuracy=0.96
+  "codec={kind: identity}": up=184 s=34.1 accuracy=0.96
+  "codec={kind: top_k, ratio: 0.01}": accuracy=0.92
+topologies_8nodes_sweep:
+  "max_steps=2": ms=13.0
+  "row 1; max_steps=2": ms=7.2
+  "row 2; max_steps=2": ms=7.2
+  "row 3; max_steps=2": ms=7.2
+  derived: 14 = 2 * (8 - 1)
+wan_8nodes:
+  "": s=3.1 accuracy=0.88
+  "row 1": s=16.6 accuracy=0.88
+which_method_124m: {}

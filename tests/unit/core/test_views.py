@@ -1,0 +1,99 @@
+"""The coordinator's decisions about the members, without a clock or processes."""
+
+from __future__ import annotations
+
+import pytest
+
+from psgdsim.base.errors import RankFailed
+from psgdsim.core.views.protocol import CHANGING, COMMITTED, FAILED, Request, View, is_older, tag_in
+from psgdsim.core.views.quorum import Quorum
+from psgdsim.core.views.rules import Elasticity, Evict, State
+
+
+def started(size=3, **elasticity):
+    """Return a quorum whose first view has committed step 1."""
+    quorum = Quorum(State(size, Elasticity(**elasticity), 60.0, View(0, ()), set(range(size))))
+    assert set(ask(quorum, range(size), Request("regroup", 0)).values()) == {View(1, tuple(range(size)))}
+    assert set(ask(quorum, range(size), Request("commit", 1, 1)).values()) == {COMMITTED}
+    return quorum
+
+
+def ask(quorum, ranks, request, now=0.0):
+    for rank in ranks:
+        quorum.hear(rank, request)
+    return {effect.rank: effect if isinstance(effect, Evict) else effect.value for effect in quorum.settle(now)}
+
+
+def test_a_step_fails_for_all_members_if_one_is_lost_before_it_votes():
+    quorum = started()
+    assert ask(quorum, [0], Request("commit", 1, 2)) == {}
+    quorum.lose(2, "it crashed", returns=False)
+    assert ask(quorum, [1], Request("commit", 1, 2)) == {0: FAILED, 1: FAILED}
+    assert ask(quorum, [0, 1], Request("regroup", 1, 1, 0.5)) == dict.fromkeys([0, 1], View(2, (0, 1), 1))
+    assert quorum.history.summary()["steps_repeated"] == 1
+
+
+def test_the_wait_for_a_second_silent_member_counts_as_detecting():
+    quorum = started()
+    quorum.lose(2, "no heartbeat", returns=True)
+    assert ask(quorum, [0], Request("regroup", 1, 1, 1.5), now=4.0) == {}
+    quorum.lose(1, "no heartbeat", returns=True)
+    quorum.settle(6.0)
+    assert quorum.history.summary()["detect_s"] == 3.5
+
+
+def test_a_member_that_gives_up_interrupts_the_others():
+    quorum = started()
+    assert ask(quorum, [0, 1], Request("watch", 1)) == {}
+    assert ask(quorum, [2], Request("regroup", 1, 1)) == {0: None, 1: None}
+
+
+def test_a_newcomer_waits_for_the_end_of_a_round_and_gets_a_donor():
+    quorum = started()
+    quorum.lose(0, "it crashed", returns=True)
+    assert ask(quorum, [0], Request("regroup", 0)) == {}
+    assert ask(quorum, [1, 2], Request("regroup", 1, 4))[1] == View(2, (1, 2), 4)
+    assert ask(quorum, [1, 2], Request("commit", 2, 5)) == {1: CHANGING, 2: CHANGING}
+    assert ask(quorum, [1, 2], Request("regroup", 2, 5))[0] == View(3, (0, 1, 2), 5, ((1, 0),))
+
+
+def test_the_run_fails_if_the_last_donor_is_lost_during_the_copy():
+    quorum = started(2)
+    quorum.lose(1, "it crashed", returns=True)
+    quorum.hear(1, Request("regroup", 0))
+    assert ask(quorum, [0], Request("regroup", 1, 1))[1].copies == ((0, 1),)
+    quorum.lose(0, "it crashed", returns=True)
+    with pytest.raises(RankFailed, match=r"rank 0: .*no worker is left that has the model of step 1"):
+        ask(quorum, [1], Request("regroup", 2, 0))
+
+
+@pytest.mark.parametrize(("side", "evicted"), [({0}, {0}), ({0, 4}, {0, 4}), ({1, 2, 3}, {0, 4})])
+def test_only_the_larger_side_of_a_partition_continues(side, evicted):
+    quorum, everyone = started(5), set(range(5))
+    for rank in everyone:
+        quorum.hear(rank, Request("regroup", 1, 1, lost=tuple(everyone - side if rank in side else side)))
+    effects = ask(quorum, [], None)
+    assert {rank for rank, effect in effects.items() if isinstance(effect, Evict)} == evicted
+    assert quorum.state.view.members == tuple(sorted(everyone - evicted))
+
+
+@pytest.mark.parametrize("elasticity", [{"min_workers": 3}, {"waits": True}])
+def test_a_pause_ends_when_the_worker_returns_or_at_the_timeout(elasticity):
+    returning, late, gone = (started(**elasticity) for _ in range(3))
+    for quorum in (returning, late):
+        quorum.lose(2, "it crashed", returns=True)
+        assert (ask(quorum, [0, 1], Request("regroup", 1, 3), now=5.0), quorum.paused_until) == ({}, 65.0)
+    assert ask(returning, [2], Request("regroup", 0), now=9.0)[2] == View(2, (0, 1, 2), 3, ((0, 2),))
+    ask(returning, range(3), Request("commit", 2, 3), now=10.0)
+    assert returning.history.summary()["recover_s"] == 5.0
+    with pytest.raises(RankFailed, match=r"paused for 60 s \(real.join_timeout\) without rank 2"):
+        late.settle(65.0)
+    gone.lose(2, "it crashed", returns=False)
+    with pytest.raises(RankFailed, match="rank 2 will not come back"):
+        ask(gone, [0, 1], Request("regroup", 1, 3))
+
+
+def test_tags_of_any_length_tell_their_view():
+    tags = [tag_in(12, tag) for tag in ("share 3.1", "x" * 32, "x" * 31 + "y")]
+    assert (len(set(tags)), max(map(len, tags)) <= 32) == (3, True)
+    assert [(is_older(12, tag), is_older(13, tag)) for tag in tags] == [(False, True)] * 3

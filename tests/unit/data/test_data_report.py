@@ -1,0 +1,64 @@
+"""A run says what it read: files, samples, inputs, target, classes, guesses and warnings."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from psgdsim import data
+from psgdsim.data.report import describe, lines, warnings
+
+
+@pytest.fixture(autouse=True)
+def _here(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def test_built_in_data_says_nothing():
+    dataset = data.text(context=8).load(0)
+    assert (lines(dataset), warnings(dataset), list(describe(dataset))) == ([], [], ["samples"])
+
+
+def test_a_folder_with_splits(tmp_path):
+    (tmp_path / "train.csv").write_text("x,y\n" + "1,a\n2,b\n" * 6 + "3,NA\n")
+    (tmp_path / "test.csv").write_text("x,y\n1,a\n2,c\n")
+    (tmp_path / "README.md").write_text("# Data")
+    dataset = data.table(".").load(0)
+    assert lines(dataset)[:-1] == [
+        "data: train: 12 samples from train.csv",
+        "data: test: 2 samples from test.csv",
+        "data: inputs: 1 from x",
+        "data: target: y; 3 classes: a, b, c",
+        "data: skipped, not a table: README.md",
+        "data: dropped, no value in the column 'y': 1",
+    ]
+    assert "the target is the last column, 'y'" in lines(dataset)[-1]
+    assert warnings(dataset) == ["data: 1 of 2 test samples have classes that training lacks: c"]
+    assert describe(dataset)["files"]["test"] == {"count": 1, "names": ["test.csv"]}
+
+
+@pytest.mark.parametrize(
+    ("header", "row", "warning"),
+    [
+        ("who,y", "u{i},{odd}", "'who' has a new word in nearly every row"),
+        ("x,y", "{odd},u{i}", "'y' has a new word in nearly every row"),
+        ("Id,y", "{i},{odd}", "'Id' numbers the rows"),
+        ("label,x", "{odd},{i}.5", "'label' is an input"),
+        ("x,y", "{odd},17000000{i:02}.5", "set scale_target"),
+        ("x,z,y", "{i},a,{odd}\n1,Ab,0\n2,ab.,1", "'Ab' and 'ab.'"),
+        ("x,z,y", "{i},,{odd}", "columns without any value: z"),
+    ],
+)
+def test_suspicious_columns(header, row, warning, tmp_path):
+    (tmp_path / "a.csv").write_text("\n".join([header, *(row.format(i=i, odd=i % 2) for i in range(40))]))
+    assert warning in warnings(data.table("a.csv").load(0))[0]
+
+
+def test_the_description_of_many_files_is_short(tmp_path):
+    for i in range(300):
+        (tmp_path / f"{i}.txt").write_text("some words")
+    dataset = data.text(".", context=4).load(0)
+    assert describe(dataset)["files"]["train"]["count"] == 300
+    assert len(json.dumps(describe(dataset))) < 2000
+    assert lines(dataset)[0].endswith("and 297 more")

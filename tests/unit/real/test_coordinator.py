@@ -1,0 +1,67 @@
+"""real.coordinator.run: what it tells of a run under way, signals, and that it leaves accelerators to the workers."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.real.control.messages import Heartbeat
+from psgdsim.real.coordinator.members import Signalled
+from psgdsim.real.coordinator.run import Coordinator
+from psgdsim.strategies.base import Strategy
+
+
+def conductor(progress=None):
+    experiment = SimpleNamespace(
+        world_size=2,
+        num_ranks=2,
+        leaders=range(2),
+        strategy=Strategy(None),
+        task=SimpleNamespace(schedule=Schedule(1, last_step=6)),
+        topology=SimpleNamespace(multicast="unicast"),
+        scenario=SimpleNamespace(real=SimpleNamespace(host="127.0.0.1")),
+        resumed=None,
+    )
+    return Coordinator(experiment, "", token="", progress=progress)
+
+
+def test_progress_is_that_of_rank_0_with_the_bytes_of_all():
+    told = []
+    run = conductor(lambda *values: told.append(values))
+    beats = [Heartbeat(step=2, time=1.5, loss=0.5, nbytes=nbytes) for nbytes in (10, 20)]
+    zero, one = (
+        SimpleNamespace(name=f"rank {i}", is_lost=False, is_returning=False, is_server=False, progress=beat)
+        for i, beat in enumerate(beats)
+    )
+    run._membership.workers |= {0: zero, 1: one}
+    run._note_heartbeat(one)
+    run._note_heartbeat(zero)
+    assert told == [(1.5, 2, 6, 0.5, 30)]
+
+
+def test_an_interrupt_is_an_event_at_any_time():
+    run = conductor()
+    run.interrupt(signal.SIGINT)
+
+    async def main():
+        run._loop = asyncio.get_running_loop()
+        run.interrupt(signal.SIGTERM)
+        return [await run._membership.events.get() for _ in range(2)]
+
+    assert asyncio.run(main()) == [Signalled(signal.SIGINT), Signalled(signal.SIGTERM)]
+    run.interrupt(signal.SIGTERM)
+    assert run._membership.events.empty()
+
+
+@pytest.mark.slow
+def test_what_a_coordinator_builds_starts_no_backend_of_jax():
+    script = Path(__file__).parents[2] / "support" / "backends.py"
+    ended = subprocess.run([sys.executable, script], capture_output=True, text=True, check=False)
+    assert (ended.returncode, ended.stderr) == (0, "")

@@ -1,0 +1,37 @@
+"""real.coordinator.barriers: ranks that lose each other in a run that goes on are named, once."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import quiet_group
+
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.real.control import messages
+from psgdsim.real.coordinator.barriers import Training
+from psgdsim.real.coordinator.members import Left, Said
+from psgdsim.strategies.base import Strategy
+
+
+def test_a_worker_that_is_cut_off_from_the_server_is_named_and_one_that_died_is_not_named_twice():
+    async def main():
+        group = quiet_group.group(3, num_servers=1)
+        workers = group.membership.workers
+        experiment = SimpleNamespace(
+            task=SimpleNamespace(schedule=Schedule(1, last_step=9)),
+            strategy=Strategy(None, is_lock_step=False, survives_loss=True),
+            resumed=None,
+            leaders=[3],
+            is_led_by_servers=True,
+        )
+        silence, death = "it sent no heartbeat for 5 s", "its connection ended"
+        group.membership.events.put_nowait(Left(workers[0], death))
+        for rank, lost in ((1, {3: silence, 0: death}), (2, {0: death}), (3, {0: death, 1: silence})):
+            group.membership.events.put_nowait(Said(workers[rank], messages.Finished(1.0, lost)))
+        await Training(experiment, group.supervisor).run()
+        return group.membership.remarks
+
+    assert asyncio.run(main()) == [
+        "rank 1 lost rank 3 (server), and the run continued: it sent no heartbeat for 5 s",
+    ]

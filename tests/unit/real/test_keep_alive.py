@@ -1,0 +1,76 @@
+"""real.net.mesh and real.net.connection: silence is a loss, and only silence is."""
+
+from __future__ import annotations
+
+import asyncio
+
+import no_waiting
+import pytest
+
+from psgdsim.core import wire
+from psgdsim.real.net.connection import Connection
+from psgdsim.real.net.mesh import BEATS, keep_alive
+
+
+class Line:
+    """A connection that notes what is done to it; `is_heard` says whether anything comes over it."""
+
+    silence = Connection.silence
+
+    def __init__(self, is_heard=False, is_idle=True):
+        self.is_heard, self.is_idle = is_heard, is_idle
+        self._received = self._heard = 0
+        self._silence = 0.0
+        self.beats, self.end = 0, None
+
+    def start_write(self, parts, account):
+        assert wire.parse_header(b"".join(parts)[:64], 2**20).kind == wire.ALIVE
+        assert account == "control"
+        self.beats += 1
+
+    def abort(self, cause):
+        self.end = self.end or (asyncio.get_running_loop().time(), cause)
+
+    async def receive(self):
+        while self.is_heard:
+            self._received += 1
+            await asyncio.sleep(0.9)
+
+
+def watch(seconds, *lines, is_heard=True):
+    async def main():
+        receiving = [asyncio.create_task(line.receive()) for line in lines]
+        beating = asyncio.create_task(keep_alive(0, lambda: lines, 8.0, is_heard=lambda: is_heard))
+        await asyncio.sleep(seconds)
+        for task in (beating, *receiving):
+            task.cancel()
+
+    no_waiting.run(main())
+
+
+def test_a_line_that_is_silent_for_too_long_is_given_up_and_another_is_not():
+    silent, heard = Line(), Line(is_heard=True)
+    watch(100.5, silent, heard)
+    assert silent.end == (pytest.approx(8.0), "it sent no heartbeat for 8 s (real.heartbeat_timeout)")
+    assert heard.end is None
+    assert heard.beats == int(100.5 / (8 / BEATS))
+
+
+def test_a_line_that_carries_something_needs_no_signs_of_life():
+    line = Line(is_heard=True, is_idle=False)
+    watch(20, line)
+    assert line.beats == 0
+
+
+def test_who_does_not_listen_gives_nobody_up():
+    line = Line()
+    watch(100, line, is_heard=False)
+    assert line.end is None
+    assert line.beats == pytest.approx(100, abs=1)
+
+
+def test_time_in_which_this_process_was_stopped_counts_not():
+    line = Line()
+    assert [line.silence(1.0) for _ in range(3)] == [1.0, 2.0, 3.0]
+    line._received += 1
+    assert [line.silence(1.0) for _ in range(2)] == [0.0, 1.0]

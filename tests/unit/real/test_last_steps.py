@@ -1,0 +1,62 @@
+"""Ranks that save by themselves: the run goes on after the last step that all of them have."""
+
+import asyncio
+import contextlib
+
+import numpy as np
+import pytest
+
+from psgdsim.base.log import messages_to
+from psgdsim.core import run_checkpoints
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.trace import RankLog
+from psgdsim.real.last_steps import LastSteps, gather
+
+BEFORE = RunState(2, {}, [{"step": 2}])
+
+
+def leave(*arguments, **settings):
+    with contextlib.suppress(ConnectionError):
+        asyncio.run(train(*arguments, **settings))
+
+
+async def train(folder, rank, last, run_id="run", is_cut_short=True):
+    log, state = RankLog(rank, lambda: 0.0), {}
+    steps = LastSteps(folder, run_id, 2, log)
+    steps.evals = [] if rank else [{"step": step} for step in range(2, last + 1, 2)]
+    async with steps.guarded():
+        for step in range(1, last + 1):
+            log.count_sent(10, 8)
+            log.close_step(step)
+            state["w"] = np.full(2, step, np.float32)
+            steps.hold(step, state)
+        if is_cut_short:
+            raise ConnectionError
+
+
+def test_ranks_that_are_apart_meet_at_the_last_step_of_both(tmp_path):
+    leave(tmp_path, 0, 8)
+    leave(tmp_path, 1, 5)
+    state, reached = gather(tmp_path, BEFORE)
+    assert (state.step, reached, state.evals) == (5, 8, [{"step": 2}, {"step": 4}])
+    ahead = run_checkpoints.load(tmp_path, 5).ranks[0]
+    assert ahead["state"]["w"].tolist() == [5, 5]
+    assert ahead["log"]["sent_nbytes"] == 50
+    assert [row["step"] for row in ahead["log"]["rows"]] == [1, 2, 3, 4, 5]
+    assert [path.name for path in (tmp_path / "checkpoints").iterdir()] == ["step-5.safetensors"]
+
+
+@pytest.mark.parametrize("other", [{"last": 1}, {"last": 50}, {"run_id": "other"}, {"is_cut_short": False}], ids=str)
+def test_without_a_later_step_of_all_the_checkpoint_is_used(tmp_path, other):
+    leave(tmp_path, 0, 5)
+    leave(tmp_path, 1, **{"last": 5, **other})
+    assert gather(tmp_path, BEFORE)[0] is BEFORE
+
+
+def test_a_damaged_file_is_named(tmp_path):
+    leave(tmp_path, 0, 5)
+    (tmp_path / "checkpoints/rank-1.safetensors").write_bytes(b"half")
+    said = []
+    with messages_to(said.append):
+        assert gather(tmp_path, BEFORE) == (BEFORE, 5)
+    assert "rank-1.safetensors" in said[0]

@@ -1,0 +1,102 @@
+"""real.control.messages and real.control.envelope: messages come back, and nothing but messages does."""
+
+from __future__ import annotations
+
+import contextlib
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from psgdsim.base.errors import ProtocolError
+from psgdsim.core.views.protocol import Request, View
+from psgdsim.real.control import envelope, messages
+from psgdsim.real.control.emulation import Sending
+
+MESSAGES = [
+    messages.Hello("0.1.0", 123, 4567, "here"),
+    messages.Refused("no"),
+    messages.Ask(Request("regroup", 1, 3, 0.5, (2,))),
+    messages.Reply("regroup", 1, 0.5, View(2, (0, 1), 3, ((0, 1),))),
+    messages.Welcome(1, 2, "name: x", "x", [("127.0.0.1", 1), ("::1", 2)], "ab", 2**30, 10.0),
+    messages.Unreached(1, "no answer"),
+    messages.Reach(2),
+    messages.Reach(2, 1),
+    messages.Ready("cpu 0123"),
+    messages.Start(),
+    messages.Barrier(3, 0.25),
+    messages.Barrier(3, 0.25, True),
+    messages.Evaluate(3),
+    messages.Evaluated(3, [{"train_loss": 0.5, "test_accuracy": None}]),
+    messages.Evaluated(3, [], 0.25),
+    messages.Lost(3, "it crashed"),
+    messages.Stop(),
+    messages.Save(12),
+    messages.Resume(3, True, 0.125),
+    messages.Finished(1.5),
+    messages.Finished(1.5, {2: "it sent no heartbeat"}),
+    messages.Collect(),
+    messages.Part("report", b"\x00\xff", True),
+    messages.RelayReport({0: 10, 3: 7}),
+    messages.Failed("step 3", "ValueError: x", 2),
+    messages.Abort("rank 1 is gone", True),
+    messages.Emulated(Sending(3, (1, 2), 4096, is_group=True), 1.5),
+    messages.Shutdown(),
+    messages.Heartbeat(3, 0.5, None, 100),
+]
+
+
+@pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
+def test_messages_come_back(message):
+    data = envelope.encode(message)
+    assert envelope.parse_length(data[:4]) == len(data) - 4
+    assert envelope.decode(data[4:]) == message
+
+
+def test_every_kind_of_message_is_tried():
+    assert {type(message) for message in MESSAGES} == set(messages.AnyMessage.__args__)
+
+
+@pytest.mark.parametrize("length", [0, 2**20 + 1, 2**32 - 1])
+def test_lengths_out_of_bounds_are_refused(length):
+    with pytest.raises(ProtocolError, match=f"control message of {length} bytes"):
+        envelope.parse_length(length.to_bytes(4, "little"))
+
+
+def test_messages_over_the_limit_are_not_sent():
+    with pytest.raises(ProtocolError, match=r"Refused of 1048\d+ bytes"):
+        envelope.encode(messages.Refused("x" * 2**20))
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        msgspec.msgpack.encode({"type": "Start", "extra": 1}),
+        msgspec.msgpack.encode({"type": "Nothing"}),
+        msgspec.msgpack.encode({"type": "Barrier", "step": "three", "time": 0.0}),
+        msgspec.msgpack.encode([1, 2]),
+        b"\xdf\xff\xff\xff\xff",
+        b"\x91" * 100_000,
+        b"\x80\x04\x95pickle",
+    ],
+    ids=["extra field", "unknown", "wrong type", "list", "map that lies", "deep", "pickle"],
+)
+def test_anything_else_is_refused(body):
+    with pytest.raises(ProtocolError, match="control message"):
+        envelope.decode(body)
+
+
+@given(st.binary(max_size=200))
+def test_noise_is_refused_or_a_message(body):
+    with contextlib.suppress(ProtocolError):
+        assert isinstance(envelope.decode(body), messages.Message)
+
+
+@given(st.integers(0, 3 * messages.PART_NBYTES + 5))
+def test_parts_make_up_the_whole(size):
+    data = bytes(size)
+    parts = messages.parts("report", data)
+    assert b"".join(part.data for part in parts) == data
+    assert [part.is_last for part in parts] == [False] * (len(parts) - 1) + [True]
+    assert all(len(envelope.encode(part)) <= envelope.MAX_MESSAGE_NBYTES for part in parts)

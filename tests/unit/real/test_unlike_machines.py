@@ -1,0 +1,70 @@
+"""real.training and real.arithmetic: machines that round otherwise are told, or refused where bits must be the same."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+import quiet_group
+
+from psgdsim.base.errors import StrategyError
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.real.control import messages
+from psgdsim.real.coordinator.barriers import Training
+from psgdsim.real.coordinator.members import Said
+from psgdsim.real.fingerprint import fingerprint
+from psgdsim.scenario.schema import RealMode
+from psgdsim.strategies.base import Strategy
+
+UNLIKE = "rank 2 at 10.0.0.2 (m2) rounds differently from rank 0 at 10.0.0.0 (m0): different CPUs"
+
+
+def warm_up(*arithmetics, replicas="close", **traits):
+    async def main():
+        group = quiet_group.group(len(arithmetics))
+        for rank, arithmetic in enumerate(arithmetics):
+            group.membership.events.put_nowait(Said(group.membership.workers[rank], messages.Ready(arithmetic)))
+        experiment = SimpleNamespace(
+            task=SimpleNamespace(schedule=Schedule(1, last_step=1)),
+            strategy=Strategy(None, **traits),
+            scenario=SimpleNamespace(real=RealMode(replicas=replicas)),
+            world_size=len(arithmetics),
+            resumed=None,
+            leaders=range(len(arithmetics)),
+        )
+        training = Training(experiment, group.supervisor)
+        await training.warm_up()
+        return training.is_exact, group.membership.remarks
+
+    return asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_bitwise", [False, True])
+def test_like_machines_are_exact_and_accelerators_may_not_be(is_bitwise):
+    assert warm_up("cpu a", "cpu a", "cpu a", is_bitwise=is_bitwise) == (True, [])
+    assert warm_up("gpu a", "gpu a", is_bitwise=is_bitwise) == (False, [])
+
+
+def test_unlike_machines_are_named():
+    assert warm_up("cpu a", "cpu a", "cpu b", is_replicated=False) == (
+        False,
+        [f"{UNLIKE}; replicas of the parameters differ in their last digits"],
+    )
+
+
+def test_unlike_machines_are_refused_where_all_must_compute_the_same_bits():
+    with pytest.raises(StrategyError) as error:
+        warm_up("cpu a", "cpu a", "cpu b", is_bitwise=True)
+    assert str(error.value) == f"{UNLIKE}; this strategy needs the same bits from all, so that machines must be alike"
+
+
+def test_one_machine_is_like_itself():
+    assert fingerprint() == fingerprint()
+
+
+def test_replicas_are_kept_close_unless_they_are_to_be_exact():
+    assert "and adopt those of rank 0 every 100 steps" in warm_up("cpu a", "cpu a", "gpu b")[1][0]
+    assert warm_up("gpu a", "gpu a", replicas="exact") == (True, [])
+    with pytest.raises(StrategyError, match=r"rank 2 .* use machines that are alike, or real.replicas: close"):
+        warm_up("cpu a", "cpu a", "gpu b", replicas="exact")

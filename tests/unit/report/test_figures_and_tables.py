@@ -1,0 +1,219 @@
+"""Figures, tables and verdicts for a paper, from run folders whose numbers are written by hand."""
+
+from __future__ import annotations
+
+import csv
+import json
+import math
+import re
+from pathlib import Path
+
+import matplotlib.pyplot as plt
+import pytest
+from finished_run import SCENARIO, write_run
+
+import psgdsim
+from psgdsim.base.io.csv_files import plain_text
+from psgdsim.cli.app import main
+from psgdsim.errors import PsgdsimError
+from psgdsim.report.compare.formats import as_table
+from psgdsim.report.compare.statistics import paired_chance
+from psgdsim.report.html.dashboard import Dashboard
+from psgdsim.report.html.page import page_text
+from psgdsim.report.plots.colours import method_styles
+from psgdsim.report.plots.dispatch import plot
+from psgdsim.runs.results import EVAL_COLUMNS
+from psgdsim.runs.sweeps.table import Record
+
+pytestmark = pytest.mark.slow
+
+RATE, BANDWIDTH = "optimizer.learning_rate", "topology.bandwidth"
+
+
+@pytest.fixture(autouse=True)
+def _close_figures():
+    yield
+    plt.close("all")
+
+
+def made(top: Path, name: str, seed: int, pace: float, accuracies=(0.3, 0.6, 0.9), settings=None, **summary) -> Path:
+    """Write a run of a sweep that is evaluated after each step of `pace` seconds."""
+    num, folder = len(accuracies), top / f"{name} {len(list(top.iterdir()))}"
+    final = {"train_loss": 1 - accuracies[-1], "test_loss": 1 - accuracies[-1], "test_accuracy": accuracies[-1]}
+    write_run(folder, seed=seed, time_s=num * pace, steps=num, samples=8 * num, final=final, **summary)
+    rows = [(step * pace, step, 0, 1 - each, 1 - each, each) for step, each in enumerate(accuracies, 1)]
+    (folder / "evals.csv").write_text(plain_text(EVAL_COLUMNS, rows))
+    Record(folder, "", {"name": name, **(settings or {}), "seed": str(seed)}, None).write()
+    return folder
+
+
+@pytest.fixture(scope="module")
+def grid(tmp_path_factory):
+    """`a_1` wins on the fast network, at its middle rate; `b&c` on the slow one, at its largest rate."""
+    top, folders = tmp_path_factory.mktemp("grid"), []
+    for name, paces, factors in (("a_1", (1, 8), (2, 1, 3)), ("b&c", (2, 4), (3, 2, 1))):
+        for bandwidth, pace in zip(("1 Gbit/s", "10 Mbit/s"), paces, strict=True):
+            for rate, factor in zip(("0.1", "0.3", "1.0"), factors, strict=True):
+                settings = {BANDWIDTH: bandwidth, RATE: rate}
+                folders += [made(top, name, seed, pace * factor + seed / 100, settings=settings) for seed in (0, 1)]
+    return folders
+
+
+def test_settings_are_ranked_within_each_network_and_an_edge_is_named(grid):
+    found = psgdsim.compare(*grid, target=0.9, best_of=RATE, by=BANDWIDTH)
+    assert [tuple(row.settings.values()) for row in found.rows] == [
+        ("b&c", "10 Mbit/s", "1.0"), ("a_1", "10 Mbit/s", "0.3"),
+        ("a_1", "1 Gbit/s", "0.3"), ("b&c", "1 Gbit/s", "1.0"),
+    ]  # fmt: skip
+    assert (found.parts, found.behind) == ([[0, 1], [2, 3]], (False, True, False, True))
+    (remark,) = found.remarks
+    assert ("largest one tried" in remark, "b&c" in remark, "a_1" in remark) == (True, True, False)
+
+
+def test_runs_are_paired_by_seed(tmp_path):
+    from scipy.stats import ttest_rel
+
+    paces = {"a": (1, 5, 9), "b": (1.5, 5.6, 9.4)}
+    folders = [made(tmp_path, name, seed, paces[name][seed]) for name in paces for seed in (0, 1, 2)]
+    expected = ttest_rel(*paces.values()).pvalue
+    assert psgdsim.compare(*folders[::-1], target=0.9).rows[1].chance == pytest.approx(expected)
+    assert expected < 0.05 < psgdsim.compare(*folders[:-1], target=0.9).rows[1].chance  # other seeds: Welch's test
+    assert (paired_chance([1, 2], [2, 3]), paired_chance([0.1 + 0.2, 1], [0.3, 1])) == (0, 1)
+    assert math.isnan(paired_chance([1, math.inf], [2, 3]))
+
+
+def test_runs_that_miss_the_target_are_ordered_by_how_close_they_came(tmp_path):
+    folders = [made(tmp_path, "far", 0, 1, (0.1, 0.5, 0.5)), made(tmp_path, "near", 0, 2, (0.1, 0.8, 0.4))]
+    for target in ({"target": 0.9}, {"target_loss": 0.1}):
+        assert [row.settings["name"] for row in psgdsim.compare(*folders, **target).rows] == ["near", "far"]
+    assert "never (best 80 %)" in as_table(psgdsim.compare(*folders, target=0.9))
+    assert "No setting reached the target; near came closest." in page_text(folders, 0.9)
+
+
+def test_every_format_has_the_same_rows(grid):
+    found = psgdsim.compare(*grid, target=0.9, best_of=RATE, by=BANDWIDTH)
+    assert re.match(r"10 Mbit/s +b&c +1\.0 +2 +12 ± 0\.19 s", as_table(found).splitlines()[1])
+    assert "| 10 Mbit/s | b&c | 1.0 | 2 | 12 ± 0.19 s |" in as_table(found, "markdown")
+    latex = as_table(found, "latex")
+    assert r"10 Mbit/s & b\&c & 1.0 & 2 & 12 $\pm$ 0.19 s" in latex
+    assert (latex.count(r"\midrule"), latex.count(r"a\_1"), latex.isascii()) == (2, 2, True)
+    rows = list(csv.DictReader(as_table(found, "csv").splitlines()))
+    assert [float(row[found.by]) for row in rows] == [row.measures[found.by].mean for row in found.rows]
+
+
+def test_text_fits_100_columns_and_every_table_names_the_small_model(tmp_path):
+    more = {"metrics_of": "the small model", "bytes": {"total": 1.394e11}}
+    found = psgdsim.compare(
+        made(tmp_path, "very long " * 15, 0, 7200, **more), made(tmp_path, "b", 0, 1, metrics_of="the small model")
+    )
+    assert max(map(len, as_table(found).splitlines())) <= 100
+    assert as_table(found).count("long") == 15
+    assert re.search(r"6 h +139 GB", as_table(found, is_wide=True))
+    assert all("the small model" in as_table(found, form) for form in ("text", "markdown", "latex", "csv"))
+
+
+def test_a_band_is_the_range_of_the_seeds_and_an_ended_run_keeps_its_value(tmp_path):
+    folders = [made(tmp_path, "a", 0, 1, (0.2, 0.4, 0.9)), made(tmp_path, "a", 1, 1.25, (0.4, 0.9))]
+    axes = plot(*folders, x="time", csv=tmp_path / "points.csv")
+    assert axes.lines[0].get_xydata().ravel().tolist() == pytest.approx([2, (0.4 + 0.7) / 2, 3, 0.9])
+    rows = [list(map(float, row[1:])) for row in list(csv.reader((tmp_path / "points.csv").read_text().split()))[1:]]
+    assert rows == [pytest.approx([2, 0.55, 0.4, 0.7, 2]), pytest.approx([3, 0.9, 0.9, 0.9, 1])]
+    assert {round(y, 9) for y in axes.collections[0].get_paths()[0].vertices[:, 1]} == {0.4, 0.7, 0.9}
+    assert plot(*folders, x="steps").lines[0].get_ydata().tolist() == pytest.approx([0.3, 0.65, 0.9])
+    assert plot(*folders, x="samples").lines[0].get_xdata().tolist() == pytest.approx([8, 16, 24])
+    assert not plot(*folders, kind="accuracy").collections
+
+
+def test_a_figure_for_a_paper_comes_from_one_command(grid, tmp_path, capsys):
+    options = f"--y test_loss --x time --target 0.15 --best-of {RATE} --by {BANDWIDTH} --log xy --size column"
+    with pytest.raises(SystemExit, match="0"):
+        main(
+            ["plot", *map(str, grid), *options.split(), "-o", str(tmp_path / "a.pdf"), "--csv", str(tmp_path / "a.csv")]
+        )
+    assert "largest one tried" in capsys.readouterr().err
+    figure, pdf = plt.gcf(), (tmp_path / "a.pdf").read_bytes()
+    assert [axes.get_title("left") for axes in figure.axes] == ["bandwidth=10 Mbit/s", "bandwidth=1 Gbit/s"]
+    assert [text.get_text() for text in figure.legends[0].get_texts()] == ["a_1", "b&c"]
+    assert (figure.get_figwidth(), figure.axes[1].get_xscale(), figure.axes[1].get_yscale()) == (3.25, "log", "log")
+    assert (b"/FontFile2" in pdf, b"/Type3" in pdf) == (True, False)
+    rows = csv.DictReader((tmp_path / "a.csv").read_text().splitlines())
+    assert {(row["curve"], row[RATE]) for row in rows} == {("a_1", "0.3"), ("b&c", "1.0")}
+
+
+def test_the_numbers_of_other_plots(grid, tmp_path):
+    def numbers(**options):
+        plot(*grid, best_of=RATE, csv=tmp_path / "a.csv", **options)
+        return list(csv.DictReader((tmp_path / "a.csv").read_text().splitlines()))
+
+    first = numbers(target=0.9, over=BANDWIDTH)[0]
+    assert (first["curve"], first[BANDWIDTH], first[RATE]) == ("a_1", "10 Mbit/s", "0.3")
+    assert float(first["time_s"]) == pytest.approx(3 * 8.005)
+    assert len(numbers(target=0.9, by=BANDWIDTH)) == len(numbers(kind="throughput", over=BANDWIDTH)) == 4
+    assert {row["compute_percent"] for row in numbers(kind="breakdown")} == {"50.0"}
+
+
+def test_a_method_keeps_its_colour(tmp_path):
+    names = ["mine", "yours", "theirs", "ours", "his", "hers", "its"]  # more than there are first choices
+    folders = [made(tmp_path, name, 0, 1) for name in names]
+    colours = {line.get_label(): line.get_color() for line in plot(*folders, x="time").lines}
+    assert len({*colours.values()}) == len(names)
+    assert [plot(folder, kind="loss").lines[0].get_color() for folder in folders] == [*colours.values()]
+    page = page_text(folders[::-2])
+    assert all(re.search(f"value='{name}'><span style=\"color:{colours[name]}", page) for name in names[::-2])
+    assert len({tuple(style.values()) for style in method_styles(map(str, range(24))).values()}) == 24
+
+
+@pytest.mark.parametrize(
+    ("paces", "verdict"),
+    [
+        ({"a": (1, 1.1, 1.2), "b": (2, 2.2, 2.1)}, "The best is a."),
+        ({"a": (1, 2, 3), "b": (3, 1.5, 2), "c": (9, 9, 9)}, "Too close to call: a; b."),
+        ({"a": (1,), "b": (1,)}, "Equal with one seed: a; b."),
+        ({"a": (1,), "b": (9,)}, "The first is a, but with one seed that may be chance."),
+    ],
+)
+def test_a_report_names_only_a_winner_that_the_seeds_support(tmp_path, paces, verdict):
+    folders = [made(tmp_path, name, seed, pace) for name in paces for seed, pace in enumerate(paces[name])]
+    assert f"<p class='verdict'>{verdict}</p>" in page_text(folders)
+
+
+def test_a_report_crowns_no_network_and_plots_over_it(grid):
+    page = page_text(grid).partition("</head>")[2]
+    assert "<td>10 Mbit/s</td><td>The best is b&amp;c, learning_rate=1.0.</td>" in page
+    assert "<td>1 Gbit/s</td><td>The best is a_1, learning_rate=0.3.</td>" in page
+    figure = json.loads(re.search(f"<h3>Over {BANDWIDTH}</h3>.*?json'>(.*?)</script>", page)[1])
+    assert {each["name"]: each["y"] for each in figure["data"]}["a_1"] == pytest.approx([3 * 8.005, 3 * 1.005])
+    assert "One method, over topology.bandwidth." in page_text([*grid[:2], *grid[6:8]])
+
+
+def test_the_target_of_the_scenario_is_the_default(tmp_path):
+    folders = [made(tmp_path, "a", 0, pace, settings={RATE: rate}) for rate, pace in (("0.1", 2), ("0.3", 1))]
+    for folder in folders:
+        (folder / "scenario.yaml").write_text(SCENARIO + "target: {metric: test_loss, value: 0.45}\n")
+    assert "<dt>to test loss 0.45</dt><dd>2 s</dd>" in page_text(folders)
+    assert "--metric test_loss --target 0.45" in psgdsim.compare(*folders).remarks[0]
+
+
+def test_the_dashboard_filters_and_overlays_runs(tmp_path):
+    names = [made(tmp_path, name, 0, 1).name for name in ("ring", "gossip", "other")]
+    pages = Dashboard(tmp_path)
+    assert re.findall(r"href='/runs/(\w+)", pages.page("/", {"filter": ["RING completed"]})) == ["ring"]
+    page = pages.page("/overlay", {"run": [*names[:2], "no such run"]})
+    assert re.findall(r"<button value='(.*?)'", page) == names[:2]
+    assert pages.page("/overlay", {"run": ["no such run"]}) is None
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"x": "tme"}, "x: got 'tme'; did you mean 'time'"),
+        ({"x": "time", "by": "bandwidth"}, "by: the runs do not differ in 'bandwidth'"),
+        ({"best_of": RATE, "by": RATE}, "expected other keys than those of best_of"),
+        ({"kind": "speedup", "log": "x"}, "chooses its own scales"),
+        ({"x": "steps", "until": 1.0}, "expected a positive time on a time axis"),
+        ({"kind": "timeline", "csv": "a.csv"}, "shows a table of the run folder"),
+    ],
+)
+def test_options_that_do_not_fit_are_refused(grid, options, message):
+    with pytest.raises(PsgdsimError, match=message):
+        plot(*grid[:4], **options)

@@ -1,0 +1,175 @@
+"""What there is to say about a valid scenario is said at once, and kept with the run."""
+
+from __future__ import annotations
+
+import pytest
+
+import psgdsim
+from psgdsim.scenario import from_dict, warnings
+from psgdsim.scenario.experiment import build
+from psgdsim.strategies import Strategy, register_strategy
+
+
+def test_a_remark_is_announced_logged_and_in_the_summary(tiny, tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        warnings, "REMARKS", (lambda experiment: f"{experiment.scenario.name}: mind this", lambda _: None)
+    )
+    said: list[str] = []
+    run = psgdsim.run(tiny, out=tmp_path / "run", announce=said.append)
+    assert "tiny: mind this" in said
+    assert run.summary["remarks"] == ["tiny: mind this"]
+    assert "tiny: mind this" in (tmp_path / "run" / "log.txt").read_text().splitlines()
+
+
+DGC = {"kind": "dgc", "ratio": 0.5}
+TOP_K = {"kind": "top_k", "ratio": 0.5}
+MOMENTUM = {"kind": "momentum", "learning_rate": 0.1}
+SGD = {"kind": "sgd", "learning_rate": 0.1}
+BROADCAST = {"kind": "all_reduce", "algorithm": "broadcast"}
+
+
+def said(scenario):
+    """Return what there is to say before a run."""
+    return " ".join(warnings.remarks(build(from_dict(scenario))))
+
+
+@pytest.mark.parametrize(
+    ("codec", "changes", "places"),
+    [
+        (DGC, {"optimizer": MOMENTUM}, ["codec.momentum (0.9)", "optimizer.momentum (0.9)"]),
+        ({"kind": "layers", "layers": {"default": DGC}}, {"optimizer": MOMENTUM}, ["codec.layers.default.momentum"]),
+        ({"kind": "momentum_correction", "codec": TOP_K}, {"optimizer": {"kind": "adam"}}, ["optimizer.b1 (0.9)"]),
+        (DGC, {"strategy": {"kind": "slow_mo", "algorithm": "broadcast"}}, ["strategy.slow_momentum (0.7)"]),
+    ],
+)
+def test_momentum_that_acts_twice_is_said(codec, changes, places, tiny):
+    text = said({**tiny, "optimizer": SGD, "strategy": BROADCAST, "codec": codec, **changes})
+    assert "momentum acts twice" in text
+    assert all(place in text for place in places)
+
+
+@pytest.mark.parametrize(
+    ("codec", "optimizer"), [(DGC, SGD), ({**DGC, "momentum": 0.0}, MOMENTUM), (DGC, {**MOMENTUM, "momentum": 0.0})]
+)
+def test_momentum_that_acts_once_is_not(codec, optimizer, tiny):
+    assert not said({**tiny, "optimizer": optimizer, "strategy": BROADCAST, "codec": codec})
+
+
+def feedback(codec):
+    """Return a codec with error feedback around it."""
+    return {"kind": "error_feedback", "codec": codec}
+
+
+@pytest.mark.parametrize(
+    ("changes", "places"),
+    [
+        ({"codec": feedback(feedback(TOP_K))}, "codec.kind (error_feedback) and by codec.codec.kind (error_feedback)"),
+        ({"codec": feedback(DGC)}, "codec.kind (error_feedback) and by codec.codec.kind (dgc)"),
+        ({"codec": {"kind": "ef21", "codec": feedback(TOP_K)}}, "codec.kind (ef21) and by codec.codec.kind"),
+        ({"codec": feedback(TOP_K), "strategy": {"kind": "lag"}}, "strategy.kind (lag) and by codec.kind"),
+        (
+            {"strategy": {"kind": "parameter_server", "downlink": feedback(TOP_K)}},
+            "strategy.kind (parameter_server) and by strategy.downlink.kind (error_feedback)",
+        ),
+    ],
+)
+def test_feedback_that_is_given_twice_is_said(changes, places, tiny):
+    assert places in said({**tiny, "strategy": BROADCAST, **changes})
+
+
+@pytest.mark.parametrize("codec", [feedback(TOP_K), DGC, {"kind": "ef21", "codec": TOP_K}])
+def test_feedback_that_is_given_once_is_not(codec, tiny):
+    assert not said({**tiny, "strategy": BROADCAST, "codec": codec})
+
+
+DIVERGING = {
+    "model": {"kind": "linear_regression"},
+    "data": {"kind": "synthetic_linear"},
+    "optimizer": {"kind": "sgd", "learning_rate": 50},
+    "max_steps": 60,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["all_reduce", "parameter_server", "local_sgd", "d_psgd", "easgd"])
+def test_a_model_without_numbers_is_said(kind, tiny, tmp_path):
+    run = psgdsim.run({**tiny, **DIVERGING, "strategy": {"kind": kind}}, out=tmp_path / "run")
+    [remark] = run.summary["remarks"]
+    assert remark.startswith("the training has diverged: ")
+    assert "lower optimizer.learning_rate" in remark
+
+
+@register_strategy("uncoded_for_test")
+def uncoded() -> Strategy:
+    """Train alone, and send nothing."""
+
+    async def worker(node, task):
+        blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
+        for step in task.steps():
+            _, gradients = await node.compute(task.gradients, [state.params], [blocks.ids(step, node.rank)])
+            state = await node.compute(task.apply, state, gradients[0])
+            if not await node.checkpoint(step, [state.params]):
+                return
+
+    return Strategy(worker, is_replicated=False)
+
+
+@pytest.mark.slow(but=4)
+@pytest.mark.parametrize(
+    ("strategy", "changes", "expected"),
+    [
+        ({"kind": "uncoded_for_test"}, {"codec": TOP_K}, ["codec: 'top_k' was never used"]),
+        ({"kind": "uncoded_for_test"}, {"on_nonfinite": "skip"}, ["on_nonfinite: skip had no effect"]),
+        ({"kind": "ad_psgd", "graph": "complete"}, {"on_nonfinite": "skip"}, []),
+        ({"kind": "uncoded_for_test"}, {}, []),
+        ({"kind": "local_sgd", "algorithm": "broadcast"}, {"codec": TOP_K}, []),
+    ],
+)
+def test_a_codec_that_nobody_uses_is_said(strategy, changes, expected, tiny, tmp_path):
+    run = psgdsim.run({**tiny, **changes, "strategy": strategy, "world_size": 4}, out=tmp_path / "run")
+    found = run.summary.get("remarks", [])
+    assert len(found) == len(expected)
+    assert all(line.startswith(start) for line, start in zip(found, expected, strict=True))
+
+
+@pytest.mark.parametrize(
+    ("kind", "weighted", "said"),
+    [
+        ("fedavg", "ranks", None),
+        ("local_sgd", "ranks", "local_sgd gives every worker the same weight, but fedavg weights by rows"),
+        ("local_sgd", "rows", None),
+        ("d_psgd", "rows", "d_psgd has no weights"),
+        ("asgd", "rows", "asgd has no weights"),
+    ],
+)
+def test_how_blocks_of_unequal_sizes_count(kind, weighted, said, tiny):
+    tiny["strategy"] = {"kind": kind}
+    tiny["world_size"] = 2
+    tiny["data"]["partition"] = {"kind": "quantity_skew", "alpha": 1.0, "weighted": weighted}
+    lines = list(warnings.remarks(build(from_dict(tiny))))
+    assert (said is None and not lines) or (len(lines) == 1 and said in lines[0])
+
+
+@pytest.mark.parametrize(("other", "is_said"), [("core", False), ("CORE", True), ("core.", True), ("core2", False)])
+def test_names_of_a_network_that_are_almost_alike_are_said(other, is_said, tiny, tmp_path):
+    path = tmp_path / "edges.csv"
+    path.write_text(f"src,dst\na,core\nb,core\nc,{other}\n{other},core\n" if other != "core" else "a,core\nb,core\n")
+    topology = {"kind": "custom", "file": str(path), "bandwidth": "1 Gbit/s", "latency": "1 ms"}
+    lines = said({**tiny, "world_size": 2, "topology": topology})
+    assert (f"'core' and {other!r} are two places" in lines) == is_said
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("change", "is_said"),
+    [
+        ("seed=1", True),
+        ("compute={kind: lognormal, median: 1 ms, sigma: 0.05}", False),
+        ("strategy.sync=bsp", False),
+        ("topology.bandwidth=10 Gbit/s", False),
+    ],
+)
+def test_free_workers_that_stay_in_step_on_a_busy_link_are_said(change, is_said, tiny, tmp_path):
+    tiny |= {"strategy": {"kind": "parameter_server", "sync": "async"}, "compute": {"kind": "constant", "time": "1 ms"}}
+    lines = psgdsim.run(tiny, out=tmp_path, overrides=change).summary.get("remarks", [])
+    assert any("such as compute={kind: lognormal, median: 1 ms, sigma: 0.05}" in line for line in lines) == is_said

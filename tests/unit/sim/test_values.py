@@ -1,0 +1,337 @@
+"""Values of simulated ranks: no call is made twice, and all ranks at once have the numbers of each alone."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import pytest
+
+from psgdsim.base.per_rank import Each, Parted, PerRank
+from psgdsim.core.collectives.base import ADD
+from psgdsim.core.node import Kernel
+from psgdsim.core.task import Task
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
+from psgdsim.sim.values import numbers, row_by_row, wrap
+from psgdsim.sim.values.devices import Devices
+from psgdsim.sim.values.one_by_one import MOST_KNOWN, OneByOne
+from psgdsim.sim.values.row_by_row import MAX_PENDING, RowByRow
+from psgdsim.sim.values.row_programs import Plan
+from psgdsim.sim.values.rows import Rows, row_of
+
+NUM = 11
+
+
+def frozen(*items: float) -> Any:
+    """Return an array that cannot be changed."""
+    array = np.array(items, np.float32)
+    array.flags.writeable = False
+    return array
+
+
+# --- one by one -------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def counted() -> tuple[Kernel, list[Any]]:
+    """Return a kernel, and a list of the calls that were made."""
+    calls: list[Any] = []
+
+    def double(x: Any, factor: float) -> Any:
+        calls.append(factor)
+        return {"twice": x * 2, "factor": factor}
+
+    return Kernel("double", double), calls
+
+
+def test_a_call_that_another_rank_has_made_is_not_made_again(counted: tuple[Kernel, list[Any]]) -> None:
+    (kernel, calls), values, data = counted, OneByOne(), frozen(1, 2)
+    first, second = (values.call(kernel, (data, 3.0)) for _ in range(2))
+    assert first["twice"] is second["twice"]
+    assert first["factor"] == second["factor"] == 3.0
+    assert calls == [3.0]
+
+
+def test_numbers_are_told_apart_by_type_and_sign(counted: tuple[Kernel, list[Any]]) -> None:
+    (kernel, calls), values, data = counted, OneByOne(), frozen(1, 2)
+    kept = [values.call(kernel, (data, factor)) for factor in (0.0, -0.0, 1, 1.0, True)]
+    assert len(calls) == len(kept)
+
+
+def test_an_array_that_may_change_is_another_one_at_the_next_call(counted: tuple[Kernel, list[Any]]) -> None:
+    (kernel, _), values, data = counted, OneByOne(), np.zeros(2, np.float32)
+    found = []
+    for i in range(3):
+        data[:] = i
+        found.append(float(numbers(values.call(kernel, (data, 1.0))["twice"])[0]))
+    assert found == [0.0, 2.0, 4.0]
+
+
+def test_calls_that_nobody_can_repeat_are_forgotten(counted: tuple[Kernel, list[Any]]) -> None:
+    (kernel, _), values, data = counted, OneByOne(), frozen(1)
+    for factor in (0.0, 0.0, *range(2 * MOST_KNOWN)):
+        values.call(kernel, (data, factor))
+    [known] = values._known.values()
+    assert len(known._calls) <= MOST_KNOWN
+
+
+@pytest.mark.parametrize("reads_template", [False, True])
+def test_calls_that_differ_in_their_template_are_shared_unless_it_is_read(*, reads_template: bool) -> None:
+    def decode(payload: Any, like: Any) -> Any:
+        return payload + (like if reads_template else jnp.zeros_like(like))
+
+    kernel, values = Kernel("decode", jax.jit(decode), "codec", has_template=True), OneByOne()
+    payloads, likes = wrap([frozen(i) for i in range(5)]), wrap([frozen(10), frozen(20), frozen(1, 2)])
+    first = [weakref.ref(values.call(kernel, (payload, likes[0]))) for payload in payloads]
+    second = [values.call(kernel, (payload, likes[1])) for payload in payloads]
+    assert [ref() is each for ref, each in zip(first, second, strict=True)] == [not reads_template] * 5
+    assert [numbers(each)[0] for each in second] == [i + 20 * reads_template for i in range(5)]
+    assert values.call(kernel, (payloads[0], likes[2])).shape == (2,)
+
+
+def test_a_sum_on_the_host_overflows_silently_and_cannot_be_changed() -> None:
+    total = numbers(OneByOne().call(ADD, (frozen(3e38, np.inf), frozen(3e38, -np.inf))))
+    assert (str(total.tolist()), total.flags.writeable) == ("[inf, nan]", False)
+
+
+def test_blocks_that_several_ranks_compute_are_computed_once() -> None:
+    calls: list[float] = []
+
+    def gradients(models: list[Any], blocks: list[Any]) -> tuple[list[Any], list[Any]]:
+        calls.extend(float(block[0]) for block in blocks)
+        return [m * 1 for m in models], [m * b for m, b in zip(models, blocks, strict=True)]
+
+    kernel, values = Kernel("gradients", gradients, "gradient", is_mapped=True), OneByOne()
+    blocks = [frozen(i) for i in range(4)]
+    model = frozen(5)
+    held = [values.call(kernel, ([model] * 2, [blocks[i], blocks[(i + 1) % 4]])) for i in range(4)]
+    assert sorted(calls) == [0, 1, 2, 3]
+    assert [float(numbers(gradient)[0]) for _, pair in held for gradient in pair] == [0, 5, 5, 10, 10, 15, 15, 0]
+
+
+# --- row by row: each program is run for all ranks at once, and for each of them alone --------------------------------
+
+START = Kernel("start", lambda number: {"w": jnp.full((3,), 0.1 * number), "b": jnp.full((), 0.5)})
+GRADIENT = Kernel("gradient", lambda p, x: {"w": jnp.sin(p["w"] + x), "b": p["b"] * 0.5 + x.sum()}, "gradient")
+APPLY = Kernel("apply", lambda p, g: {"w": p["w"] - 0.1 * g["w"], "b": p["b"] - 0.1 * g["b"]})
+CODE = Kernel("code", lambda g, state: ({"w": g["w"] + state, "b": g["b"]}, state * 0.5 + g["w"]), "codec")
+VIEW = Kernel("view", lambda p, g: ({"w": g["w"], "b": g["b"]}, p["b"]))
+LIKE = Kernel("like", lambda like: jnp.zeros_like(like["w"]))
+
+
+class Ranks:
+    """Ranks that run a program: `call` and `add_up` take and return what all of them have.
+
+    Args:
+        is_one: whether they are run as one.
+    """
+
+    def __init__(self, *, is_one: bool) -> None:
+        self.is_one = is_one
+        self.values: Any = RowByRow(NUM) if is_one else OneByOne()
+
+    def each(self, make: Callable[[int], Any]) -> Any:
+        """Return numbers that each rank has of its own."""
+        items = [make(rank) for rank in range(NUM)]
+        return PerRank(items) if self.is_one else items
+
+    def call(self, kernel: Kernel, *arguments: Any) -> Any:
+        if self.is_one:
+            return self.values.call(kernel, arguments)
+        own = [each if isinstance(each, list) else [each] * NUM for each in arguments]
+        results = [self.values.call(kernel, each) for each in zip(*own, strict=True)]
+        return tuple(map(list, zip(*results, strict=True))) if isinstance(results[0], tuple) else results
+
+    def add_up(self, task: Task, weights: list[float], tree: Any) -> Any:
+        return self.values.call(task.weighted_sum, (weights, Each(tree, NUM) if self.is_one else tree))
+
+    def read(self, tree: Any) -> list[Any]:
+        """Return the numbers of each rank."""
+        if self.is_one:
+            tree = [jax.tree.map(lambda leaf, rank=rank: row_of(leaf, rank), tree) for rank in range(NUM)]
+        return [np.asarray(leaf) for leaf in jax.tree.leaves(numbers(tree))]
+
+
+@pytest.fixture(scope="module")
+def task() -> Task:
+    """Return a small task."""
+    return build(
+        from_dict(
+            {
+                "name": "sums",
+                "world_size": NUM,
+                "batch_size": 4,
+                "max_steps": 5,
+                "model": {"kind": "softmax_regression"},
+                "data": {"kind": "synthetic_classification", "num_samples": 200, "num_features": 6, "num_classes": 3},
+                "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+                "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 us"},
+                "strategy": {"kind": "all_reduce"},
+            }
+        )
+    ).task
+
+
+def local_steps(ranks: Ranks, task: Task) -> list[Any]:
+    """Let ranks train models of their own, and take the mean now and then."""
+    state, losses = ranks.values.call(START, (1.0,)), []
+    memory = ranks.call(LIKE, state)
+    for step in range(8):
+        data = ranks.each(lambda rank, step=step: frozen(0.1 * step, rank, 1))
+        gradient = ranks.call(GRADIENT, state, data)
+        coded, memory = ranks.call(CODE, gradient, memory)
+        if step % 3 == 0:
+            losses.append(coded)
+        state = ranks.call(APPLY, state, coded)
+        if step % 4 == 3:
+            state = ranks.add_up(task, [1 / NUM] * NUM, state)
+    return [ranks.read(each) for each in (memory, *losses)] + [numbers(jax.tree.leaves(state))]
+
+
+def global_steps(ranks: Ranks, task: Task) -> list[Any]:
+    """Let ranks compute gradients at one model and add them up."""
+    state, late = ranks.values.call(START, (2.0,)), []
+    for step in range(6):
+        gradient = ranks.call(GRADIENT, state, ranks.each(lambda rank, step=step: frozen(step, rank, 0.5)))
+        seen, _ = ranks.call(VIEW, gradient, gradient)
+        total = ranks.add_up(task, [rank / NUM for rank in range(NUM)], seen)
+        if step in (1, 4):
+            late.append(gradient)  # somebody holds it, and reads it when the run is over
+        state = ranks.values.call(APPLY, (state, total))
+    return [ranks.read(each) for each in late] + [numbers(jax.tree.leaves(state))]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", [local_steps, global_steps])
+@pytest.mark.parametrize("most", [1, 1 << 30], ids=["in chunks", "at once"])
+def test_all_ranks_at_once_have_the_numbers_of_each(
+    program: Callable[[Ranks, Task], list[Any]], most: int, task: Task, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("psgdsim.sim.values.row_programs.CHUNK_NBYTES", most)
+    monkeypatch.setattr("psgdsim.sim.values.row_programs.SMALLEST_CHUNK", 4)  # of 11 rows: two whole, and a rest
+    one, alone = (program(Ranks(is_one=is_one), task) for is_one in (True, False))
+    for found, expected in zip(jax.tree.leaves(one), jax.tree.leaves(alone), strict=True):
+        np.testing.assert_allclose(found, expected, rtol=1e-5, atol=1e-5)
+
+
+@pytest.mark.parametrize(
+    ("platform", "stats", "nbytes"),
+    [("cpu", None, None), ("gpu", {"bytes_limit": 60 << 30}, 2 << 30), ("tpu", None, 256 << 20)],
+)
+def test_chunks_follow_the_device(platform: str, stats: Any, nbytes: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(jax, "local_devices", lambda: [SimpleNamespace(platform=platform, memory_stats=lambda: stats)])
+    call: Any = SimpleNamespace(objective=None, nbytes=1 << 20)
+    plan = Plan((call,), (), (), (), (), ()).for_rows(4096, Devices(4096).chunk_nbytes)
+    assert plan.chunk == (nbytes or 8 << 20) >> 20
+
+
+# --- sums of gradients ------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def plans(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Plan]]:
+    """Return a list that gets each plan that is compiled."""
+    found: list[Plan] = []
+    original = row_by_row.compile_plan
+
+    def watched(plan: Plan, devices: Any) -> Any:
+        found.append(plan)
+        return original(plan, devices)
+
+    monkeypatch.setattr(row_by_row, "compile_plan", watched)
+    return found
+
+
+def gradients_of(ranks: Ranks, task: Task, params: Any) -> tuple[Any, Any]:
+    """Return the losses and gradients of all ranks at one model."""
+    ids = ranks.each(lambda rank: task.blocks(NUM).ids(1, rank))
+    if ranks.is_one:
+        [loss], [gradient] = ranks.values.call(task.gradients, ([params], [ids]))
+        return loss, gradient
+    found = [ranks.values.call(task.gradients, ([params], [each])) for each in ids]
+    return [loss for [loss], _ in found], [gradient for _, [gradient] in found]
+
+
+def close(got: Any, expected: Any) -> None:
+    for a, b in zip(jax.tree.leaves(got), jax.tree.leaves(expected), strict=True):
+        np.testing.assert_allclose(a, b, rtol=1e-5, atol=1e-6)
+
+
+def test_a_sum_of_gradients_is_one_gradient(task: Task, plans: list[Plan]) -> None:
+    weights, half = [1.0 + i / 10 for i in range(NUM)], 0.5
+    results = []
+    for ranks in (Ranks(is_one=True), Ranks(is_one=False)):
+        params = ranks.values.call(task.init, (0, None)).params
+        loss, gradient = gradients_of(ranks, task, params)
+        scaled = ranks.call(Kernel("half", lambda g: jax.tree.map(lambda x: half * x, g), is_linear=True), gradient)
+        total = ranks.add_up(task, weights, scaled)
+        results.append((numbers(total), ranks.read(loss), ranks.read(gradient)))  # what is held can be had later
+    close(*results)
+    assert [plan.is_one_gradient for plan in plans] == [True, False]
+
+
+def test_what_is_added_to_each_gradient_is_added_as_often(task: Task, plans: list[Plan]) -> None:
+    """A sum with a tree that all ranks share is linear in both: it is not the tree plus the gradient of the sum."""
+    results = []
+    for ranks in (Ranks(is_one=True), Ranks(is_one=False)):
+        params = ranks.values.call(task.init, (0, None)).params
+        _, gradient = gradients_of(ranks, task, params)
+        decay = Kernel("decay", lambda p, g: jax.tree.map(lambda x, y: 0.1 * x + y, p, g), is_linear=True)
+        results.append(numbers(ranks.add_up(task, [1.0] * NUM, ranks.call(decay, params, gradient))))
+    close(*results)
+    assert not any(plan.is_one_gradient for plan in plans)
+
+
+def test_rounds_share_what_is_compiled(task: Task, plans: list[Plan]) -> None:
+    ranks = Ranks(is_one=True)
+    state = ranks.values.call(task.init, (0, None))
+    for _ in range(5):
+        loss, gradient = gradients_of(ranks, task, state.params)
+        state = ranks.values.call(task.apply, (state, ranks.add_up(task, [1 / NUM] * NUM, gradient)))
+        assert isinstance(loss, Rows)
+    assert len(plans) == 1
+
+
+def test_what_nobody_reads_does_not_pile_up() -> None:
+    values, held = RowByRow(3), []
+    for i in range(2 * MAX_PENDING):
+        held.append(
+            values.call(GRADIENT, ({"w": frozen(i), "b": frozen(i)[0]}, PerRank([frozen(0), frozen(1), frozen(2)])))
+        )
+    assert sum(each["w"].call is not None for each in held) <= MAX_PENDING
+
+
+def test_plain_numbers_may_differ_from_round_to_round() -> None:
+    add = Kernel("add", jax.jit(lambda total, flag, number, own: total + jnp.where(flag, 100, number) + own))
+    values = RowByRow(3)
+    total: Any = np.zeros((), np.float32)
+    for flag, number in ((False, 1), (True, 1), (False, 2), (True, 1), (True, 1)):
+        total = values.call(add, (total, flag, number, PerRank([0, 1000, 2000])))
+    assert total.numbers.tolist() == [303, 5303, 10303]
+
+
+@pytest.mark.parametrize(
+    ("function", "number"),
+    [
+        (lambda x, s: x * ((s * 100003) % 1000), 30_000),
+        (lambda x, s: x * (s / 3 - s / 3.0000001), 1e6),
+        (lambda x, s: x * s.bit_length(), 5),
+    ],
+)
+def test_python_computes_with_plain_numbers_as_ever(function: Any, number: float) -> None:
+    kernel, values = Kernel("plain", function), RowByRow(2)
+    for each in (number, 2 * number):
+        found = values.call(kernel, (PerRank([frozen(1), frozen(2)]), each))
+        np.testing.assert_allclose(found.numbers[:, 0], [function(1.0, each), function(2.0, each)], rtol=1e-6)
+
+
+def test_a_kernel_that_must_know_a_number_of_each_rank_parts_them() -> None:
+    kernel = Kernel("repeat", jnp.repeat)
+    with pytest.raises(Parted, match="'repeat' needs numbers of its own"):
+        RowByRow(2).call(kernel, (frozen(1), PerRank([1, 2])))
