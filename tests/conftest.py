@@ -4,19 +4,28 @@ from __future__ import annotations
 
 import copy
 import gc
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from psgdsim.base.xla.jit import use_cache_on_disk
 from psgdsim.scenario.families import FAMILIES
 
 # The same examples in every run, and no wall clock: a failure can be repeated, and a slow machine is no failure.
-settings.register_profile("psgdsim", derandomize=True, deadline=None, database=None)
+settings.register_profile(
+    "psgdsim", derandomize=True, deadline=None, database=None, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("psgdsim")
+
+# Newer versions of Hypothesis also draw the constants in the source of all modules that are imported by then, so the
+# examples would depend on the tests that ran before. No setting turns that off; its pool of them stays empty this way.
+_providers: Any = sys.modules.get("hypothesis.internal.conjecture.providers")
+if hasattr(_providers, "_local_constants"):
+    _providers._get_local_constants = lambda: _providers._local_constants
 
 TINY: dict[str, Any] = {
     "name": "tiny",

@@ -7,7 +7,7 @@ import math
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from psgdsim.base.errors import ScenarioError
@@ -108,7 +108,6 @@ def test_any_override(assignments: list[str]) -> None:
         max_leaves=12,
     )
 )
-@settings(suppress_health_check=[HealthCheck.too_slow])
 def test_what_the_writer_writes_is_what_the_reader_reads(value: Any) -> None:
     """The writer quotes by its own rules; they must cover everything that the reader would take for a number."""
     text = write({"value": value})
