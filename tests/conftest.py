@@ -74,6 +74,14 @@ def _forget_lookalikes() -> Iterator[None]:
                 del family._parts[part.name]
 
 
+@pytest.fixture(autouse=True)
+def _close_figures() -> Iterator[None]:
+    """Close what a test has drawn: pyplot warns in whichever test opens one figure too many, and that is an error."""
+    yield
+    if (pyplot := sys.modules.get("matplotlib.pyplot")) is not None:
+        pyplot.close("all")
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--combinations", default="6", metavar="[FIRST..]END", help="seeds of the combinations test")
 

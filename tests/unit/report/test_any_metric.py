@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import matplotlib.pyplot as plt
 import numpy as np
 import pytest
 
@@ -37,12 +36,6 @@ def runs(tmp_path_factory):
     top = tmp_path_factory.mktemp("runs")
     changes = {"fast": [], "slow": ["optimizer.learning_rate=0.001"], "plain": ["evaluate={}"], "none": ["max_steps=0"]}
     return {name: psgdsim.run(SCENARIO, out=top / name, overrides=each) for name, each in changes.items()}
-
-
-@pytest.fixture(autouse=True)
-def _close_figures():
-    yield
-    plt.close("all")
 
 
 @pytest.mark.parametrize("metric", ["f1", "gradient_norm", "test_loss_worst_tenth", "train_loss"])

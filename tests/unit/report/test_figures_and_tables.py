@@ -30,12 +30,6 @@ pytestmark = pytest.mark.slow
 RATE, BANDWIDTH = "optimizer.learning_rate", "topology.bandwidth"
 
 
-@pytest.fixture(autouse=True)
-def _close_figures():
-    yield
-    plt.close("all")
-
-
 def made(top: Path, name: str, seed: int, pace: float, accuracies=(0.3, 0.6, 0.9), settings=None, **summary) -> Path:
     """Write a run of a sweep that is evaluated after each step of `pace` seconds."""
     num, folder = len(accuracies), top / f"{name} {len(list(top.iterdir()))}"
