@@ -124,7 +124,8 @@ def assert_runs_completed(place: Path) -> None:
 def page_params() -> list[Any]:
     """Return the pages, those marked whose examples start processes."""
     texts = {page: page.read_text(encoding="utf-8") for page in PAGES}
-    is_real = {page: any(sign in text for sign in ("--mode real", "psgdsim server")) for page, text in texts.items()}
+    signs = ("--mode real", "--mode $mode", "psgdsim server")
+    is_real = {page: any(sign in text for sign in signs) for page, text in texts.items()}
     return [pytest.param(page, id=page.name, marks=[pytest.mark.real] * is_real[page]) for page in PAGES]
 
 

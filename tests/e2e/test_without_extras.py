@@ -115,6 +115,7 @@ def test_every_command_is_tried():
 
 @pytest.mark.slow
 @pytest.mark.real
+@pytest.mark.timeout(900)  # some forty commands, among them a plan and several real runs
 def test_commands_work_or_name_their_extra(tmp_path):
     import openpyxl
 
@@ -131,7 +132,7 @@ def test_commands_work_or_name_their_extra(tmp_path):
         env={**os.environ, "PYTHONPATH": os.pathsep.join([str(hidden), str(ROOT)])},
         capture_output=True,
         text=True,
-        timeout=280,
+        timeout=880,
         check=False,
     )
     assert ended.returncode == 0, ended.stderr

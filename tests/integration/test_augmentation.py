@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
+from patience import PATIENT
 
 import psgdsim
 from psgdsim.sim import run as engines
@@ -58,7 +59,7 @@ def test_both_modes_read_the_same_transforms_of_a_pytorch_dataset(tiny, tmp_path
     (tmp_path / "noisy_parts.py").write_text(MODULE)
     monkeypatch.syspath_prepend(tmp_path)
     tiny |= {"plugins": ["noisy_parts"], "data": {"kind": "noisy_of_a_test"}, "model": {"kind": "conv_of_a_test"}}
-    tiny |= {"world_size": 2, "max_steps": 8, "execution": "exact"}
+    tiny |= {"world_size": 2, "max_steps": 8, "execution": "exact", **PATIENT}  # loading torch holds up heartbeats
     sim, real = (psgdsim.run(tiny, mode=mode, out=tmp_path / mode).summary for mode in ("sim", "real"))
     assert (sim["params_sha256"], sim["final"]) == (real["params_sha256"], real["final"])
     assert sim["final"]["test_accuracy"] > 0.9

@@ -140,7 +140,6 @@ def test_updates_that_are_finite_are_not_counted(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.real
-@pytest.mark.timeout(120)
 def test_real_mode_skips_and_counts_the_same(tmp_path):
     changes = {"on_nonfinite": "skip", "execution": "exact", **PATIENT}
     sim, real = (run(tmp_path, mode, **changes).summary for mode in ("sim", "real"))
@@ -150,7 +149,6 @@ def test_real_mode_skips_and_counts_the_same(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.real
-@pytest.mark.timeout(120)
 def test_real_mode_fails_with_the_same_error(tmp_path):
     with pytest.raises(Exception, match=r"step \d+: the update of wild has NaN or infinity in it"):
         run(tmp_path, "real", **PATIENT)

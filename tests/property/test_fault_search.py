@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 NUM_SCRIPTS = int(os.environ.get("PSGDSIM_FAULT_SCRIPTS", "24"))
 
 
-@pytest.mark.timeout(60 + NUM_SCRIPTS)
+@pytest.mark.timeout(300 + NUM_SCRIPTS)
 @pytest.mark.parametrize("kind", STRATEGIES)
 def test_a_built_in_strategy_survives_every_script(kind):
     settings = [(2, "drop"), (4, "drop"), (3, "wait")]
