@@ -199,13 +199,27 @@ def test_writing_takes_a_hundredth_of_the_time(tmp_path: Path, monkeypatch: pyte
 
 
 def test_a_note_is_replaced_in_place_and_tells_of_its_writer(tmp_path: Path) -> None:
-    note = Note(tmp_path / "note")
-    note.write("a long text\n")
+    note = Note(tmp_path / "note", "a long text\n")
     note.write("short\n")
     assert (tmp_path / "note").read_text(encoding="utf-8").rstrip() == "short"
     assert is_alive(tmp_path / "note")
     note.close()
     assert not is_alive(tmp_path / "note")
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows cannot rename an open file")
+def test_a_status_is_not_there_before_its_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write, was_there = Note.write, []
+
+    def look_and_write(note: Note, text: str) -> None:
+        was_there.append(note.path.exists())
+        write(note, text)
+
+    monkeypatch.setattr(Note, "write", look_and_write)
+    journal = live.Live(tmp_path, {})
+    assert was_there == [False]
+    assert psgdsim.load_run(tmp_path).summary["status"] == "running"
+    journal.end()
 
 
 def test_a_line_that_found_no_room_comes_later_and_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

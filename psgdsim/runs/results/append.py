@@ -69,13 +69,19 @@ class Note:
 
     Args:
         path: the file; must not exist.
+        text: its first text.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, text: str) -> None:
         self.path = path
-        self._handle = os.open(path, _WRITE | os.O_CREAT | os.O_EXCL, 0o600)
+        # A reader must not find it empty or without its lock; but Windows cannot rename an open file.
+        draft = path if os.name == "nt" else path.with_name(f".{path.name}")
+        self._handle = os.open(draft, _WRITE | os.O_CREAT | os.O_EXCL, 0o600)
         self._size = 0
         try_lock(self._handle)
+        self.write(text)
+        if draft != path:
+            draft.replace(path)
         self._heartbeat = Heartbeat(path)
 
     def write(self, text: str) -> None:

@@ -95,8 +95,7 @@ class Live:
         self._folder.mkdir()
         self._files: dict[str, GrowingFile] = {"log.txt": GrowingFile(self._folder / "log.txt")}
         self._steps, self._evals = self._new_tables()
-        self._status = Note(self._folder / "status.json")
-        self._write_status()
+        self._status = Note(self._folder / "status.json", self._status_text())
 
     def _new_tables(self) -> tuple[GrowingTable, GrowingTable]:
         columns = {"steps.csv": STEP_COLUMNS, "evals.csv": EVAL_COLUMNS}
@@ -207,9 +206,11 @@ class Live:
             self.release(name)
         self._steps, self._evals = self._new_tables()
 
+    def _status_text(self) -> str:
+        return json.dumps(finite({**self._facts, "wall_s": monotonic() - self._begin}), indent=2) + "\n"
+
     def _write_status(self) -> None:
-        status = finite({**self._facts, "wall_s": monotonic() - self._begin})
-        self._status.write(json.dumps(status, indent=2) + "\n")
+        self._status.write(self._status_text())
 
     def _warn_if_full(self) -> None:
         if not self._is_full and any(file.has_rest for file in self._files.values()):
