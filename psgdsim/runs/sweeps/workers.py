@@ -7,7 +7,7 @@ import os
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
@@ -117,6 +117,7 @@ def run_all(
     """
     free, waiting, running = list(workers), {job.name: job for job in jobs}, dict[str, Job]()
     ended: SimpleQueue[tuple[Worker, Job, str | None, float]] = SimpleQueue()
+    calls: dict[str, Future[None]] = {}
 
     def run(worker: Worker, job: Job) -> None:
         started = time.monotonic()
@@ -132,11 +133,20 @@ def run_all(
                 while free and (job := choose(waiting.values(), running.values())):
                     del waiting[job.name]
                     running[job.name] = job
-                    threads.submit(run, free.pop(), job)  # the most recently used worker already has a process
+                    # The most recently used worker already has a process.
+                    calls[job.name] = threads.submit(run, free.pop(), job)
                 worker, job, error, seconds = ended.get()
                 free.append(worker)
                 done(running.pop(job.name), error, seconds)
         except BaseException:
-            for worker in workers:
-                worker.stop()  # or its thread would not end
+            _stop_all(workers, list(calls.values()))
             raise
+
+
+def _stop_all(workers: Sequence[Worker], calls: Sequence[Future[None]]) -> None:
+    """Stop workers until their calls have ended: a thread may start its job just after its worker was stopped."""
+    while True:
+        for worker in workers:
+            worker.stop()
+        if not wait(calls, timeout=0.5).not_done:
+            return

@@ -38,6 +38,24 @@ def test_runs_that_fit_go_at_once_and_pass_one_that_does_not(tiny, tmp_path):
     assert list(ended)[-1] == 7
 
 
+def test_an_interrupted_sweep_also_stops_a_run_that_begins_late(tiny, tmp_path):
+    stops, were_stopped = threading.Semaphore(0), []
+
+    def run(job, mode, out):
+        stops.acquire(timeout=100)  # the first comes before the run has begun
+        were_stopped.append(stops.acquire(timeout=100))
+
+    def choose(waiting, running):
+        if running:
+            raise KeyboardInterrupt
+        return next(iter(waiting))
+
+    workers = [SimpleNamespace(run=None, stop=lambda: None), SimpleNamespace(run=run, stop=stops.release)]
+    with pytest.raises(KeyboardInterrupt):
+        run_all(planned(tiny, "12")[0], "real", tmp_path, workers, None, choose)
+    assert were_stopped == [True]
+
+
 def test_a_run_that_is_too_large_is_left_out_and_none_is_taken_for_a_local_one(tiny):
     [job], [refused] = planned(tiny, "89")
     assert "expected room for 9 ranks, servers included; there is room for 8" in refused.why
