@@ -366,7 +366,10 @@ async def a_job_ends_with_its_program(node: Node) -> None:
 
 
 async def _send_too_late(node: Node) -> None:
-    if node.rank == 1:
+    if node.rank == 0:
+        await node.send(1, None, tag="ending")  # its last act: real ranks may be far apart here
+    elif node.rank == 1:
+        await node.recv(0, tag="ending")
         await node.sleep(0.05)  # until the program of rank 0 has ended
         await node.send(0, None, tag="too late")
         await node.sleep(0.05)
