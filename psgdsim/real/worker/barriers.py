@@ -124,7 +124,8 @@ class AsyncStop:
 
     async def decide(self, node: RealNode, step: int) -> bool:
         """Return whether the rank continues after a step."""
-        schedule, now, score = self._schedule, node.now, None
+        # The time in the step's row decides, so that the last row of a run that `max_time` ended has reached it.
+        schedule, now, score = self._schedule, node.step_time, None
         is_end = self.must_end or schedule.is_end(step, now, None)
         if self._deferred is not None and (is_end or schedule.is_evaluation(step)):
             with node.busy():

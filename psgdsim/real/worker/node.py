@@ -52,6 +52,7 @@ class RealNode(Node):
         log: the trace of this rank.
         mailbox: the messages it has received.
         models: the models of the last checkpoint.
+        step_time: when the last step ended [s].
         jobs: the coroutines that the program spawned.
         replica: resynchronizes its models with those of rank 0 when machines round differently.
         phase: see above.
@@ -83,6 +84,7 @@ class RealNode(Node):
         self.log = start_log(self.rank, clock)
         self.mailbox = Mailbox()
         self.models: Sequence[Any] = ()
+        self.step_time = 0.0
         self.jobs = Jobs()
         self.replica: Replica | None = None
         self._mesh, self._executor, self._multicast = mesh, executor, multicast
@@ -340,7 +342,7 @@ class RealNode(Node):
         """Close the row of a step."""
         if self.incarnation > 1:
             self.log.record({"incarnation": self.incarnation})
-        self.log.close_step(step, moment)
+        self.step_time = self.log.close_step(step, moment)["time"]
 
     @contextmanager
     def meeting(self) -> Iterator[None]:

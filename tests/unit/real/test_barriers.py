@@ -16,7 +16,7 @@ class Node:
     """A node that notes what it was while it waited."""
 
     def __init__(self, now=0.0):
-        self.now, self.models, self.was = now, ["model"], []
+        self.step_time, self.now, self.models, self.was = now, now + 0.25, ["model"], []
 
     @contextmanager
     def meeting(self):
@@ -90,6 +90,10 @@ def test_the_last_models_are_evaluated_whenever_the_run_ends():
     assert decide(AsyncStop(schedule(max_time=3.0), pictures, None), 1, now=3.5) == (False, ["busy"])
     asyncio.run(pictures.evaluate_all())
     assert told == [(1, 3.5, 2)]
+
+
+def test_a_step_that_ended_just_before_the_time_limit_is_not_the_last():
+    assert decide(AsyncStop(schedule(max_time=3.0), None, None), 1, now=2.9) == (True, [])
 
 
 @pytest.mark.parametrize(("accuracy", "goes_on"), [(0.5, True), (0.9, False)])
