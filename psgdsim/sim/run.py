@@ -167,16 +167,24 @@ def _shortcut(experiment: Experiment) -> tuple[str, Shortcut] | None:
     The function returns None if it turns out not to apply. After an error, too, the run is repeated rank by rank, so
     that the error names its rank.
     """
-    if experiment.resumed is not None:  # only the engine that wrote a checkpoint can read it
-        if is_of_async_server(experiment.resumed) and can_run_async_server(experiment):
-            return "as they come", run_async_server
-        return ("as one", _run_in_step) if is_of_spmd(experiment.resumed) and can_be_in_step(experiment) else None
+    saved = experiment.resumed
+    if saved is None:
+        return _shortcut_of_new_run(experiment)
+    if is_of_async_server(saved):  # only the engine that wrote a checkpoint can read it
+        return ("as they come", run_async_server) if can_run_async_server(experiment) else None
+    if is_of_spmd(saved):
+        return ("as one", _run_in_step) if can_be_in_step(experiment) else None
+    if _shortcut_of_new_run(experiment) is not None:
+        logger.info("the event-driven engine wrote the checkpoint and continues; a new run would try a faster one")
+    return None
+
+
+def _shortcut_of_new_run(experiment: Experiment) -> tuple[str, Shortcut] | None:
     is_in_step = can_be_in_step(experiment)
     if experiment.large is not None or not (is_in_step or can_run_async_server(experiment)):
         return None  # with `timed_as`, each rank runs two programs
     task = experiment.task
-    # A saved run may be extended, and must then equal a longer one: its length must not decide its engine.
-    num_gradients = 0 if task.schedule.is_saved else experiment.world_size * task.schedule.last_step
+    num_gradients = experiment.world_size * task.schedule.last_step
     if not pays_off(experiment.num_ranks, num_gradients, task.model.least_values, task):
         return None
     return ("as one", _run_in_step) if is_in_step else ("as they come", run_async_server)

@@ -12,6 +12,7 @@ import psgdsim
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import backup
+from psgdsim.sim.run import FEW_GRADIENTS
 
 SCENARIO: dict[str, Any] = {
     "name": "interrupted",
@@ -132,6 +133,25 @@ def test_a_vectorized_run_is_extended_or_computed_again(tmp_path: Path, monkeypa
     longer = psgdsim.resume(short, overrides=["max_steps=13", "max_time=100 s"])
     assert (longer.summary["way"], longer.summary["steps"]) == ("rank by rank", 13)
     assert "computed from the start" in (short / "log.txt").read_text(encoding="utf-8")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "engine"), [("ring", "vectorized"), ("asynchronous", "arrivals first")])
+def test_saving_does_not_change_the_engine(name: str, engine: str, tmp_path: Path) -> None:
+    steps = FEW_GRADIENTS // SCENARIO["world_size"] + 1
+    saving = {"checkpoint": {"every": "100 steps", "keep": 10}, "evaluate": {"every": None}, "trace": "steps"}
+    scenario = {**SCENARIO, **CHANGES[name], **saving, "codec_rate": None, "max_steps": steps}
+    unsaved = psgdsim.run(scenario | {"checkpoint": None}, out=tmp_path / "unsaved")
+    saved = psgdsim.run(scenario, out=tmp_path / "saved")
+    for run in saved, psgdsim.resume(interrupted(saved.folder, 200)):
+        assert (run.summary["engine"], run.summary["params_sha256"]) == (engine, unsaved.summary["params_sha256"])
+
+    psgdsim.run(scenario | {"max_steps": steps - 1}, out=tmp_path / "short")
+    extended = psgdsim.resume(tmp_path / "short", overrides=f"max_steps={steps}")
+    assert extended.summary["engine"] == "event-driven"
+    assert extended.summary["time_s"] == pytest.approx(unsaved.summary["time_s"], rel=1e-9)
+    assert extended.summary["final"]["train_loss"] == pytest.approx(unsaved.summary["final"]["train_loss"], rel=1e-2)
+    assert "a new run would try a faster one" in (extended.folder / "log.txt").read_text(encoding="utf-8")
 
 
 @pytest.mark.slow
