@@ -63,6 +63,8 @@ class Kernel:
         chained: for a `gradient` kernel `(state, *inputs) -> (number, state)`: `(state, [inputs, ...]) -> (numbers,
             state)`, several consecutive calls with the same bits. A simulation then defers calls to compute them at
             once.
+        donating: the same bits as `function`, but it may overwrite arguments that the program never uses again, except
+            the models of a checkpoint. Real mode calls it unless it keeps earlier states, to save or repeat a step.
     """
 
     name: str
@@ -82,6 +84,7 @@ class Kernel:
     timed: tuple[int, ...] | None = None
     has_template: bool = False
     chained: Callable[..., Any] | None = None
+    donating: Callable[..., Any] | None = None
 
 
 @dataclass(frozen=True)
@@ -127,8 +130,9 @@ class Node(ABC):
         rank: this node's rank, 0-based.
         world_size: the number of workers; they are ranks 0 .. world_size - 1.
         num_servers: the number of servers, whose ranks come after those of the workers.
-        fuses_steps: whether a local step may be one kernel. It is false in a resumed or replayed run of a version
-            without that, because checkpoints and records identify calls by their number.
+        fuses_steps: whether a program may join the calls of a step into one kernel, such as a gradient and its update.
+            It is false where the driver compiles them together anyway, and in a resumed or replayed run of a version
+            without such kernels, because checkpoints and records identify calls by their number.
     """
 
     rank: int

@@ -15,7 +15,7 @@ from psgdsim.base import rng, trees
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Key, Params, PyTree
 from psgdsim.base.xla import host_arrays, rounding
-from psgdsim.base.xla.jit import Held, jit_of
+from psgdsim.base.xla.jit import Held, jit_of, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.core.backward import Backward
 from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
@@ -262,6 +262,24 @@ class Task:
             return TrainState(params, opt_state, state.step + 1, state.learning_rate)
 
         return Kernel("apply", jit_of(self.optimizer, apply, has_state))
+
+    @cached_property
+    def apply_sum(self) -> Kernel:
+        """`(TrainState, total, weight) -> TrainState`: one optimizer step with the gradient `weight * total`.
+
+        The program must not use `total` or the old optimizer state again: real mode donates their buffers to the step.
+        """
+        apply = self.apply.function
+
+        def apply_sum(rest: TrainState, opt_state: Any, total: Params, weight: float) -> Any:
+            return apply(rest._replace(opt_state=opt_state), jax.tree.map(lambda leaf: weight * leaf, total))
+
+        def of_state(compiled: Callable[..., Any]) -> Callable[..., Any]:
+            # The parameters are not donated, because a run that fails during the step saves them.
+            return lambda state, *others: compiled(state._replace(opt_state=None), state.opt_state, *others)
+
+        plain = jit_of(self.optimizer, apply_sum, self.model.has_shared_state)
+        return Kernel("apply", of_state(plain), donating=of_state(lazy_jit(apply_sum, donated=("opt_state", "total"))))
 
     async def evaluated(self, node: Node, state: TrainState) -> Any:
         """Return the parameters for `Node.checkpoint`: those of `state`, or a schedule-free optimizer's average.

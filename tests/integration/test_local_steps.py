@@ -167,7 +167,9 @@ def test_an_optimizer_may_change_the_type_of_its_state(strategy, unfused):
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-@pytest.mark.parametrize("strategy", [FEDAVG, {"kind": "easgd", "period": 3}], ids=lambda each: each["kind"])
+@pytest.mark.parametrize(
+    "strategy", [FEDAVG, {"kind": "easgd", "period": 3}, {"kind": "all_reduce"}], ids=lambda each: each["kind"]
+)
 def test_a_run_resumes_with_the_calls_that_it_began_with(strategy, is_old, tmp_path, monkeypatch, unfused):
     scenario, folder = SCENARIO | {"strategy": strategy, "checkpoint": {"every": "1 steps"}}, tmp_path / "cut"
     if is_old:

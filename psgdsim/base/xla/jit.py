@@ -16,17 +16,20 @@ from psgdsim.base.xla.compile_cache import folder_name, maintain
 _KEPT: Final = "_jitted"
 
 
-def lazy_jit(function: Callable[..., Any], *, static: tuple[str, ...] = ()) -> Callable[..., Any]:
+def lazy_jit(
+    function: Callable[..., Any], *, static: tuple[str, ...] = (), donated: tuple[str, ...] = ()
+) -> Callable[..., Any]:
     """Return `jax.jit(function)`, made at the first call so that defining it does not import jax.
 
     Args:
         function: a pure function of arrays.
         static: names of arguments that are part of the compiled shape, not data.
+        donated: names of arguments whose memory the result may take over; their arrays are invalid after the call.
     """
 
     @functools.cache
     def compiled() -> Callable[..., Any]:
-        return jax.jit(function, static_argnames=static)
+        return jax.jit(function, static_argnames=static, donate_argnames=donated)
 
     @functools.wraps(function)
     def call(*arguments: Any, **keywords: Any) -> Any:

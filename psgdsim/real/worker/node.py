@@ -94,6 +94,7 @@ class RealNode(Node):
         self.on_message: Callable[[Message, wire.Header], None] = lambda _message, _header: None
         self.on_first_message: Callable[[], None] = lambda: None
         self._alarms, self._consult, self._view = 0, consult, View(0, tuple(range(self.world_size)))
+        self._keeps_states = schedule.is_saved or consult is not None
         self._arrivals: dict[int, float] = {}
         self._waiting: dict[Waiter, asyncio.Future[Message]] = {}
         mesh.attach(phase, self)
@@ -141,7 +142,8 @@ class RealNode(Node):
     def _call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> tuple[float, Any]:
         start = self._clock()
         wait_for: Any = jax.block_until_ready
-        output = wait_for(kernel.function(*arguments))
+        function = kernel.function if kernel.donating is None or self._keeps_states else kernel.donating
+        output = wait_for(function(*arguments))
         if kernel.judge is None:
             return start, output
         result, mark = output

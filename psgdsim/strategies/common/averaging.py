@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, Protocol
 
 from psgdsim.base import rng
-from psgdsim.base.lazy import jax
+from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
@@ -150,6 +150,18 @@ class Reducer:
             await coder.start(like)
             return _Sum(node, name, self.total, coder)
         return _Rounds(node, task, name, self.total, rows, await node.compute(task.init_codec, like))
+
+    async def start_sum(self, node: Node, task: Task, like: PyTree, rows: Sequence[int]) -> Averager | None:
+        """Like `start`, but the result is the unweighted sum; None if the mean cannot safely be taken from that.
+
+        That needs equal sample counts, no compression, and float32: a sum in half precision could overflow.
+        """
+        is_plain = task.codec.is_identity and all(leaf.dtype == np.float32 for leaf in jax.tree.leaves(like))
+        if not is_plain or self.algorithm == "broadcast" or len(set(rows)) > 1:
+            return None
+        coder = SummableCodec(node, task, task.uplink, rows, is_weighted=False)
+        await coder.start(like)
+        return _Sum(node, "gradient", self.total, coder)
 
     @property
     def total(self) -> Sum:

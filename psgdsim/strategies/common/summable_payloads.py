@@ -27,12 +27,15 @@ class SummableCodec(Stateful):
         task: the training task.
         coding: the coding of a codec whose payloads can be summed.
         rows: the sample count of each worker.
+        is_weighted: if false, float payloads are summed as they are, and the caller weights the result.
     """
 
     kept = ("_encoder", "_decoder")
 
-    def __init__(self, node: Node, task: Task, coding: Coding, rows: Sequence[int]) -> None:
-        self._node, self._task, self._coding = node, task, coding
+    def __init__(
+        self, node: Node, task: Task, coding: Coding, rows: Sequence[int], *, is_weighted: bool = True
+    ) -> None:
+        self._node, self._task, self._coding, self._is_weighted = node, task, coding, is_weighted
         self._weights = Weights(node, task, rows)
         self._share = pick(rows, node.rank) / sum(rows)
         self._own: Any = None
@@ -49,7 +52,7 @@ class SummableCodec(Stateful):
         self._own = own if self._has_floats else await self._weights.before(own)
         coded = await node.compute(self._coding.encode, self._own, self._encoder, node.rank, step)
         self._payload, self._encoder = coded
-        if self._has_floats:
+        if self._has_floats and self._is_weighted:
             self._payload = await node.compute(self._task.weighted_sum, [self._share], [self._payload])
         vectors: list[Any] = await node.compute(collectives.VECTORS, self._payload)
         return vectors

@@ -195,7 +195,9 @@ class _Plan:
             elif extra is not None:
                 await node.collective(self.reducer.total, extra, tag=f"extra {step}")
             loss, gradient = await mean(state.params, step)
-            if gradient is not None:
+            if isinstance(mean, _InTurn) and mean.is_sum:
+                state = await node.compute(task.apply_sum, state, gradient, 1 / node.world_size)
+            elif gradient is not None:
                 state = await node.compute(task.apply, state, gradient)
             node.record(loss=loss, staleness=mean.staleness(step))
             model = await task.evaluated(node, state)
@@ -222,9 +224,13 @@ class _InTurn(Stateful):
         task: the training task.
         reducer: the averaging settings.
         contribution: computes this rank's gradient.
+
+    Attributes:
+        is_sum: whether calls return the sum of the gradients instead, to be weighted in the optimizer's step.
     """
 
     kept = ("_average",)
+    is_sum = False
 
     def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:
         self._node, self._task, self._reducer, self._contribution = node, task, reducer, contribution
@@ -232,8 +238,10 @@ class _InTurn(Stateful):
 
     async def start(self, params: Params) -> None:
         """Initialize the codec state."""
-        rows = self._contribution.rows
-        self._average = await self._reducer.start(self._node, self._task, params, rows=rows)
+        node, task, rows = self._node, self._task, self._contribution.rows
+        total = await self._reducer.start_sum(node, task, params, rows) if node.fuses_steps else None
+        self.is_sum = total is not None
+        self._average = total or await self._reducer.start(node, task, params, rows=rows)
 
     async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
         """Return this rank's loss and the mean gradient of all ranks."""

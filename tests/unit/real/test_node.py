@@ -104,6 +104,25 @@ def test_a_ring_adds_each_part_in_the_order_of_the_ring(world_size, length):
     assert run(world_size, program)[0] == [True] * world_size
 
 
+@pytest.mark.parametrize(
+    ("every", "consult", "expected"), [(None, None, "donating"), (5, None, "plain"), (None, pytest.fail, "plain")]
+)
+def test_a_rank_donates_unless_it_may_save_or_repeat_a_step(every, consult, expected):
+    kernel, schedule = (
+        Kernel("step", lambda: "plain", donating=lambda: "donating"),
+        Schedule(1, 9, checkpoint_every=every),
+    )
+
+    async def main():
+        async with Cluster(1) as cluster:
+            [mesh], executor = cluster.meshes, cluster.executor
+            return await RealNode(mesh, executor, multicast="unicast", schedule=schedule, consult=consult).compute(
+                kernel
+            )
+
+    assert asyncio.run(main()) == expected
+
+
 def test_rows_that_were_told_hold_no_arrays():
     async def program(node):
         node.record(loss=np.ones(()))

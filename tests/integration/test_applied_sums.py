@@ -1,0 +1,66 @@
+"""An all-reduce weights its sum in the optimizer's step, whose donating variant has the same bits."""
+
+from __future__ import annotations
+
+import jax
+import numpy as np
+import pytest
+
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
+from psgdsim.sim.run import run_sim
+from psgdsim.sim.values.one_by_one import OneByOne
+
+pytestmark = pytest.mark.slow
+
+SCENARIO = {
+    "name": "sums",
+    "world_size": 3,
+    "model": {"kind": "mlp", "hidden": [4]},
+    "data": {"kind": "synthetic_classification", "num_samples": 18, "num_features": 3, "num_classes": 2},
+    "batch_size": 2,
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce"},
+    "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
+    "max_steps": 2,
+}
+KINDS = "sgd", "momentum", "adam", "adamw", "signum", "lion", "lamb", "adafactor", "muon", "schedule_free"
+
+
+def vector(tree):
+    return np.concatenate([np.ravel(leaf) for leaf in jax.tree.leaves(tree)])
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_donating_step_has_the_same_bits_and_spares_the_parameters(kind):
+    task = build(from_dict(SCENARIO | {"optimizer": {"kind": kind, "learning_rate": 0.1}})).task
+    plain, donating, of_mean = (task.init.function(0, None) for _ in range(3))
+    for step in range(3):
+        mean = jax.tree.map(lambda leaf, step=step: jax.numpy.sin(leaf + step + 1), plain.params)
+        total, before = jax.tree.map(lambda leaf: 3 * leaf, mean), donating
+        plain, of_mean = task.apply_sum.function(plain, total, 1 / 3), task.apply.function(of_mean, mean)
+        donating = task.apply_sum.donating(before, total, 1 / 3)
+        assert all(leaf.is_deleted() for leaf in jax.tree.leaves(total))
+        assert not any(leaf.is_deleted() for leaf in jax.tree.leaves(before.params))
+        if kind == "adam":
+            assert all(leaf.is_deleted() for leaf in jax.tree.leaves(before.opt_state))
+    np.testing.assert_array_equal(vector(donating), vector(plain))
+    np.testing.assert_allclose(vector(plain.params), vector(of_mean.params), atol=1e-5)
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_fused"),
+    [
+        ({}, True),
+        ({"strategy": {"kind": "all_reduce", "algorithm": "tree"}}, True),
+        ({"strategy": {"kind": "all_reduce", "algorithm": "broadcast"}}, False),
+        ({"batch_size": None, "global_batch_size": 7}, False),
+        ({"codec": {"kind": "cast", "dtype": "float16"}}, False),
+    ],
+    ids=str,
+)
+def test_only_equal_shares_without_a_codec_are_weighted_in_the_step(changes, is_fused, monkeypatch):
+    names, call = [], OneByOne.call
+    monkeypatch.setattr(OneByOne, "call", lambda self, kernel, *a: names.append(kernel.name) or call(self, kernel, *a))
+    assert run_sim(build(from_dict(SCENARIO | changes))).error is None
+    assert (names.count("apply"), names.count("weighted_sum")) == (3 * 2, 0 if is_fused else 3 * 2)
