@@ -44,6 +44,7 @@ CASES = {
     "max_time": ["strategy={kind: diloco, period: 2}", "max_time=300 ms", "max_steps=9"],
     "async": [ASYNC, "codec={kind: error_feedback, codec: {kind: top_k, ratio: 0.1}}", "server_rate=1 GB/s"],
     "crash": [ASYNC, "strategy.on_peer_loss=drop", CRASH],
+    "churn": ["strategy.on_peer_loss=drop", CRASH],
     "checksums": ["strategy={kind: coded_shuffle, redundancy: 2}", "max_steps=1"],
     "ad_psgd": ["strategy={kind: ad_psgd}", "world_size=4"],
     "decoupled": ["strategy={kind: decoupled_diloco, period: 2, fragments: 2}"],
