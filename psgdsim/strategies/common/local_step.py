@@ -16,6 +16,7 @@ from psgdsim.base.types import Array
 from psgdsim.core.node import MAX_CHAINED, Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.ops import placeholder
 
 MAX_ROWS: Final = 1024
 """With a larger batch, padding the loop's sample ids costs more than the loop saves."""
@@ -24,11 +25,7 @@ Finish = Callable[[], Awaitable[TrainState]]
 """Ends a local step, and returns the state after it."""
 
 
-def _same(state: TrainState) -> tuple[TrainState]:
-    return (state,)
-
-
-_APPLIED: Final = Kernel("apply", _same, forwards=(0,), on_host=_same)
+_APPLIED: Final = placeholder("apply")
 """The update's place in virtual time: it waits for the rank's other computations, such as encoding."""
 
 

@@ -49,3 +49,12 @@ def as_update(vector: Any, like: PyTree) -> Any:
     """Return a vector `(d,)` as a pytree with the shapes and dtypes of `like`."""
     flat, unravel = flatten_util.ravel_pytree(like)
     return unravel(vector.astype(flat.dtype))
+
+
+def _same(value: Any) -> tuple[Any]:
+    return (value,)
+
+
+def placeholder(name: str) -> Kernel:
+    """Return `(value) -> (value,)`, which appears in the timeline for work that another kernel does."""
+    return Kernel(name, _same, forwards=(0,), on_host=_same)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from psgdsim.base.per_rank import pick
 from psgdsim.base.types import Array, PyTree
@@ -12,7 +12,11 @@ from psgdsim.core import collectives
 from psgdsim.core.codec_kernels import Coding
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
+from psgdsim.strategies.common.ops import placeholder
 from psgdsim.strategies.common.state import Stateful
+
+_WEIGHTED_LATER: Final = placeholder("weighted_sum")
+"""Holds the weighting's place, so that the timeline is the same in all engines and for both models of `timed_as`."""
 
 
 class SummableCodec(Stateful):
@@ -52,7 +56,9 @@ class SummableCodec(Stateful):
         self._own = own if self._has_floats else await self._weights.before(own)
         coded = await node.compute(self._coding.encode, self._own, self._encoder, node.rank, step)
         self._payload, self._encoder = coded
-        if self._has_floats and self._is_weighted:
+        if not self._is_weighted:
+            await node.compute(_WEIGHTED_LATER, None)
+        elif self._has_floats:
             self._payload = await node.compute(self._task.weighted_sum, [self._share], [self._payload])
         vectors: list[Any] = await node.compute(collectives.VECTORS, self._payload)
         return vectors

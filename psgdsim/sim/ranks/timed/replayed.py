@@ -186,8 +186,6 @@ class _Replaying(Follower):
         return call.result
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        if self.calls and self.calls[0].name == "weighted_sum" != kernel.name:
-            await self._outcome(self.calls.popleft())  # a model in half precision weights its gradient separately
         is_paired = self.calls and self.calls[0].name == kernel.name  # only this model can be evaluated, for example
         call = self.calls.popleft() if is_paired else _Call(kernel.name)
         result = await super().compute(kernel, *arguments)
