@@ -68,6 +68,13 @@ def prune(folder: Path, last: int, num_kept: int, spared: Collection[int] = ()) 
         _path(folder, step).unlink(missing_ok=True)
 
 
+def remove_after(folder: Path, last: int, spared: Collection[int] = ()) -> None:
+    """Remove the checkpoints after step `last`, except the `spared` ones."""
+    for step in saved_steps(folder):
+        if step > last and step not in spared:
+            _path(folder, step).unlink(missing_ok=True)
+
+
 def dumps(tree: Any) -> bytes:
     """Serialize a tree as a checkpoint (see `base.io.treedef.outline` for the supported types)."""
     plain, arrays = outline(tree)

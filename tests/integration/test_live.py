@@ -16,6 +16,7 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError
+from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import append, live
 from psgdsim.runs.results.append import GrowingTable, Note
 from psgdsim.runs.results.liveness import is_alive
@@ -219,6 +220,18 @@ def test_a_status_is_not_there_before_its_text(tmp_path: Path, monkeypatch: pyte
     journal = live.Live(tmp_path, {})
     assert was_there == [False]
     assert psgdsim.load_run(tmp_path).summary["status"] == "running"
+    journal.end()
+
+
+def test_a_restarted_run_replaces_the_checkpoints_of_its_first_attempt(tmp_path: Path) -> None:
+    journal = live.Live(tmp_path, {}, num_checkpoints=2)
+    for step in (8, 9):
+        journal.save(run_checkpoints.RunState(step, {}, []))
+    journal.spared.add(8)
+    journal.begin_again()
+    assert run_checkpoints.saved_steps(tmp_path) == [8, 9]
+    journal.save(run_checkpoints.RunState(3, {}, []))
+    assert run_checkpoints.saved_steps(tmp_path) == [3, 8]
     journal.end()
 
 

@@ -91,7 +91,7 @@ class Live:
         self._begin = monotonic()
         self._next = self._begin + INTERVAL
         self._row_seconds, self._num_rows = 100 * ROW_SECONDS, 100
-        self._num_evals, self._is_full = 0, False
+        self._num_evals, self._is_full, self._has_restarted = 0, False, False
         self._folder.mkdir()
         self._files: dict[str, GrowingFile] = {"log.txt": GrowingFile(self._folder / "log.txt")}
         self._steps, self._evals = self._new_tables()
@@ -191,6 +191,8 @@ class Live:
         try:
             run_checkpoints.save(self._folder.parent, state, self._num_checkpoints, self.spared)
             self.spared.discard(state.step)
+            if self._has_restarted:  # or `resume` would prefer a checkpoint of the abandoned attempt
+                run_checkpoints.remove_after(self._folder.parent, state.step, self.spared)
         except CheckpointError as error:
             logger.info(f"{error}; the run continues")
 
@@ -200,7 +202,7 @@ class Live:
 
     def begin_again(self) -> None:
         """Discard all steps and evaluations because the run restarts from the beginning."""
-        self._num_evals = 0
+        self._num_evals, self._has_restarted = 0, True
         self.best.discard()
         for name in ("steps.csv", "evals.csv", "worker_evals.csv"):
             self.release(name)
