@@ -65,6 +65,7 @@ class Kernel:
             once.
         donating: the same bits as `function`, but it may overwrite arguments that the program never uses again, except
             the models of a checkpoint. Real mode calls it unless it keeps earlier states, to save or repeat a step.
+            A copy of the kernel with another `function` must replace this too.
     """
 
     name: str

@@ -52,7 +52,8 @@ def resume(
 ) -> RunResult:
     """Resume a run from its last checkpoint, in the same folder; the scenario's `checkpoint` sets when it is saved.
 
-    A run whose ranks are in lock step gives the same result as an uninterrupted run, bit for bit.
+    A run whose ranks are in lock step gives the same result as an uninterrupted run, bit for bit. An extended
+    simulation keeps its engine, so it may differ by rounding from a new run of that length.
 
     Args:
         folder: the folder of a run that was killed, was stopped or failed, or of a completed run to extend.

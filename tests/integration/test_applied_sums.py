@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import jax
 import numpy as np
+import optax
 import pytest
 
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values.one_by_one import OneByOne
-
-pytestmark = pytest.mark.slow
 
 SCENARIO = {
     "name": "sums",
@@ -24,16 +25,29 @@ SCENARIO = {
     "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
     "max_steps": 2,
 }
-KINDS = "sgd", "momentum", "adam", "adamw", "signum", "lion", "lamb", "adafactor", "muon", "schedule_free"
+KINDS = "adam", "sgd", "momentum", "adamw", "signum", "lion", "lamb", "adafactor", "muon", "schedule_free"
 
 
 def vector(tree):
     return np.concatenate([np.ravel(leaf) for leaf in jax.tree.leaves(tree)])
 
 
-@pytest.mark.parametrize("kind", KINDS)
+def remembering_the_parameters():
+    """Return an optimizer whose state has the parameters and the gradient themselves, twice each."""
+
+    def update(gradient, state, params):
+        step = jax.tree.map(lambda slope, now, before: now - before - slope, gradient, params, state[0])
+        return step, (params, params, gradient, gradient)
+
+    return optax.GradientTransformation(lambda params: (params,) * 4, update)
+
+
+@pytest.mark.slow(but=2)
+@pytest.mark.parametrize("kind", [None, *KINDS])
 def test_a_donating_step_has_the_same_bits_and_spares_the_parameters(kind):
-    task = build(from_dict(SCENARIO | {"optimizer": {"kind": kind, "learning_rate": 0.1}})).task
+    task = build(from_dict(SCENARIO | {"optimizer": {"kind": kind or "sgd", "learning_rate": 0.1}})).task
+    if kind is None:
+        task = replace(task, optimizer=replace(task.optimizer, transform=remembering_the_parameters))
     plain, donating, of_mean = (task.init.function(0, None) for _ in range(3))
     for step in range(3):
         mean = jax.tree.map(lambda leaf, step=step: jax.numpy.sin(leaf + step + 1), plain.params)
@@ -48,6 +62,7 @@ def test_a_donating_step_has_the_same_bits_and_spares_the_parameters(kind):
     np.testing.assert_allclose(vector(plain.params), vector(of_mean.params), atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "is_fused"),
     [
