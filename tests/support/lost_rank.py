@@ -12,7 +12,8 @@ _wait = node_laws.wait_to_be_lost
 
 async def _wait_and_die(node):
     node.spawn(_wait(node))
-    await node.sleep(0.3)
+    for _ in range(node.world_size - 1):  # what a rank has not read when it is told of a loss is lost, too
+        await node.recv(tag="heard")
     os.kill(os.getpid(), signal.SIGKILL)
 
 

@@ -438,16 +438,21 @@ async def a_wait_that_is_cancelled_does_not_swallow_the_error(node: Node) -> Non
     """The next one who waits for the job gets it."""
 
     async def fail() -> None:
-        await node.sleep(0.03)
+        await gate.wait()
         raise LookupError("on purpose")
 
+    gate = node.spawn(node.recv(tag="never"))  # not a sleep, which may end while nobody waits for the job
     job = node.spawn(fail())
     waiting = node.spawn(job.wait())
     await node.sleep(0.0)
     waiting.cancel()
     expect(await waiting.wait(), None)
+
+    async def let_fail() -> None:
+        gate.cancel()
+
     try:
-        await job.wait()
+        await node.gather(job.wait(), let_fail())
     except LookupError:
         return
     raise AssertionError("the error of a job got lost with one who waited for it")
@@ -486,7 +491,7 @@ LOST = 1
 
 async def a_loss_is_told_once(node: Node) -> None:
     """Whoever receives from any rank is told in its turn, and then goes on with those that are left."""
-    expect((await node.recv(tag="early")).src, LOST)
+    await _hear_early(node, None)
     await _expect_loss(node, None)
     others = [rank for rank in range(node.world_size) if rank not in (node.rank, LOST)]
     for rank in others:
@@ -496,7 +501,7 @@ async def a_loss_is_told_once(node: Node) -> None:
 
 async def a_loss_is_told_to_whoever_names_the_peer(node: Node) -> None:
     """As often as it is asked, also when it sends; what came before is received before."""
-    expect((await node.recv(LOST, tag="early")).src, LOST)
+    await _hear_early(node, LOST)
     await _expect_loss(node, LOST)
     await _expect_loss(node, LOST)
     try:
@@ -505,6 +510,11 @@ async def a_loss_is_told_to_whoever_names_the_peer(node: Node) -> None:
         expect(lost.peer, LOST)
     else:
         raise AssertionError("a send to a rank that is lost returned")
+
+
+async def _hear_early(node: Node, src: int | None) -> None:
+    expect((await node.recv(src, tag="early")).src, LOST)
+    await node.send(LOST, None, tag="heard")
 
 
 async def _expect_loss(node: Node, src: int | None) -> None:
