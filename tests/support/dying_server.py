@@ -34,6 +34,8 @@ def dying_parameter_server(
     async def worker(node, task):
         if who == "worker" and node.rank == 1:
             stop_in_step_2(node, "record", stop)
+        if who == "worker" and sync == "async" and node.phase == TRAINING and node.incarnation == 1:
+            await give_rank_1_a_head_start(node)
         await strategy.worker(node, task)
 
     async def server(node, task):
@@ -93,6 +95,22 @@ def dying_lazy(which: Literal["lag", "laq"] = "lag", trigger: Literal["worker", 
         await strategy.worker(node, task)
 
     return dataclasses.replace(strategy, worker=worker)
+
+
+async def give_rank_1_a_head_start(node):
+    """Hold the other workers until rank 1 has its second answer; they could do the whole run before it gets there."""
+    if node.rank != 1:
+        await node.recv(1, tag="go")
+        return
+    recv = node.recv
+
+    async def recv_and_tell(*args, **values):
+        message = await recv(*args, **values)
+        if node.log.step == 2:
+            await node.send_each([rank for rank in range(node.world_size) if rank != 1], None, tag="go")
+        return message
+
+    node.recv = recv_and_tell
 
 
 def stop_in_step_2(node, name, stop):
