@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib.util
 import json
 import signal
-import struct
 import subprocess
 import sys
 import time
@@ -125,8 +124,7 @@ def _scalars(folder: Path) -> Iterator[tuple[str, int, float]]:
     event_pb2 = pytest.importorskip("tensorboardX.proto.event_pb2")
     for file in folder.glob("events.*"):
         data = file.read_bytes()
-        while data:
-            (length,) = struct.unpack("<Q", data[:8])
+        while len(data) >= 16 + (length := int.from_bytes(data[:8], "little")):  # the last may be half written
             event = event_pb2.Event.FromString(data[12 : 12 + length])
             yield from ((v.tag, event.step, v.simple_value) for v in event.summary.value if v.HasField("simple_value"))
             data = data[16 + length :]

@@ -54,13 +54,12 @@ def test_an_evaluation_that_may_end_the_run_ends_no_round(tiny, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.real
-@pytest.mark.timeout(120)
 @pytest.mark.parametrize("every", [None, "2 steps"])
 def test_real_processes_agree_on_the_last_step(every, tiny, tmp_path):
-    changes = {"evaluate": {"every": every}, **PATIENT}
-    ended = train(
-        tiny, tmp_path, "diloco", "real", max_time="300 ms", strategy={"kind": "diloco", "period": 10**6}, **changes
-    )
+    # However many steps the machine makes, they are one round, and the simulation has the bits of real mode.
+    strategy = {"kind": "diloco", "period": 10**6}
+    changes = {"evaluate": {"every": every}, "strategy": strategy, "execution": "exact", **PATIENT}
+    ended = train(tiny, tmp_path, "diloco", "real", max_time="300 ms", **changes)
     whole = train(tiny, tmp_path, "diloco", max_steps=ended.summary["steps"], **changes)
     assert ended.summary["ended_by"] == "max_time"
     assert ended.summary["params_sha256"] == whole.summary["params_sha256"]

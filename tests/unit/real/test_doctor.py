@@ -53,9 +53,9 @@ def test_a_machine_that_is_reached() -> None:
 
 
 def test_troubles_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(visits, "VISIT_SECONDS", 0.2)
     assert visit(3, ("127.0.0.1", 0)).trouble == "wrong host"  # it is node2
-    with socket.create_server(("127.0.0.1", 0)) as silent:
+    with socket.create_server(("127.0.0.1", 0)) as silent, monkeypatch.context() as patch:
+        patch.setattr(visits, "VISIT_SECONDS", 0.2)  # only here: the other visits must not run out of time
         port = silent.getsockname()[1]
         way = visit(2, ("127.0.0.1", port))
         assert way == Way("wrong host", f"the listener at 127.0.0.1:{port} says nothing")

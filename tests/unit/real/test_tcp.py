@@ -195,7 +195,9 @@ def free_port():
 
 def test_nobody_listening_is_an_error_after_some_patience():
     async def main():
-        port, said = free_port(), []
+        port, said, loop = free_port(), [], asyncio.get_running_loop()
+        clock, start = loop.time, loop.time()
+        loop.time = lambda: clock() if said else start  # the first attempt must not use up all the patience
         expected = f"cannot connect to 127.0.0.1:{port}: nothing is listening there"
         with pytest.raises(ProtocolError, match=expected), messages_to(said.append, logging.DEBUG):
             await wait_for("127.0.0.1", port, b"", Claim(Role.WORKER), timeout=0.3)
