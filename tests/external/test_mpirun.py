@@ -9,6 +9,7 @@ import sys
 
 import pytest
 from isolation import isolated
+from patience import PATIENT
 
 SCENARIO = {
     "name": "under-mpirun",
@@ -20,6 +21,7 @@ SCENARIO = {
     "optimizer": {"kind": "sgd", "learning_rate": 0.001},
     "strategy": {"kind": "parameter_server"},
     "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
+    **PATIENT,
 }
 
 

@@ -14,6 +14,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
+from patience import PATIENT
 from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
@@ -122,7 +123,7 @@ def test_dropout_and_initial_weights_follow_the_seed_alone(torch, cnn):
 
 @pytest.mark.real
 def test_both_modes_end_with_the_same_bits(cnn, tmp_path):
-    scenario = cnn | {"strategy": FEDAVG, "max_steps": 2}
+    scenario = cnn | {"strategy": FEDAVG, "max_steps": 2, **PATIENT}  # no heartbeats while PyTorch is loaded
     sim, real = (psgdsim.run(scenario, mode=mode, out=tmp_path / mode).summary for mode in ("sim", "real"))
     assert (real["params_sha256"], real["final"]) == (sim["params_sha256"], sim["final"])
 

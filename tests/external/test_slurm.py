@@ -7,6 +7,7 @@ import sys
 
 import pytest
 import slurm_cluster
+from patience import PATIENT
 
 import psgdsim
 from psgdsim.sweeps import load_sweep
@@ -26,7 +27,7 @@ def cluster():
 
 @pytest.fixture
 def case(tiny, tmp_path):
-    (tmp_path / "case.json").write_text(json.dumps({**tiny, "world_size": 2}))
+    (tmp_path / "case.json").write_text(json.dumps({**tiny, **PATIENT, "world_size": 2}))
     return tmp_path / "case.json"
 
 

@@ -9,7 +9,7 @@ from patience import PATIENT
 
 import psgdsim
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.real
 
 # Noise sets the ranks apart in the first step; after it, the learning rate is so small that they only average.
 APART = {

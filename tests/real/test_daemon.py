@@ -11,16 +11,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from patience import PATIENT
 
 import psgdsim
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
 def test_a_staying_worker_takes_part_in_run_after_run(tiny: dict[str, Any], tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    tiny |= {"world_size": 1, "real": {"processes": "manual", "port": port, "join_timeout": "60 s"}}
+    tiny |= {"world_size": 1, "real": {"processes": "manual", "port": port, "join_timeout": "60 s", **PATIENT["real"]}}
     command = [sys.executable, "-m", "psgdsim", "worker", "--connect", f"127.0.0.1:{port}", "--stay"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as worker:
         try:

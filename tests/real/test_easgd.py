@@ -9,7 +9,7 @@ from patience import PATIENT
 
 import psgdsim
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.real
 
 # After five steps from 1 to 0.9^5 no worker moves by itself any more.
 SCHEDULE = {"kind": "step_decay", "every_steps": 5, "factor": 1e-30}

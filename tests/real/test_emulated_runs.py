@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from patience import PATIENT
 from typer.testing import CliRunner
 
 import psgdsim
@@ -18,6 +19,7 @@ SMALL = {
     "model": {"kind": "quadratic", "dim": 25_000},
     "data": {"kind": "none"},
     "evaluate": {"every": None},
+    **PATIENT,
 }
 
 

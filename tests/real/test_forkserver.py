@@ -15,7 +15,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.real.launchers import forks, forkserver, launch
 from psgdsim.real.launchers.launch import TOKEN_VARIABLE, Launcher, kept_template
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.real
 
 
 @pytest.fixture

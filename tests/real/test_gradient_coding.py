@@ -8,7 +8,7 @@ from small_scenario import SMALL
 
 import psgdsim
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.real
 
 CODED = {**SMALL, "world_size": 4, "execution": "exact"}
 

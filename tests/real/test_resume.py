@@ -32,6 +32,7 @@ SCENARIO: dict[str, Any] = {
     "codec": {"kind": "error_feedback", "codec": {"kind": "random_k", "ratio": 0.2}},
     "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
     "checkpoint": {"every": "10 steps"},
+    **PATIENT,
 }
 
 IDENTITY = {"kind": "identity"}
@@ -160,7 +161,7 @@ def test_a_strategy_that_cannot_be_saved_says_so_at_once(tmp_path: Path) -> None
 @pytest.mark.slow
 @pytest.mark.real
 def test_shares_that_were_under_way_are_sent_again(tmp_path: Path) -> None:
-    scenario = {**SCENARIO, **PATIENT, "strategy": {"kind": "sgp", "tau": 2}, "codec": IDENTITY, "max_steps": 8}
+    scenario = {**SCENARIO, "strategy": {"kind": "sgp", "tau": 2}, "codec": IDENTITY, "max_steps": 8}
     psgdsim.run(scenario, mode="real", out=tmp_path / "run", overrides="max_steps=4")
     again = psgdsim.resume(tmp_path / "run", overrides="max_steps=8")
     whole = psgdsim.run(scenario, out=tmp_path / "whole", overrides="execution=exact")

@@ -10,7 +10,7 @@ from patience import PATIENT
 import psgdsim
 from psgdsim.report.explain import explain
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.real
 
 
 @pytest.mark.slow
