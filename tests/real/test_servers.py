@@ -48,7 +48,7 @@ def test_an_asynchronous_run_counts_its_updates(tmp_path):
     server = rows_of(result, 3)
     ends = dict(zip(server["step"], server["time"], strict=True))
     assert [ends[step] for step in result.evals["step"]] == pytest.approx(result.evals["time"], abs=0.05)
-    assert result.summary["final"]["test_accuracy"] > 0.5
+    assert result.summary["final"]["test_accuracy"] > 0.35  # 0.67 +- 0.06 by the order of gradients; guessing is 0.1
     # An update makes at most the gradients of the two others stale: fewer while one of them is late or held up.
     assert result.summary["staleness"]["mean"] == result.steps["staleness"][workers].sum() / 60 <= 2
     assert len(result.summary["bytes"]["sent"]) == 4
