@@ -141,29 +141,34 @@ def compile_clock() -> CompileClock:
 
 
 @functools.cache
-def use_cache_on_disk() -> None:
+def use_cache_on_disk() -> Path | None:
     """Enable jax's persistent compilation cache in the user's cache folder; call it before anything is compiled.
 
     The folder is `$PSGDSIM_CACHE_DIR`, or `psgdsim` in the user's cache folder, with one subfolder per jaxlib version
     and CPU type. An empty `PSGDSIM_CACHE_DIR` disables the cache. A cache already configured for jax takes precedence.
     Nothing is cached if the folder is not writable.
+
+    Returns:
+        The subfolder, or None if psgdsim's own cache is not used.
     """
     config: Any = jax.config
     if config.jax_compilation_cache_dir is not None:
-        return
+        return None
     cache = own_cache()
     if cache is None:
-        return
+        return None
     folder = cache / folder_name()
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # its entries are executable code
     except OSError:
-        return
-    if os.access(folder, os.W_OK):
-        maintain(folder)
-        config.update("jax_compilation_cache_dir", str(folder))
-        config.update("jax_persistent_cache_min_compile_time_secs", 0.0)
-        config.update("jax_persistent_cache_min_entry_size_bytes", -1)
+        return None
+    if not os.access(folder, os.W_OK):
+        return None
+    maintain(folder)
+    config.update("jax_compilation_cache_dir", str(folder))
+    config.update("jax_persistent_cache_min_compile_time_secs", 0.0)
+    config.update("jax_persistent_cache_min_entry_size_bytes", -1)
+    return folder
 
 
 def own_cache() -> Path | None:

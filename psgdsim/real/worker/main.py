@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import socket
 import sys
 import threading
 from collections.abc import Coroutine
-from functools import partial
 from typing import Any, Final
 
 from psgdsim._version import __version__
@@ -23,6 +23,7 @@ from psgdsim.real.launchers import devices, launch, lifetime
 from psgdsim.real.net.handshake import Claim, Role
 from psgdsim.real.net.tcp import Listener, stays_here, wait_for
 from psgdsim.real.worker import console
+from psgdsim.real.worker.compile_turns import compiling_in_turns
 from psgdsim.real.worker.lifecycle import Build, Participant
 from psgdsim.scenario.experiment import Experiment
 
@@ -79,7 +80,17 @@ async def take_part(
     connection = await wait_for(host, port, secret, Claim(Role.WORKER), timeout=timeout, level=level)
     listener = _listen(connection.local_host, 0 if is_alone else port, port if stays_here(connection) else None)
     channel = Channel(connection, HEARTBEAT_TIMEOUT)
-    participant = Participant(channel, listener, secret, build, partial(_describe, is_alone=is_alone))
+    start_up = contextlib.ExitStack()
+
+    def build_in_turns(text: str) -> Experiment:
+        start_up.enter_context(compiling_in_turns())
+        return build(text)
+
+    def describe() -> messages.Ready:
+        with start_up:  # once the clock runs, no rank waits for another one's compiler
+            return _describe(is_alone=is_alone)
+
+    participant = Participant(channel, listener, secret, build_in_turns, describe)
     channel.heartbeat = participant.heartbeat
     try:
         hello = messages.Hello(__version__, os.getpid(), listener.port, socket.gethostname(), launch.asked_rank())

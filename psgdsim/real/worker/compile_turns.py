@@ -1,0 +1,96 @@
+"""One rank per machine compiles each program; the others wait for it, and load the program from the cache on disk.
+
+The ranks need each other's messages during the warm-up, so none can warm up ahead of the others. Instead, they take
+turns program by program, with one byte of a lock file per program. The system releases the locks of a dead process.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import socket
+import time
+import zlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.xla import internals
+from psgdsim.base.xla.jit import use_cache_on_disk
+
+TIMEOUT: Final = 120.0
+"""How long a rank waits for another one's compilation, in case that process is suspended [s]."""
+
+_PERIOD: Final = 0.005
+
+
+class Turns:
+    """This process's locks on the programs of a cache folder.
+
+    Args:
+        folder: jax's cache folder.
+        lock_file: the descriptor of the file that all processes lock.
+    """
+
+    def __init__(self, folder: Path, lock_file: int) -> None:
+        self._folder, self._file = folder, lock_file
+        self._timeout = TIMEOUT
+
+    def take(self, key: str) -> None:
+        """Return when the program is this process's to compile, or when the process that compiles it has finished.
+
+        A process that has waited does not take the lock. Ranks would otherwise compile one after the other what jax
+        does not cache, such as a program with callbacks.
+        """
+        place = zlib.crc32(f"{socket.gethostname()} {key}".encode())  # machines may share the folder
+        if not (self._folder / f"{key}-cache").exists() and self._lock("LOCK_EX", place):
+            return
+        deadline = time.monotonic() + self._timeout
+        while not self._lock("LOCK_SH", place):
+            if time.monotonic() >= deadline:
+                self._timeout = 0.0
+                return
+            time.sleep(_PERIOD)
+        self.release()
+
+    def release(self) -> None:
+        """Release all locks."""
+        self._lock("LOCK_UN", 0, length=0)
+
+    def _lock(self, kind: str, place: int, length: int = 1) -> bool:
+        """Try to lock; a file system without locks counts as success, so that every rank compiles for itself."""
+        import fcntl  # Windows has none, and imports this module for simulations
+
+        try:
+            fcntl.lockf(self._file, getattr(fcntl, kind) | (0 if kind == "LOCK_UN" else fcntl.LOCK_NB), length, place)
+        except OSError as error:
+            return error.errno not in (errno.EACCES, errno.EAGAIN)
+        return True
+
+
+@contextlib.contextmanager
+def compiling_in_turns() -> Iterator[None]:
+    """Take turns with the other processes of this machine within the block, if psgdsim's own cache is in use."""
+    with contextlib.ExitStack() as stack:
+        if (folder := use_cache_on_disk()) is not None:
+            with contextlib.suppress(OSError):
+                file = os.open(folder / ".compiling", os.O_RDWR | os.O_CREAT, 0o600)
+                stack.callback(os.close, file)
+                stack.enter_context(_watching(Turns(folder, file)))
+        yield
+
+
+@contextlib.contextmanager
+def _watching(turns: Turns) -> Iterator[None]:
+    def on_event(event: str, *_: Any, **__: Any) -> None:
+        if event == "/jax/core/compile/backend_compile_duration":  # after the cache is written, also on an error
+            turns.release()
+
+    jax.monitoring.register_event_duration_secs_listener(on_event)
+    try:
+        with internals.before_cache_reads(turns.take):
+            yield
+    finally:
+        jax.monitoring.unregister_event_duration_listener(on_event)
