@@ -243,7 +243,7 @@ class RankLog:
         self.staleness = Counter(memory["staleness"])
         self._seconds, self._at_step_start = memory["seconds"][:], memory["seconds"][:]
         for name in _COUNTS:
-            setattr(self, name, memory.get(name, 0))  # version 0.1.0 saved no samples
+            setattr(self, name, memory.get(name, 0))  # checkpoints of release bba5c55 have no samples
         self._samples_in_rows = self.samples
         self.nbytes_before, self._since = self.sent_nbytes, self.clock()
 

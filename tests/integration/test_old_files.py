@@ -1,6 +1,6 @@
 """Run folders and checkpoints that earlier versions have written open whole.
 
-`support/written_by_0_1_0.tar.xz` holds what version 0.1.0 has written at commit ca439c6: runs in both modes, of several
+`support/written_by_0_1_0.tar.xz` holds what the first release, ca439c6, has written: runs in both modes, of several
 models, and one that failed; and a checkpoint of format 1.
 """
 

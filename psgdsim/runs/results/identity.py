@@ -78,7 +78,7 @@ def identify(scenario: Scenario, mode: str) -> Identity:
 
 
 def read_identity(folder: Path) -> Identity | None:
-    """Return the identity of the run in a folder, or None if it has none (version 0.1.0)."""
+    """Return the identity of the run in a folder, or None if it has none (releases before 7c463f5)."""
     try:
         found = json.loads((folder / FILE).read_bytes())
         return Identity(**{each.name: found[each.name] for each in fields(Identity)})

@@ -96,7 +96,7 @@ def _device_here() -> str:
     return device_kinds(asked.stdout.splitlines()[-1:])
 
 
-# --- runs of version 0.1.0, which have no fingerprint ---------------------------------------------------------
+# --- runs of release bba5c55, which have no fingerprint -------------------------------------------------------
 
 
 def _key_of_old_run(record: Record, planned: Sequence[Job], mode: str) -> str | None:
@@ -116,7 +116,7 @@ def _key_of_old_run(record: Record, planned: Sequence[Job], mode: str) -> str | 
 
 
 def _without_later_keys(compute: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a compute model as version 0.1.0 wrote it, unless it uses a key that has been added since."""
+    """Return a compute model as release bba5c55 wrote it, unless it uses a key that has been added since."""
     return {key: value for key, value in compute.items() if value is not None or key not in _LATER_KEYS}
 
 
