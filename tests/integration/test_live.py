@@ -241,7 +241,7 @@ def test_a_line_that_found_no_room_comes_later_and_whole(tmp_path: Path, monkeyp
     monkeypatch.setattr(append.os, "write", lambda handle, data: write(handle, data[: next(lengths)]))
     table.add_rows([{"step": 1, "loss": 0.5}])
     table.flush()
-    assert table.has_rest
+    assert table.error is not None
     assert (tmp_path / "a.csv").read_text(encoding="utf-8") == "step,loss\n"
     table.add_rows([{"step": 2}])
     table.flush()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shutil
 from collections.abc import Mapping, Sequence
@@ -23,17 +24,16 @@ class GrowingFile:
 
     Args:
         path: the file; must not exist.
+
+    Attributes:
+        error: the `errno` with which the last `flush` failed; None if it wrote all lines.
     """
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self.error: int | None = None
         self._handle = os.open(path, _WRITE | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
         self._size, self._rest = 0, b""
-
-    @property
-    def has_rest(self) -> bool:
-        """Whether some lines are still buffered."""
-        return bool(self._rest)
 
     def add(self, text: str) -> None:
         """Add lines; they are in the file after the next `flush`."""
@@ -41,21 +41,27 @@ class GrowingFile:
 
     def flush(self) -> None:
         """Pass the buffered lines to the operating system."""
-        if not self._rest or not self._may_grow():
-            return
-        written = 0
-        with contextlib.suppress(OSError):
-            written = os.write(self._handle, self._rest)
-        if written == len(self._rest):
-            self._size, self._rest = self._size + written, b""
-        elif written:
+        try:
+            self.error = None if not self._rest or (self._may_grow() and self._append()) else errno.ENOSPC
+        except OSError as error:
+            self.error = error.errno
+
+    def _append(self) -> bool:
+        """Write all buffered lines or none; return whether they fitted."""
+        written = os.write(self._handle, self._rest)
+        if written < len(self._rest):
             os.ftruncate(self._handle, self._size)
+            return False
+        self._size, self._rest = self._size + written, b""
+        return True
 
     def _may_grow(self) -> bool:
-        """Whether the free space is at least the file's size; the final results need space too."""
-        with contextlib.suppress(OSError):
-            return self._size + len(self._rest) <= shutil.disk_usage(self.path.parent).free
-        return False
+        """Whether the free space is unknown or at least the file's size; the final results need space too."""
+        try:
+            usage = shutil.disk_usage(self.path.parent)
+        except OSError:
+            return True
+        return not usage.total or self._size + len(self._rest) <= usage.free  # some FUSE mounts report only zeros
 
     def close(self) -> None:
         """Close the file."""

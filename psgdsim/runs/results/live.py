@@ -7,7 +7,9 @@ every second, fourth, ... step is written.
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 import shutil
 import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -91,7 +93,7 @@ class Live:
         self._begin = monotonic()
         self._next = self._begin + INTERVAL
         self._row_seconds, self._num_rows = 100 * ROW_SECONDS, 100
-        self._num_evals, self._is_full, self._has_restarted = 0, False, False
+        self._num_evals, self._has_warned, self._has_restarted = 0, False, False
         self._folder.mkdir()
         self._files: dict[str, GrowingFile] = {"log.txt": GrowingFile(self._folder / "log.txt")}
         self._steps, self._evals = self._new_tables()
@@ -135,7 +137,7 @@ class Live:
         """Report the run's current stage."""
         self._facts["stage"] = stage
         self._write_status()
-        self._warn_if_full()
+        self._warn_if_unwritten()
         if self._stage is not None:
             self._stage(stage)
 
@@ -157,7 +159,7 @@ class Live:
             if evals:
                 self._facts["final"] = final_metrics(evals)
             self._write_status()
-        self._warn_if_full()
+        self._warn_if_unwritten()
         self.on_status(self._facts)
         self._next = monotonic() + INTERVAL
 
@@ -214,10 +216,14 @@ class Live:
     def _write_status(self) -> None:
         self._status.write(self._status_text())
 
-    def _warn_if_full(self) -> None:
-        if not self._is_full and any(file.has_rest for file in self._files.values()):
-            self._is_full = True
-            logger.info(f"{self._folder.parent}: no disk space for live results; the run continues")
+    def _warn_if_unwritten(self) -> None:
+        error = next((file.error for file in self._files.values() if file.error), None)
+        if error is None or self._has_warned:
+            return
+        self._has_warned = True
+        why = f"cannot write live results: {os.strerror(error)}"
+        why = "no disk space for live results" if error == errno.ENOSPC else why
+        logger.info(f"{self._folder.parent}: {why}; the run continues")
 
     # --- the end of the run -----------------------------------------------------------------------------------
 
