@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from psgdsim.core import run_checkpoints
@@ -37,12 +37,13 @@ class Saver:
     ) -> None:
         self._journal, self._evals = journal, evals
         self._leading, self._is_elastic = leading, experiment.strategy.elasticity is not None
+        self._schedule, self._is_lock_step = experiment.task.schedule, experiment.strategy.is_lock_step
         self._arrived: dict[int, dict[int, Any]] = {}
         self._last: RunState | None = None
         self._seconds = experiment.task.schedule.checkpoint_seconds
         self._asked_at, self._asked_step = time.monotonic(), 0
         self._saving: set[asyncio.Task[None]] = set()
-        self._best_lock = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     def take(self, rank: int, data: bytes) -> None:
         """Accept a rank's state after a step.
@@ -61,13 +62,18 @@ class Saver:
             self._last = RunState(step, self._arrived.pop(step), self._evals_until(step))
             # A rank that was told too late about an earlier checkpoint step will never send that state.
             self._arrived = {later: ranks for later, ranks in self._arrived.items() if later > step}
-            self._start(asyncio.to_thread(self._journal.save, self._last))
+            self._start(self._journal.save, self._last)
 
     def _is_complete(self, step: int) -> bool:
         ranks, expected = self._arrived[step], set(self._leading())
         if self._is_elastic:  # a state begins with the members of its step, and others may have joined since
             expected &= set(next(iter(ranks.values()))["state"][0])
-        return expected <= ranks.keys()
+        return expected <= ranks.keys() and not self._awaits_evaluation(step)
+
+    def _awaits_evaluation(self, step: int) -> bool:
+        """Whether the evaluation of a step is still queued; without a barrier, the states may overtake it."""
+        is_expected = not self._is_lock_step and self._schedule.is_evaluation(step)
+        return is_expected and all(row["step"] < step for row in self._evals())
 
     def take_best(self, data: bytes) -> None:
         """Accept the best model that the first leading rank has evaluated.
@@ -77,14 +83,16 @@ class Saver:
         """
         best, params = run_checkpoints.loads("the best model", data)
         if self._journal is not None:
-            self._start(self._keep_best(self._journal, Best(*best), params))
+            self._start(self._journal.keep_best, Best(*best), params)
 
-    async def _keep_best(self, journal: Journal, best: Best, params: Any) -> None:
-        async with self._best_lock:
-            await asyncio.to_thread(journal.keep_best, best, params)
+    def _start(self, write: Callable[..., None], *arguments: Any) -> None:
+        """Write in the background, in order: a checkpoint must not be on disk before the best model of its steps."""
 
-    def _start(self, saving: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.create_task(saving)
+        async def in_turn() -> None:
+            async with self._lock:
+                await asyncio.to_thread(write, *arguments)
+
+        task = asyncio.create_task(in_turn())
         self._saving.add(task)
         task.add_done_callback(self._saving.discard)
 
