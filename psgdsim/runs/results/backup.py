@@ -1,4 +1,8 @@
-"""Back up a run's results while it resumes; they are replaced only by results with more progress."""
+"""Back up a run's results while it resumes; they are replaced only by results with more progress.
+
+The process may be killed between any two changes. They are ordered so that `recover` can always tell which files belong
+to which attempt.
+"""
 
 from __future__ import annotations
 
@@ -23,47 +27,62 @@ FAILED: Final = "failed_resume"
 
 SUMMARY: Final = "summary.json"
 
+SCENARIO: Final = "scenario.yaml"
+
+SETTINGS: Final = (SCENARIO, identity.AS_WRITTEN, identity.FILE)
+"""The files that describe an attempt; it exists with `scenario.yaml`, which is written last and removed first."""
+
 RESULTS: Final = (
-    *(SUMMARY, "steps.csv", "evals.csv", "links.csv", "link_series.csv", "trace.json", "params.npz"),
-    "worker_evals.csv",
-    *("scenario.yaml", identity.AS_WRITTEN, identity.FILE, "log.txt", "live", "output", "record", "sweep.json"),
+    *(SUMMARY, "live", "steps.csv", "evals.csv", "worker_evals.csv", "links.csv", "link_series.csv", "trace.json"),
+    *("params.npz", *SETTINGS, "log.txt", "output", "record", "sweep.json"),
 )
 """The files that one attempt writes. Other files in a run folder may belong to the user and are left alone.
 
-The summary is moved out first and moved back last, so a folder with a summary has complete results.
+The summary and `live/` are moved out first and moved back last, so a reader never finds a run that lacks files.
 """
 
 _MARK: Final = ".psgdsim"
 """A marker file that distinguishes psgdsim's `before/` from a user's folder of that name."""
 
+_MOVING: Final = ".psgdsim-moving"
+"""A marker file in `before/` while the files of one attempt are split between it and the run folder."""
+
 
 def set_aside(folder: Path) -> None:
     """Move the results of a run, but not its checkpoints, to `before/`.
 
-    If an earlier resume was killed, the existing backup is kept.
+    If an earlier resume was killed, the existing backup is kept, and so are the stop rules that it had set.
 
     Raises:
         PsgdsimError: the user has a folder of this name.
     """
     kept = folder / BEFORE
     if kept.exists():
-        if (folder / SUMMARY).exists() or not ((kept / _MARK).exists() or (kept / "scenario.yaml").exists()):
+        if (folder / SUMMARY).exists() or not _is_backup(kept):
             raise PsgdsimError(f"{kept}: resume keeps the earlier results under this name; rename it")
-        _clear(folder)
+        _clear(folder, spared=SETTINGS)
         return
     kept.mkdir()
-    (kept / _MARK).touch()
+    (kept / _MOVING).touch()
     _move(folder, kept, RESULTS)
+    (kept / _MOVING).rename(kept / _MARK)
 
 
 def recover(folder: Path) -> None:
-    """Clean up after a process that was killed just before or just after it resumed a run."""
+    """Undo or complete the moves of a process that was killed just before or just after it resumed a run."""
     kept = folder / BEFORE
-    if (folder / SUMMARY).exists():
-        if (kept / _MARK).exists():
-            settle(folder)
-    elif kept.exists() and not (folder / "live").exists():
+    if (kept / _MOVING).exists():
         _restore(folder)
+    elif (folder / SUMMARY).exists() and (kept / _MARK).exists():
+        settle(folder)
+    elif _is_backup(kept) and not ((folder / SUMMARY).exists() or (folder / SCENARIO).exists()):
+        _restore(folder)
+    with suppress(OSError):
+        kept.rmdir()  # it is empty before it gets its marker, and after it has lost it
+
+
+def _is_backup(kept: Path) -> bool:
+    return (kept / _MARK).exists() or (kept / SCENARIO).exists()  # version 0.1.0 wrote no marker
 
 
 def settle(folder: Path) -> Path:
@@ -79,12 +98,12 @@ def settle(folder: Path) -> Path:
         _restore(folder)
         return folder / FAILED
     elif new.get("status") == "completed":
-        for name in (BEFORE, LAST_COMPLETED, FAILED):
+        for name in (LAST_COMPLETED, FAILED, BEFORE):  # `recover` repeats this as long as `before/` exists
             _remove(folder / name)
     else:
         if old.get("status") == "completed":
             (folder / LAST_COMPLETED).mkdir(exist_ok=True)
-            _move(kept, folder / LAST_COMPLETED, RESULTS)
+            _move(kept, folder / LAST_COMPLETED, RESULTS[::-1])
         _remove(kept)
     return folder
 
@@ -105,8 +124,12 @@ def _summary(folder: Path) -> dict[str, Any]:
 
 
 def _restore(folder: Path) -> None:
-    _move(folder / BEFORE, folder, RESULTS[::-1])
-    _remove(folder / BEFORE)
+    kept = folder / BEFORE
+    if not (kept / _MOVING).exists():
+        _clear(folder)
+        (kept / _MOVING).touch()
+    _move(kept, folder, RESULTS[::-1])
+    _remove(kept)
 
 
 def _move(source: Path, target: Path, names: tuple[str, ...]) -> None:
@@ -121,12 +144,14 @@ def _remove(folder: Path) -> None:
     with suppress(OSError):
         _clear(folder)
         _delete(folder / _MARK)
+        _delete(folder / _MOVING)
         folder.rmdir()
 
 
-def _clear(folder: Path) -> None:
+def _clear(folder: Path, spared: tuple[str, ...] = ()) -> None:
     for name in RESULTS:
-        _delete(folder / name)
+        if name not in spared:
+            _delete(folder / name)
 
 
 def _delete(path: Path) -> None:
