@@ -48,16 +48,14 @@ def is_to_resume(out: Path | None) -> bool:
 
 
 def _is_unfinished(folder: Path) -> bool:
-    from psgdsim.runs.results import load_run
-    from psgdsim.runs.results.liveness import await_silence
+    from psgdsim.runs.results import recovery
 
     try:
-        if load_run(folder).summary["status"] == "running":  # on a node that was lost less than a minute ago
-            await_silence(folder / "live" / "status.json")
-        return load_run(folder).summary["status"] not in ("completed", "running")
-    except PsgdsimError:  # killed before it wrote its status; a user's own folder has other files
+        return bool(recovery.reopen(folder).summary["status"] != "completed")
+    except PsgdsimError:  # version 0.1.0 was killed before it wrote its status; a user's own folder has other files
         names = {path.name for path in folder.glob("[!.]*")}
-        return "scenario.yaml" in names and all(name.startswith(("scenario.", "live", "log.")) for name in names)
+        is_ours = "scenario.yaml" in names and all(name.startswith(("scenario.", "live", "log.")) for name in names)
+        return is_ours and not (folder / "live" / "status.json").exists()
 
 
 def _has_checkpoint(folder: Path) -> bool:

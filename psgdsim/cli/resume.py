@@ -29,12 +29,12 @@ def resume(
     """Continue a run from its last checkpoint.
 
     Use it for runs that were killed or stopped, or to extend completed runs. A scenario's `checkpoint` sets how often
-    its runs are saved.
+    its runs are saved; an unfinished run without one starts again from the beginning.
     """
     from psgdsim.cli.progress import TerminalProgress
 
     with ExitStack() as stack:
-        settings = [] if hosts else join_group(folder / "scenario.yaml", [], 0, stack)
+        settings = [] if hosts else join_group(_scenario_file(folder), [], 0, stack)
         progress = stack.enter_context(TerminalProgress())
         from psgdsim.runs.resume import resume as resume_run
 
@@ -48,3 +48,11 @@ def resume(
             check=False,
         )
     output.finish(result, is_json=as_json)
+
+
+def _scenario_file(folder: Path) -> Path:
+    """Return the scenario of a run, also if a resume was killed while it had set that file aside."""
+    from psgdsim.runs.results import backup
+
+    file, kept = folder / backup.SCENARIO, folder / backup.BEFORE / backup.SCENARIO
+    return kept if kept.exists() and not file.exists() else file

@@ -68,6 +68,11 @@ def prune(folder: Path, last: int, num_kept: int, spared: Collection[int] = ()) 
         _path(folder, step).unlink(missing_ok=True)
 
 
+def prune_whole(folder: Path, last: int, num_kept: int, suspects: Collection[int]) -> None:
+    """Prune like `prune`, but spare those of the `suspects` that are damaged, so that `num_kept` whole ones stay."""
+    prune(folder, last, num_kept, [step for step in suspects if not is_whole(folder, step)])
+
+
 def remove_after(folder: Path, last: int, spared: Collection[int] = ()) -> None:
     """Remove the checkpoints after step `last`, except the `spared` ones."""
     for step in saved_steps(folder):

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import CheckpointError, ScenarioError
@@ -22,7 +22,7 @@ from psgdsim.runs.folder import Start, create, discard, record_device, write_res
 from psgdsim.runs.judge import check_divergence, judge
 from psgdsim.runs.preflight import Mode, refuse_if_ended
 from psgdsim.runs.results import RunResult
-from psgdsim.runs.results.identity import identify, settings_of
+from psgdsim.runs.results.identity import Identity, identify, settings_of
 from psgdsim.runs.results.live import Live
 from psgdsim.runs.retiming import retime, reuse_task
 from psgdsim.scenario import Scenario, placement
@@ -31,6 +31,26 @@ from psgdsim.scenario.hosts import Hosts
 from psgdsim.scenario.warnings import afterthoughts, remarks
 
 NOT_TIMED: Final = "timed_as has no effect in real mode: times and bytes are those of the model that is trained"
+
+
+class Prepared(NamedTuple):
+    """A run whose data is read, and of which nothing is written yet.
+
+    Attributes:
+        experiment: the experiment, which starts from the beginning.
+        mode: `sim` or `real`.
+        identity: its identity.
+        remarks: warnings about it.
+        started: the value of `time.perf_counter` when the preparation began [s].
+        compiled_before: the time that this process had spent compiling by then [s].
+    """
+
+    experiment: Experiment
+    mode: Mode
+    identity: Identity
+    remarks: tuple[str, ...]
+    started: float
+    compiled_before: float
 
 
 def execute(
@@ -44,10 +64,17 @@ def execute(
     *,
     is_named: bool = True,
 ) -> RunResult:
-    """Run a scenario from the beginning or from a checkpoint; all that is logged meanwhile goes to its `log.txt`.
+    """Run a scenario from the beginning or from a checkpoint.
 
     See `psgdsim.run` for the arguments. The folder is announced unless the user has named it.
     """
+    prepared = prepare(resolved, mode, start, stage)
+    refuse_if_ended(folder, replace(prepared.experiment, resumed=start.state))
+    return execute_prepared(prepared, folder, start, machines, progress, stage, is_named=is_named)
+
+
+def prepare(resolved: Scenario, mode: Mode, start: Start, stage: Callable[[str], None] | None) -> Prepared:
+    """Read the data of a scenario and build its experiment."""
     if stage is not None:
         stage("reading the data")
     started = time.perf_counter()
@@ -57,15 +84,29 @@ def execute(
     compiled_before = compile_clock().seconds
     is_timed = mode == "sim" or resolved.real.emulate != "none"
     identity = start.identity or identify(resolved, mode)  # hash first, so later edits do not count as read
-    effective = resolved
+    effective, notes = resolved, tuple[str, ...]()
     if mode == "real" and resolved.timed_as is not None:
-        effective = resolved.model_copy(update={"timed_as": None})
-        start = start._replace(remarks=(*start.remarks, NOT_TIMED))
+        effective, notes = resolved.model_copy(update={"timed_as": None}), (NOT_TIMED,)
     reused = reuse_task(effective, start.source, time.perf_counter)
-    experiment = replace(reused or build(effective, clock=time.perf_counter, is_timed=is_timed), resumed=start.state)
-    refuse_if_ended(folder, experiment)
-    derived = _derived(resolved, experiment.scenario)
-    identity, is_new = replace(identity, derived={**identity.derived, **derived}), not folder.exists()
+    experiment = reused or build(effective, clock=time.perf_counter, is_timed=is_timed)
+    identity = replace(identity, derived={**identity.derived, **_derived(resolved, experiment.scenario)})
+    return Prepared(experiment, mode, identity, notes, started, compiled_before)
+
+
+def execute_prepared(
+    prepared: Prepared,
+    folder: Path,
+    start: Start,
+    machines: Hosts | None,
+    progress: Progress | None,
+    stage: Callable[[str], None] | None,
+    *,
+    is_named: bool = True,
+) -> RunResult:
+    """Run a prepared experiment from `start`; all that is logged meanwhile goes to its `log.txt`."""
+    experiment, mode, identity, notes, started, compiled_before = prepared
+    experiment, start = replace(experiment, resumed=start.state), start._replace(remarks=(*start.remarks, *notes))
+    is_new = not folder.exists()
     live = create(folder, experiment, identity, start, stage)
     if isinstance(progress, Watcher):
         live.on_status = progress.note
@@ -79,8 +120,11 @@ def execute(
             compiling = compile_clock().seconds - compiled_before if mode == "sim" else None
             summary = results.summarize(experiment, mode, outcome, time.perf_counter() - started, compiling)
             summary |= live.best.summary() | _origin(start, outcome)
+            summary |= {"resumed": list(start.losses)} if start.losses else {}
             live.enter("saving")
         write_results(live, summary, outcome)
+        if outcome.error is None and (keeping := experiment.scenario.checkpoint) is not None:
+            run_checkpoints.prune_whole(folder, summary["steps"], keeping.keep, live.spared)
     except ScenarioError:  # nothing was started
         discard(live, is_new=is_new)
         raise

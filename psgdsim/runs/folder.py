@@ -16,8 +16,8 @@ from psgdsim.core.metrics.base import values_of
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Outcome
 from psgdsim.runs import results
+from psgdsim.runs.results import backup, recovery
 from psgdsim.runs.results.identity import AS_WRITTEN, Identity, device_kinds
-from psgdsim.runs.results.identity import FILE as FINGERPRINT
 from psgdsim.runs.results.live import Live
 from psgdsim.runs.results.summary import facts
 from psgdsim.scenario.experiment import Experiment
@@ -28,11 +28,12 @@ class Start(NamedTuple):
 
     Attributes:
         written: its scenario as the user wrote it.
-        state: the checkpoint of a run that is resumed; None for a new one.
+        state: the checkpoint of a run that is resumed; None for one that starts from the beginning.
         identity: the identity of a resumed run.
         spared: steps whose checkpoints must be kept.
         remarks: warnings about resuming it.
         source: the folder of another run that `state` is from, or else one that differs only in its clock.
+        losses: the work that a real run has lost to each interruption.
     """
 
     written: str
@@ -41,6 +42,7 @@ class Start(NamedTuple):
     spared: frozenset[int] = frozenset()
     remarks: tuple[str, ...] = ()
     source: Path | None = None
+    losses: tuple[Any, ...] = ()
 
 
 def create(
@@ -53,11 +55,14 @@ def create(
     """Create the run folder and write the files that are known before the run."""
     _make(folder)
     try:
-        results.write_text(folder / "scenario.yaml", scenario.dump(experiment.scenario))
-        results.write_text(folder / AS_WRITTEN, start.written)
+        recovery.remove_drafts(folder)
         identity.write(folder)
+        results.write_text(folder / AS_WRITTEN, start.written)
+        results.write_text(folder / backup.SCENARIO, scenario.dump(experiment.scenario))  # now it can be resumed
         keeping = experiment.scenario.checkpoint
         num_kept = 1 if keeping is None else keeping.keep
+        if identity.mode == "real":  # until it has its results, it needs the checkpoint before that of its last step
+            num_kept = max(num_kept, 2)
         limits = {name: getattr(experiment.task.schedule, name) for name in ("last_step", "max_time")}
         known = {**facts(experiment, identity.mode), **limits, "is_lock_step": experiment.strategy.is_lock_step}
         live = Live(folder, known, stage, num_kept)
@@ -77,7 +82,7 @@ def _make(folder: Path) -> None:
 def discard(live: Live, *, is_new: bool) -> None:
     """Remove the files of a run that was rejected, and its folder if that was created for it."""
     live.discard()
-    for name in ("scenario.yaml", AS_WRITTEN, FINGERPRINT):
+    for name in backup.SETTINGS:
         (live.run_folder / name).unlink()
     if is_new:
         live.run_folder.rmdir()

@@ -9,6 +9,7 @@ from typing import Literal
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.real.launchers.ray_cluster import find_hosts
+from psgdsim.runs.results.recovery import is_unused
 from psgdsim.scenario import Scenario, placement
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.hosts import Hosts
@@ -76,7 +77,7 @@ def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> 
     stamp = datetime.now().astimezone().strftime("%Y%m%d-%H%M%S-%f")[:-3]
     folder = Path("runs") / f"{name}-{mode}-{stamp}" if out is None else Path(out)
     try:
-        is_taken = folder.exists() and any(folder.iterdir())
+        is_taken = folder.exists() and not is_unused(folder)
     except OSError as error:
         raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
     if is_taken:

@@ -6,7 +6,6 @@ import contextlib
 import json
 import math
 import os
-import socket
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -18,22 +17,26 @@ from psgdsim.base.io.atomic import occupy_standard_streams
 from psgdsim.base.log import logger, messages_to
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Progress
 from psgdsim.runs import fork_guard
-from psgdsim.runs.execute import execute
+from psgdsim.runs.execute import Prepared, execute_prepared, prepare
 from psgdsim.runs.folder import Start
-from psgdsim.runs.preflight import read_hosts
-from psgdsim.runs.results import RunResult, backup, liveness, load_run, write_text
+from psgdsim.runs.preflight import Mode, read_hosts, refuse_if_ended
+from psgdsim.runs.results import RunResult, backup, recovery, write_text
 from psgdsim.runs.results.identity import AS_WRITTEN, Identity, identify, read_identity, settings_of
 from psgdsim.runs.results.inputs import input_files
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
+from psgdsim.scenario.hosts import Hosts
 from psgdsim.scenario.sweep import as_yaml
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
 
-CHANGEABLE: Final = frozenset({"epochs", "max_steps", "max_time", "target", "target_accuracy", "checkpoint", "real"})
+STOP_RULES: Final = frozenset({"epochs", "max_steps", "max_time", "target", "target_accuracy"})
+
+CHANGEABLE: Final = STOP_RULES | {"checkpoint", "real"}
 """The scenario keys that may change on resume: the stop rules, checkpointing and the settings of real mode."""
 
 LOSSES: Final = Path(run_checkpoints.FOLDER, "resumed.json")
@@ -53,7 +56,8 @@ def resume(
     """Resume a run from its last checkpoint, in the same folder; the scenario's `checkpoint` sets when it is saved.
 
     A run whose ranks are in lock step gives the same result as an uninterrupted run, bit for bit. An extended
-    simulation keeps its engine, so it may differ by rounding from a new run of that length.
+    simulation keeps its engine, so it may differ by rounding from a new run of that length. An unfinished run without
+    a checkpoint starts again from the beginning.
 
     Args:
         folder: the folder of a run that was killed, was stopped or failed, or of a completed run to extend.
@@ -69,8 +73,8 @@ def resume(
         `failed_resume/` in the run folder.
 
     Raises:
-        PsgdsimError: there is no checkpoint, the run is still running, its scenario or data has changed, or it failed
-            again.
+        PsgdsimError: the run has completed and is not extended, or has no checkpoint to extend; it is still running;
+            its scenario or data has changed; or it failed again.
     """
     with messages_to(announce):
         result = _resume(Path(folder), [overrides] if isinstance(overrides, str) else overrides, hosts, progress, stage)
@@ -84,53 +88,48 @@ def _resume(
     progress: Progress | None,
     stage: Callable[[str], None] | None,
 ) -> RunResult:
-    backup.recover(path)
-    before = load_run(path)
-    if before.summary["status"] == "running":
-        before = _await_end(before)
+    before = recovery.reopen(path)
     state, reached, damaged = _last_state(before)
-    resolved, start = _continuation(before, state, overrides)
+    stored, resolved, start = _continuation(before, state, overrides)
     mode = before.summary["mode"]
     machines = read_hosts(hosts, mode, resolved)
     if fork_guard.is_needed():
         raise PsgdsimError("resume: jax has computed in the process that this one is a fork of; start a new process")
     occupy_standard_streams()
-    logger.info(f"{path}: resumes after step {state.step}")
-    start = start._replace(spared=damaged | ({state.step} if before.summary["status"] == "completed" else set()))
-    earlier = _earlier_losses(path)
-    losses = [*earlier, _loss(before, state, reached, resolved)] if mode == "real" else []
+    prepared = prepare(resolved, mode, start, stage)
+    if recovery.find(path).summary.get("wall_s") != before.summary.get("wall_s"):  # reading the data may take minutes
+        raise PsgdsimError(f"{path}: another process has resumed the run meanwhile")
+    state = _starting_state(before, state, prepared, has_new_rules=_has_new_stop_rules(stored, resolved))
+    how = "no checkpoint; the run starts from the beginning" if state is None else f"resumes after step {state.step}"
+    logger.info(f"{path}: {how}")
+    spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
+    losses = (*_earlier_losses(path), _loss(before, state, reached, resolved)) if mode == "real" else ()
+    start = start._replace(state=state, spared=spared, losses=losses)
+    return _attempt(prepared, path, start, machines, progress, stage)
+
+
+def _attempt(
+    prepared: Prepared,
+    path: Path,
+    start: Start,
+    machines: Hosts | None,
+    progress: Progress | None,
+    stage: Callable[[str], None] | None,
+) -> RunResult:
+    """Execute a run while its earlier results are set aside."""
     backup.set_aside(path)
-    _note_losses(path, losses)  # write now, because this process may be killed too
+    run_checkpoints.remove_after(path, _step(start.state), start.spared)  # this attempt may end after another step
+    _note_losses(path, start.losses)  # write now, because this process may be killed too
     try:
-        result = execute(resolved, mode, path, start, machines, progress, stage)
+        result = execute_prepared(prepared, path, start, machines, progress, stage)
     except BaseException:
         backup.settle(path)
-        _note_losses(path, earlier)
+        _note_losses(path, start.losses[:-1])
         raise
-    if losses:
-        result.summary["resumed"] = losses
-        with contextlib.suppress(OSError):  # on a full disk, the summary stays as it is
-            write_text(path / "summary.json", json.dumps(result.summary, indent=2, default=str) + "\n")
     result = replace(result, folder=backup.settle(path))
-    if result.error is None and resolved.checkpoint is not None:
-        still = [step for step in damaged if not run_checkpoints.is_whole(path, step)]
-        run_checkpoints.prune(path, result.summary["steps"], resolved.checkpoint.keep, still)
-    elif result.error is not None and result.folder != path:
+    if result.error is not None and result.folder != path:
         result.error.add_note(f"{path} keeps its earlier results; the same command continues from its last checkpoint")
     return result
-
-
-def _await_end(run: RunResult) -> RunResult:
-    """Wait for the heartbeat of a run that appears active: raise if one arrives, else return the run as killed."""
-    machine = run.summary.get("machine")
-    if machine not in (None, socket.gethostname()):
-        logger.info(f"{run.folder}: waiting up to {liveness.SILENCE:g} s for a heartbeat from {machine}")
-    if not liveness.await_silence(run.folder / "live" / "status.json"):
-        raise PsgdsimError(f"{run.folder}: the run is still running")
-    run = load_run(run.folder)
-    if run.summary["status"] == "running":  # the writer's clock is ahead
-        run.summary["status"] = "killed"
-    return run
 
 
 def restart(
@@ -162,23 +161,25 @@ def restart(
     return result
 
 
-def _last_state(run: RunResult) -> tuple[RunState, int, frozenset[int]]:
-    """Return the state to resume from, the last step known to have finished, and the steps of damaged checkpoints."""
+def _last_state(run: RunResult) -> tuple[RunState | None, int, frozenset[int]]:
+    """Return the latest state, if any, the last step known to have finished, and the steps of damaged checkpoints."""
     state, reached = _last_checkpoint(run.folder), 0
-    damaged = frozenset(step for step in run_checkpoints.saved_steps(run.folder) if state is None or step > state.step)
+    damaged = frozenset(step for step in run_checkpoints.saved_steps(run.folder) if step > _step(state))
     if run.summary["mode"] == "real":
         from psgdsim.real import last_steps
 
         state, reached = last_steps.gather(run.folder, state)
-    if state is None:
+    if state is None and damaged:
+        raise PsgdsimError(f"{run.folder}: no checkpoint to resume from; remove the damaged ones to start over")
+    if state is None and run.summary["status"] == "completed":
         advice = "a scenario with `checkpoint: {every: 100 steps}` saves its runs"
         raise PsgdsimError(f"{run.folder}: no checkpoint to resume from; {advice}")
-    return state, max(state.step, reached, run.summary["steps"]), damaged - {state.step}
+    return state, max(_step(state), reached, run.summary["steps"]), damaged - {_step(state)}
 
 
-def _last_checkpoint(folder: Path) -> RunState | None:
-    """Return the latest intact checkpoint."""
-    for step in reversed(run_checkpoints.saved_steps(folder)):
+def _last_checkpoint(folder: Path, before: float = math.inf) -> RunState | None:
+    """Return the latest intact checkpoint before a step."""
+    for step in reversed([step for step in run_checkpoints.saved_steps(folder) if step < before]):
         try:
             return run_checkpoints.load(folder, step)
         except CheckpointError as error:
@@ -186,13 +187,57 @@ def _last_checkpoint(folder: Path) -> RunState | None:
     return None
 
 
-def _loss(run: RunResult, state: RunState, reached: int, resolved: Scenario) -> dict[str, Any]:
+def _step(state: RunState | None) -> int:
+    return 0 if state is None else state.step
+
+
+def _starting_state(
+    run: RunResult, last: RunState | None, prepared: Prepared, *, has_new_rules: bool
+) -> RunState | None:
+    """Return the state from which a run reaches its end and gets its results; None for the beginning.
+
+    The checkpoint of the final step is written before the results. A simulation gets them by replaying its clock up to
+    that checkpoint. Real ranks have their models and reports only after a step, so they start from an earlier one. So
+    does a simulation with new stop rules, whose checkpoint may lack what only a final step does.
+
+    Raises:
+        ScenarioError: the run has its results and nothing left to do, or is already past its limit.
+    """
+    if last is None:
+        return None
+    schedule = prepared.experiment.task.schedule
+    is_extension = has_new_rules and run.summary["steps"] < last.step  # a failed one has left this checkpoint
+    if run.summary["status"] == "completed" and not is_extension:
+        refuse_if_ended(run.folder, replace(prepared.experiment, resumed=last))
+    elif _is_past_end(last, schedule):
+        raise ScenarioError(
+            f"{run.folder}: the run is already past its limit at its checkpoint of step {last.step}; --set a later one"
+        )
+    elif prepared.mode == "real" or has_new_rules:
+        while last is not None and _is_final(last, schedule, prepared.mode):
+            last = _last_checkpoint(run.folder, before=last.step)
+    return last
+
+
+def _is_past_end(state: RunState, schedule: Schedule) -> bool:
+    """Whether a schedule ends a run before the step of a checkpoint."""
+    earlier = [row for row in state.evals if row["step"] < state.step]
+    return state.step > schedule.last_step or schedule.is_target_met(earlier)
+
+
+def _is_final(state: RunState, schedule: Schedule, mode: Mode) -> bool:
+    """Whether a schedule leaves no step after a checkpoint; only those of real runs record the time."""
+    time = max(rank["log"]["rows"][-1]["time"] for rank in state.ranks.values()) if mode == "real" else 0.0
+    return schedule.is_end(state.step, time, None) or schedule.is_target_met(state.evals)
+
+
+def _loss(run: RunResult, state: RunState | None, reached: int, resolved: Scenario) -> dict[str, Any]:
     """Describe the steps and ranks that a real run loses by resuming from `state`."""
     return {
         "was": run.summary["status"],
-        "after_step": state.step,
-        "lost_steps": reached - state.step,
-        "lost_ranks": [rank for rank in range(resolved.num_ranks) if rank not in state.ranks],
+        "after_step": _step(state),
+        "lost_steps": reached - _step(state),
+        "lost_ranks": [] if state is None else [rank for rank in range(resolved.num_ranks) if rank not in state.ranks],
     }
 
 
@@ -203,16 +248,17 @@ def _earlier_losses(folder: Path) -> list[Any]:
         return []
 
 
-def _note_losses(folder: Path, losses: list[Any]) -> None:
+def _note_losses(folder: Path, losses: Sequence[Any]) -> None:
     with contextlib.suppress(OSError):
         if losses:
+            (folder / LOSSES).parent.mkdir(exist_ok=True)
             write_text(folder / LOSSES, json.dumps(losses))
         else:
             (folder / LOSSES).unlink()
 
 
-def _continuation(run: RunResult, state: RunState, overrides: Sequence[str]) -> tuple[Scenario, Start]:
-    """Return the scenario with its new stop rules, and the starting point.
+def _continuation(run: RunResult, state: RunState | None, overrides: Sequence[str]) -> tuple[Scenario, Scenario, Start]:
+    """Return the stored scenario, that with the new stop rules, and the starting point.
 
     Raises:
         ScenarioError: the run would not be the one that was saved.
@@ -226,7 +272,7 @@ def _continuation(run: RunResult, state: RunState, overrides: Sequence[str]) -> 
             raise ScenarioError(
                 f"{key}: a resumed run keeps its settings; expected a change of {', '.join(sorted(CHANGEABLE))} at most"
             )
-    if run.summary["status"] == "completed" or now.max_time != before.max_time:
+    if state is not None and (run.summary["status"] == "completed" or now.max_time != before.max_time):
         _refuse_if_late(run, state, now)
     identity = identify(now, run.summary["mode"])
     remarks = [*_schedule_remarks(before, now)]
@@ -236,7 +282,7 @@ def _continuation(run: RunResult, state: RunState, overrides: Sequence[str]) -> 
         _refuse_edits(run.folder, began, before)
         remarks += _changed_plugins(run.folder, began, identity)
         identity = _continued(began, identity)
-    return now, Start(_as_written(run.folder, began, now), state, identity, remarks=tuple(remarks))
+    return before, now, Start(_as_written(run.folder, began, now), state, identity, remarks=tuple(remarks))
 
 
 def _refuse_edits(folder: Path, began: Identity, stored: Scenario) -> None:
@@ -296,11 +342,15 @@ def _schedule_remarks(before: Scenario, now: Scenario) -> Iterator[str]:
     """Warn when extending a run whose learning rate schedule has a fixed length."""
     schedule = now.optimizer.parameters.get("schedule")
     total = schedule.parameters.get("total_steps") if isinstance(schedule, PartSpec) else None
-    is_extended = any(getattr(now, key) != getattr(before, key) for key in CHANGEABLE - {"checkpoint", "real"})
+    is_extended = _has_new_stop_rules(before, now)
     if isinstance(schedule, PartSpec) and total and is_extended and (now.max_steps or math.inf) > total:
         factor = schedule.parameters.get("final_factor")
         rate = "is 0, so they do not train" if factor == 0 else "stays at its last value"
         yield f"optimizer.schedule ends after step {total} (total_steps); in later steps the learning rate {rate}"
+
+
+def _has_new_stop_rules(before: Scenario, now: Scenario) -> bool:
+    return any(getattr(now, key) != getattr(before, key) for key in STOP_RULES)
 
 
 def _as_written(folder: Path, began: Identity | None, now: Scenario) -> str:

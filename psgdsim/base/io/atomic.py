@@ -5,9 +5,13 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import re
 import secrets
 from collections.abc import Callable
 from pathlib import Path
+from typing import Final
+
+_DRAFT: Final = re.compile(r"\.(.+)\.[0-9a-f]{12}")
 
 
 def write_whole(path: Path, write: Callable[[io.BufferedIOBase], object], *, is_lasting: bool = True) -> None:
@@ -33,6 +37,11 @@ def write_whole(path: Path, write: Callable[[io.BufferedIOBase], object], *, is_
         raise
     if is_lasting:
         _sync_folder(path.parent)
+
+
+def drafts(folder: Path) -> dict[Path, str]:
+    """Return the temporary files of unfinished `write_whole` calls in a folder, each with the name of its target."""
+    return {path: match[1] for path in folder.glob(".*") if (match := _DRAFT.fullmatch(path.name))}
 
 
 def _sync_folder(folder: Path) -> None:

@@ -245,8 +245,7 @@ class Live:
             self._write_status()
         self._status.close()
         if has_summary and not self._files:
-            self._status.path.unlink()
-            self._folder.rmdir()
+            shutil.rmtree(self._folder, ignore_errors=True)  # without the lock, `resume` may be removing it too
 
     def discard(self) -> None:
         """Remove `live/` because the run never started."""

@@ -15,7 +15,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.lazy import np
-from psgdsim.runs.results import best
+from psgdsim.runs.results import backup, best
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive
 
@@ -182,4 +182,6 @@ def load_run(folder: str | os.PathLike[str]) -> RunResult:
             summary["status"] = "killed"
         return RunResult(path, summary if name == "summary.json" else _PartOfSummary(summary))
     hint = "; name one of its runs; psgdsim.sweeps.load_sweep opens a sweep" if (path / "sweep.csv").exists() else ""
+    if any((place / backup.SCENARIO).exists() for place in (path, path / backup.BEFORE)):
+        hint = "; if a run was killed as it started, `psgdsim resume` continues it"
     raise PsgdsimError(damage or f"{path}: no run here: expected a folder with summary.json{hint}")

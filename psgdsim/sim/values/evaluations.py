@@ -76,10 +76,11 @@ class Evaluations:
 
     def add(self, time: float, step: int, models: Sequence[Any], num_awaited: int = 0) -> float | None:
         """Evaluate models after a step, once `num_awaited` workers have added theirs; return `Schedule.score`."""
-        if step <= self._last:
-            self._rows += [row for row in self._saved if row["step"] == step]
-            return None
         schedule, needs_replicas = self._task.schedule, self._task.measures.needs_replicas
+        if step <= self._last:
+            saved = [row for row in self._saved if row["step"] == step]
+            self._rows += saved
+            return schedule.score(saved)  # the checkpoint may be that of the step that reached the target
         replicas = self._replicas.setdefault(step, {}) if needs_replicas else {}
         self._kept.append(Snapshot(time, step, models, replicas, num_awaited))
         if schedule.has_target or needs_replicas:

@@ -1,0 +1,77 @@
+"""Open the folder of a run whose process may have been killed at any moment."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+from pathlib import Path
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.atomic import drafts
+from psgdsim.base.log import logger
+from psgdsim.core import run_checkpoints
+from psgdsim.runs.results import backup, liveness
+from psgdsim.runs.results.identity import read_identity
+from psgdsim.runs.results.progress import scenario_data
+from psgdsim.runs.results.read import RunResult, load_run
+
+
+def reopen(folder: Path) -> RunResult:
+    """Return a run that is not running, after completing the clean-up that its process has left undone.
+
+    Raises:
+        PsgdsimError: the folder contains no run, or the run is still running.
+    """
+    _await_end(folder)
+    backup.recover(folder)
+    run = find(folder)
+    if run.summary["status"] == "running":  # the writer's clock is ahead
+        run.summary["status"] = "killed"
+    if run.summary["status"] == "completed" and (folder / "live").exists():
+        if (keeping := scenario_data(folder).get("checkpoint")) is not None:
+            suspects = run_checkpoints.saved_steps(folder)
+            run_checkpoints.prune_whole(folder, run.summary["steps"], keeping["keep"], suspects)
+        shutil.rmtree(folder / "live")
+    return run
+
+
+def find(folder: Path) -> RunResult:
+    """Open a run like `load_run`, also one that has its settings but no status."""
+    try:
+        return load_run(folder)
+    except PsgdsimError:
+        began = read_identity(folder)
+        if began is None or (folder / backup.SUMMARY).exists() or not (folder / backup.SCENARIO).exists():
+            raise
+    return RunResult(folder, {"status": "killed", "mode": began.mode, "steps": 0, "time_s": 0.0})
+
+
+def _await_end(folder: Path) -> None:
+    """Wait for the heartbeat of a run that appears active, and raise if one arrives."""
+    status = folder / "live" / "status.json"
+    summary = load_run(folder).summary if liveness.is_alive(status) else {}
+    if summary.get("status") not in ("running", "completed"):  # a completed run still removes files
+        return
+    machine = summary.get("machine")
+    if machine not in (None, socket.gethostname()):
+        logger.info(f"{folder}: waiting up to {liveness.SILENCE:g} s for a heartbeat from {machine}")
+    if not liveness.await_silence(status):
+        raise PsgdsimError(f"{folder}: the run is still running")
+
+
+def is_unused(folder: Path) -> bool:
+    """Whether a folder is empty, apart from the files of a run that was killed before it had its `scenario.yaml`."""
+    names = {path.name for path in set(folder.iterdir()).difference(_own_drafts(folder))}
+    is_ours = names.issubset(backup.SETTINGS) and read_identity(folder) is not None
+    return not names or (is_ours and backup.SCENARIO not in names)
+
+
+def remove_drafts(folder: Path) -> None:
+    """Remove the partly written files that a killed run has left."""
+    for path in _own_drafts(folder):
+        path.unlink(missing_ok=True)
+
+
+def _own_drafts(folder: Path) -> list[Path]:
+    results = [path for path, name in drafts(folder).items() if name in backup.RESULTS]
+    return [*results, *drafts(folder / run_checkpoints.FOLDER)]
