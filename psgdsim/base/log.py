@@ -1,7 +1,8 @@
 """The package's logger, and the bridge from it to callbacks such as `announce=`.
 
 `logger.info` is for the user's terminal; `logger.debug` goes only to a run's `log.txt`. Records do not reach the root
-logger: to see them, add a handler to `logging.getLogger("psgdsim")`.
+logger: to see them, add a handler to `logging.getLogger("psgdsim")`. A `logger.warning` that neither a listener nor a
+handler takes goes to standard error, so that callers in Python see it too.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ class _Logger(logging.Logger):
         return True
 
     def handle(self, record: logging.LogRecord) -> None:
-        for level, listener in _listeners.get():
-            if record.levelno >= level:
-                listener(record.getMessage())
-        if _public.isEnabledFor(record.levelno):
+        listeners = [listener for level, listener in _listeners.get() if record.levelno >= level]
+        for listener in listeners:
+            listener(record.getMessage())
+        if _public.isEnabledFor(record.levelno) and (_public.handlers or not listeners):  # or it is printed twice
             _public.handle(record)
 
 

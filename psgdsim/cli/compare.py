@@ -54,12 +54,13 @@ def compare(
     """
     from psgdsim.cli.output import check_target, print_json
     from psgdsim.report.compare.formats import as_table
-    from psgdsim.report.compare.table import compare as compare_runs
+    from psgdsim.report.compare.groups import read
+    from psgdsim.report.compare.table import compare_runs
 
     check_target(target, metric, "--metric")
     if as_json and form != Format.TEXT:
         raise typer.BadParameter(f"expected either --json or a format; got both, with {form}", param_hint="'--format'")
-    found = compare_runs(*folders, target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by)
+    found = compare_runs(read(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by)
     for remark in found.remarks:
         typer.echo(f"note: {remark}", err=True)
     if as_json:

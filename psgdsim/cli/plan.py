@@ -9,7 +9,7 @@ import typer
 
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import File, Overrides
-from psgdsim.cli.sweep import Executor, Jobs
+from psgdsim.cli.sweep import Executor, Jobs, RecomputeOld
 
 
 def plan(
@@ -35,6 +35,7 @@ def plan(
     ] = None,
     jobs: Jobs = None,
     executor: Executor = "local",
+    recompute_old: RecomputeOld = False,
 ) -> None:
     """Find the method that reaches a target first.
 
@@ -57,6 +58,7 @@ def plan(
         out=out,
         jobs=jobs,
         executor=executor,
+        recompute_old=recompute_old,
         announce=output.print_message,
     )
     typer.echo(found)

@@ -29,8 +29,11 @@ def report(
 
     The page is one file that also opens offline.
     """
-    from psgdsim.cli.output import check_target
+    from psgdsim.base.log import messages_to
+    from psgdsim.cli.output import check_target, print_message
     from psgdsim.report.html import report as write_report
 
     check_target(target, metric, "--metric")
-    typer.echo(write_report(*folders, out=out, target=target, title=title, metric=metric, best_of=best_of, by=by))
+    with messages_to(lambda line: print_message(f"note: {line}")):
+        page = write_report(*folders, out=out, target=target, title=title, metric=metric, best_of=best_of, by=by)
+    typer.echo(page)

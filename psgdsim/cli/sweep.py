@@ -12,6 +12,10 @@ from psgdsim.cli.scenarios import File, Mode
 
 Jobs = Annotated[int | None, typer.Option(min=1, help="Number of runs at the same time (default: one per core).")]
 Executor = Annotated[str, typer.Option(metavar="local|slurm|dask", help="Where to run: on this machine or a cluster.")]
+RecomputeOld = Annotated[
+    bool,
+    typer.Option("--recompute-old", help="Recompute the runs from before a corrected result; they move to outdated/."),
+]
 
 
 def sweep(
@@ -32,6 +36,7 @@ def sweep(
         Path | None,
         typer.Option(metavar="FILE", help="Real mode: run on the machines in this file, as many runs at once as fit."),
     ] = None,
+    recompute_old: RecomputeOld = False,
 ) -> None:
     """Run a scenario with every combination of some settings.
 
@@ -50,6 +55,7 @@ def sweep(
         jobs=jobs,
         executor=executor,
         hosts=hosts,
+        recompute_old=recompute_old,
         announce=output.print_message,
     )
     typer.echo(result.folder / "sweep.csv")

@@ -10,9 +10,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.log import logger
 from psgdsim.report.compare.differences import SEED, differences
 from psgdsim.report.compare.plans import STAGE_KEYS, is_plan, last_stages, plan_remarks
 from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results.provenance import is_outdated, version_mix
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import RECORD, TABLE, num_planned
 from psgdsim.scenario.sweep import is_label
@@ -71,12 +73,20 @@ class Reading(NamedTuple):
         runs: the completed or stopped runs, without duplicate simulations; if there are none, the runs named
             explicitly.
         unfinished: the other runs: failed, killed or still running.
-        remarks: warnings about omitted runs, one line each.
+        remarks: warnings about omitted runs and a mix of versions, one line each.
+        mix: the warning about a mix of versions, if any.
     """
 
     runs: list[Run]
     unfinished: list[Run]
     remarks: list[str]
+    mix: str | None = None
+
+    def announced(self) -> Reading:
+        """Log the warning about a mix of versions, if any, and return the reading."""
+        if self.mix:
+            logger.warning(self.mix)
+        return self
 
 
 def read(folders: Iterable[str | os.PathLike[str]]) -> Reading:
@@ -106,7 +116,9 @@ def read(folders: Iterable[str | os.PathLike[str]]) -> Reading:
     used = {run.result.folder for run in runs}
     unfinished = [run for run, _ in every if run.result.folder not in used]
     remarks += _unfinished_remarks(every, used)
-    return Reading(_once_per_seed(_with_status(runs), remarks), unfinished, remarks)
+    if mix := version_mix(run.result for run, _ in every if run.result.folder in used or run.result.folder in named):
+        remarks.insert(0, mix)
+    return Reading(_once_per_seed(_with_status(runs), remarks), unfinished, remarks, mix)
 
 
 def read_runs(folders: Iterable[str | os.PathLike[str]]) -> list[Run]:
@@ -119,7 +131,7 @@ def read_named(folders: Iterable[str | os.PathLike[str]]) -> Reading:
     places = list(map(Path, folders))
     found = read(places)
     runs = _with_status([*found.runs, *(run for run in found.unfinished if run.result.folder in places)])
-    return Reading(runs, [run for run in found.unfinished if run.result.folder not in places], found.remarks)
+    return found._replace(runs=runs, unfinished=[run for run in found.unfinished if run.result.folder not in places])
 
 
 def _of_sweep(folder: Path, remarks: list[str]) -> Iterator[tuple[RunResult, str]]:
@@ -167,12 +179,13 @@ def _with_status(runs: Sequence[Run]) -> list[Run]:
 
 
 def _once_per_seed(runs: Sequence[Run], remarks: list[str]) -> list[Run]:
-    """Drop duplicate simulations, which add no evidence. Repeated real runs differ in timing and are kept."""
+    """Drop duplicate simulations, outdated ones first. Repeated real runs differ in timing and are kept."""
     found: dict[object, list[Run]] = {}
     for run in runs:
         summary = run.result.summary
         found.setdefault((*{**run.settings, SEED: summary.get(SEED)}.items(), summary["steps"]), []).append(run)
-    repeated = [run for same in found.values() for run in same[1:]]
+    duplicates = (sorted(same, key=lambda run: is_outdated(run.result)) for same in found.values() if len(same) > 1)
+    repeated = [run for same in duplicates for run in same[1:]]
     left_out = {run.result.folder for run in repeated if run.result.summary["mode"] == "sim"}
     if left_out:
         remarks.append(f"{len(left_out)} simulations repeat the settings and seed of another, and are left out")

@@ -130,7 +130,7 @@ def compare(
         >>> import psgdsim
         >>> rows = psgdsim.compare("runs/codecs-sweep", target=0.9).rows  # doctest: +SKIP
     """
-    return compare_runs(read(folders), target, best_of, target_loss, metric, by)
+    return compare_runs(read(folders).announced(), target, best_of, target_loss, metric, by)
 
 
 def compare_runs(

@@ -59,7 +59,7 @@ def page_text(
     by: str | None = None,
 ) -> str:
     """Return the page that `report` writes."""
-    reading = read(folders)
+    reading = read(folders).announced()
     names = {str(run.result.summary["scenario"]) for run in reading.runs}
     heading = title or (names.pop() if len(names) == 1 else Path(folders[0]).resolve().name)
     content = [f"<h1>{html.escape(heading)}</h1>", *sections.of_runs(reading, Question(target, metric, best_of, by))]

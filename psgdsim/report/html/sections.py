@@ -32,7 +32,7 @@ def of_runs(reading: Reading, asked: Question) -> Iterator[str]:
     if len(reading.runs) > 1:
         return _of_settings(reading, asked)
     run = reading.runs[0].result
-    return of_run(run, reading.remarks if run.summary["status"] == "completed" else ())
+    return of_run(run, reading.remarks if run.summary["status"] == "completed" else [*filter(None, [reading.mix])])
 
 
 def of_run(run: RunResult, remarks: Sequence[str] = ()) -> Iterator[str]:

@@ -29,6 +29,7 @@ from psgdsim.report.plan.trials import Arm, Trial, Trials
 from psgdsim.report.units import time_text
 from psgdsim.runs.results import write_text
 from psgdsim.runs.sweeps.executors import use_executor
+from psgdsim.runs.sweeps.outdated import outdated_runs, reuse_warning
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
@@ -61,6 +62,7 @@ def plan(
     out: str | os.PathLike[str] | None = None,
     jobs: int | None = None,
     executor: str = "local",
+    recompute_old: bool = False,
     announce: Callable[[str], None] | None = None,
 ) -> Plan:
     """Find the method that reaches a target first, in simulation, for each value of a setting.
@@ -83,6 +85,7 @@ def plan(
         out: the folder; by default `runs/NAME-plan`.
         jobs: as in `sweep`.
         executor: likewise.
+        recompute_old: likewise.
         announce: called with a line for each stage of the search.
 
     Raises:
@@ -107,7 +110,7 @@ def plan(
     with (
         messages_to(announce),
         use_executor(executor) as place,
-        session(folder, "sim", place, jobs, is_quiet=True) as run,
+        session(folder, "sim", place, jobs, is_quiet=True, recompute_old=recompute_old) as run,
     ):
         if not is_plan(folder):
             write_text(folder / ANSWER, "the plan has not ended; repeat its command to continue it\n")
@@ -117,6 +120,8 @@ def plan(
         points = tuple(points_of(search))
     found = Plan(folder, _in_words(base, criterion, target), minimise, axis, points, variants[0].method)
     notes += _omissions(search, found)
+    if old := outdated_runs(trials.folders):
+        notes.append(reuse_warning(old))
     notes.append(f"effort: {trials.num_runs} runs in {time_text(time.monotonic() - started)}")
     if search.was_late:
         notes[-1] += "; the budget cut the search short: repeat the command to continue it"

@@ -78,6 +78,7 @@ class Trials:
 
     Attributes:
         samples: the number of samples that gradients were computed on.
+        folders: the folders of all runs so far.
         errors: the first line of the error of each trial that failed.
         untimed: the variants that train without the clock of `timed_as`, which would double the work.
     """
@@ -95,6 +96,7 @@ class Trials:
         self.errors: dict[Trial, str] = {}
         self.untimed: set[Variant] = set()
         self.samples = 0
+        self.folders: list[Path] = []
         self._jobs: dict[str, Job] = {}
 
     @property
@@ -118,6 +120,7 @@ class Trials:
             return
         self._jobs |= {job.key: job for job in todo.values()}
         names = {job.key: job.name for job in self._run_jobs([*named([*self._jobs.values()])])}
+        self.folders = [self._folder / name for name in names.values()]
         for trial, job in todo.items():
             self._read(trial, self._folder / names[job.key], criterion)
 

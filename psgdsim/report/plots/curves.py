@@ -12,10 +12,12 @@ from fractions import Fraction
 from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.log import logger
 from psgdsim.report.metrics import LOSSES, Quantity, first_metric, label_of, metric_over, require_metric
 from psgdsim.report.plots.colours import COLOURS, MARKERS, STYLES, Style, method_styles
 from psgdsim.report.plots.text import as_typed
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
+from psgdsim.runs.results.provenance import version_mix
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -132,6 +134,8 @@ def plot_metric(
 def _plot_metric(results: Mapping[str, RunResult], metric: str, x: Quantity, ax: Axes | None, *, legend: bool) -> Axes:
     if x not in AXIS_LABELS:
         raise PsgdsimError(f"x: got {x!r}; {nearest(x, AXIS_LABELS)}")
+    if mix := version_mix(results.values()):
+        logger.warning(mix)
     axes = new_axes(ax)
     ends, styles = {}, method_styles(results, results.values())
     for name, result in results.items():

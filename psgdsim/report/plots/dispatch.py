@@ -85,7 +85,7 @@ def plot(
     kind = kind or default_kind(target, x, y, best_of)
     _check(kind, {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv})
     _check_layout(x, log, until, size, has_axes=ax is not None, has_panels=by is not None)
-    reading = read_named(folders)
+    reading = read_named(folders).announced()
     tuned, within = tuned_and_split(reading.runs, best_of, by)
     metric = y or _metric(reading.runs, kind, is_free=is_default and target is None)
     if metric is not None and kind != "workers":

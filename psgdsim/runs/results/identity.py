@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from pydantic import BaseModel
 
+from psgdsim._version import __version__
 from psgdsim.base.io.atomic import write_whole
 from psgdsim.runs.results.inputs import content_hash, input_files, plugin_folders
 from psgdsim.scenario import Scenario
@@ -25,6 +26,9 @@ FILE: Final = "fingerprint.json"
 
 AS_WRITTEN: Final = "as_written.yaml"
 """The scenario with its overrides and includes, but without any default filled in."""
+
+FIRST_VERSION: Final = "0.1.0"
+"""The version of all run folders that do not record the version that began them."""
 
 NO_EFFECT: Final = ("name", "sweep")
 """Keys of a scenario that do not affect the results of a run."""
@@ -41,6 +45,7 @@ class Identity:
         device: the kinds of device that computed; empty while unknown.
         derived: settings that were replaced when the run began, such as a measured `compute`; not in the fingerprint.
         plugin_folders: where each plugin was found; not in the fingerprint.
+        version: the version of psgdsim that began the run, which resuming keeps; not in the fingerprint.
     """
 
     settings: Mapping[str, Any]
@@ -49,6 +54,7 @@ class Identity:
     device: str = ""
     derived: Mapping[str, Any] = field(default_factory=dict)
     plugin_folders: Mapping[str, str] = field(default_factory=dict)
+    version: str = __version__
 
     @property
     def key(self) -> str:
@@ -80,7 +86,7 @@ def identify(scenario: Scenario, mode: str) -> Identity:
 def read_identity(folder: Path) -> Identity | None:
     """Return the identity of the run in a folder, or None if it has none (releases before 7c463f5)."""
     try:
-        found = json.loads((folder / FILE).read_bytes())
+        found = {"version": FIRST_VERSION, **json.loads((folder / FILE).read_bytes())}
         return Identity(**{each.name: found[each.name] for each in fields(Identity)})
     except (OSError, ValueError, LookupError, TypeError):
         return None

@@ -2,6 +2,7 @@
 
 sweep.csv       a row for each run: its settings and its results
 SETTING,.../    its run folder
+outdated/       the runs that `recompute_old` has replaced
 """
 
 from psgdsim.runs.sweeps.run import SweepResult as SweepResult

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import Path
 from statistics import fmean
-from typing import TYPE_CHECKING, Any, Final, Literal, TextIO
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TextIO
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.lazy import np
@@ -26,6 +26,8 @@ from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.results import RunResult, liveness, load_run, write_text
 from psgdsim.runs.results.frames import read_frame
 from psgdsim.runs.results.pid import this_process
+from psgdsim.runs.results.provenance import count_versions
+from psgdsim.runs.sweeps import outdated
 from psgdsim.runs.sweeps.executors import Executor, use_executor
 from psgdsim.runs.sweeps.groups import next_job, num_at_once
 from psgdsim.runs.sweeps.plan import Job, Refused, Source, plan
@@ -96,13 +98,14 @@ def sweep(
     jobs: int | None = None,
     executor: str = "local",
     hosts: str | os.PathLike[str] | None = None,
+    recompute_old: bool = False,
     announce: Callable[[str], None] | None = None,
 ) -> SweepResult:
     """Run a scenario with every combination of some settings.
 
     Finished runs in the sweep's folder are reused if their fingerprint is unchanged: scenario, inputs, plugins, mode
     and kind of device. So the same call continues an interrupted sweep, and further settings extend it. No finished run
-    is ever removed.
+    is ever removed. Runs from before a corrected result are reused with a warning.
 
     Args:
         source: a scenario, its file or name, or a mapping with a file's content; its `sweep` section counts, too.
@@ -114,6 +117,7 @@ def sweep(
             on `hosts`.
         executor: where to run: `local`; `slurm`, as jobs in the queue; or `dask`, on an existing cluster.
         hosts: a file with machines for real mode, as in `run`; each run gets some of them for itself.
+        recompute_old: whether to recompute the runs from before a corrected result; they move to `outdated/`.
         announce: called with a line for each finished run.
 
     Raises:
@@ -131,25 +135,34 @@ def sweep(
         folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
         for setting, why in refused:
             logger.info(f"left out: {', '.join(f'{key}={value}' for key, value in setting.items())}: {why}")
-        with session(folder, mode, place, jobs, machines) as run:
+        with session(folder, mode, place, jobs, machines, recompute_old=recompute_old) as run:
             run(planned)
     return SweepResult(folder, tuple(refused))
 
 
 @contextmanager
 def session(
-    folder: Path, mode: str, place: Executor, num: int | None, hosts: Hosts | None = None, *, is_quiet: bool = False
+    folder: Path,
+    mode: str,
+    place: Executor,
+    num: int | None,
+    hosts: Hosts | None = None,
+    *,
+    is_quiet: bool = False,
+    recompute_old: bool = False,
 ) -> Iterator[Callable[[Sequence[Job]], list[Job]]]:
     """Yield a function that runs the jobs that a folder lacks, and returns all with the names of their folders.
 
     The folder stays locked, and the workers keep their compiled programs, from one call to the next.
     """
     num = num or (len(hosts.hosts) if hosts else 1 if mode == "real" else place.num_cores)
+    is_here = place.is_here and hosts is None
+    reuse = partial(_reuse, folder, mode, is_here=is_here, is_quiet=is_quiet, recompute_old=recompute_old)
     say = logger.debug if is_quiet else logger.info
     with _alone(folder) as lock, signals_to(_end):
         workers = [place.worker(lock) for _ in range(num)]
         try:
-            yield partial(_run_missing, mode, folder, workers, hosts, say, is_here=place.is_here and hosts is None)
+            yield partial(_run_missing, mode, folder, workers, hosts, say, reuse)
         finally:
             for worker in workers:
                 worker.stop()
@@ -205,18 +218,44 @@ def _texts(key: str, values: str | Iterable[Any]) -> list[str]:
     return [as_yaml(without_numpy(value)) for value in (plain if is_several else [plain])]
 
 
+class _Found(NamedTuple):
+    """The result of `find`, and the folders of the outdated runs in it."""
+
+    jobs: list[Job]
+    kept: dict[str, Record]
+    old: set[Path]
+
+
+def _reuse(
+    folder: Path, mode: str, planned: Sequence[Job], *, is_here: bool, is_quiet: bool, recompute_old: bool
+) -> _Found:
+    """Find the runs to reuse; outdated ones are moved aside, or else reused with a warning."""
+    while True:  # moving a run may uncover an outdated copy of it
+        jobs, kept = find(planned, folder, mode, is_here=is_here)
+        old = outdated.outdated_runs(record.folder for record in kept.values())
+        if not (old and recompute_old):
+            break
+        outdated.move_aside(old, folder)
+        logger.info(
+            f"recomputing runs of psgdsim {count_versions(old)}; the old ones are in {folder / outdated.FOLDER}"
+        )
+    if old and not is_quiet:
+        logger.warning(outdated.reuse_warning(old))
+    return _Found(jobs, kept, {run.folder for run in old})
+
+
 def _run_missing(
     mode: str,
     folder: Path,
     workers: Sequence[Worker],
     hosts: Hosts | None,
     say: Callable[[str], None],
+    reuse: Callable[[Sequence[Job]], _Found],
     planned: Sequence[Job],
-    *,
-    is_here: bool,
 ) -> list[Job]:
-    jobs, kept = find(planned, folder, mode, is_here=is_here)
-    missing = grouped(job for job in jobs if job.name not in kept)
+    jobs, kept, old = reuse(planned)
+    # A new run takes neither values nor first steps from an outdated one, or it would pass them off as new.
+    missing = grouped(job._replace(source=None) if job.source in old else job for job in jobs if job.name not in kept)
     if kept:
         say(f"{len(kept)} of {len(jobs)} runs are there already")
     if num_others := sum(each.error is None and each.folder.name not in kept for each in read_records(folder)):
@@ -227,7 +266,7 @@ def _run_missing(
     table = Table(folder, [job.name for job in jobs], dict.fromkeys(key for job in jobs for key in job.settings))
     num_done, latest = itertools.count(1), deque[float](maxlen=20)
     at_once = len(workers) if hosts is None else min(len(workers), num_at_once(hosts, jobs))
-    sharing = Sharing(folder, (job for job in jobs if job.name in kept))
+    sharing = Sharing(folder, (job for job in jobs if job.name in kept and folder / job.name not in old))
 
     def done(job: Job, error: str | None, seconds: float) -> None:
         error = error or job.change()

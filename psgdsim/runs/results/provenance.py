@@ -1,0 +1,53 @@
+"""The versions of psgdsim that computed a run."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable
+
+from psgdsim._version import LAST_CORRECTION
+from psgdsim.runs.results.identity import FIRST_VERSION, read_identity
+from psgdsim.runs.results.read import RunResult
+
+
+def versions_of(run: RunResult) -> list[str]:
+    """Return the version that began a run, and the one that ended it if that is another; none if it is unknown."""
+    identity = read_identity(run.folder)
+    found = [identity and identity.version, run.summary.get("versions", {}).get("psgdsim")]
+    return list(dict.fromkeys(version for version in found if version))
+
+
+def is_outdated(run: RunResult) -> bool:
+    """Whether any part of a run was computed before the last correction of results."""
+    return any(_numbers(version) < _numbers(LAST_CORRECTION) for version in versions_of(run))
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)]
+
+
+def is_of_early_release(run: RunResult) -> bool:
+    """Whether a release before 7c463f5 ended a run; they have the same version as that one, but count no samples."""
+    return run.summary.get("versions", {}).get("psgdsim") == FIRST_VERSION and "samples" not in run.summary
+
+
+def _label(run: RunResult) -> str:
+    return f"{FIRST_VERSION} before 7c463f5" if is_of_early_release(run) else " resumed with ".join(versions_of(run))
+
+
+def count_versions(runs: Iterable[RunResult]) -> str:
+    """Return the number of runs of each version, such as `0.1.0 (2 runs), 0.2.0 (1 run)`."""
+    counts = Counter(filter(None, map(_label, runs)))
+    return ", ".join(f"{label} ({num} run{'s' * (num > 1)})" for label, num in sorted(counts.items()))
+
+
+def version_mix(runs: Iterable[RunResult]) -> str | None:
+    """Return a warning if several versions computed some runs, otherwise None."""
+    known = [(run, versions) for run in runs if (versions := versions_of(run))]
+    if len({(version, is_of_early_release(run)) for run, versions in known for version in versions}) < 2:
+        return None
+    mix = f"the runs mix versions of psgdsim: {count_versions(run for run, _ in known)}"
+    if not any(is_outdated(run) for run, _ in known):
+        return mix
+    return f"{mix}; results were corrected up to {LAST_CORRECTION}, and sweep --recompute-old recomputes earlier runs"
