@@ -288,7 +288,14 @@ class Node(ABC):
 
     @abstractmethod
     def record(self, **values: Any) -> None:
-        """Add named numbers to this rank's row of the current step in `steps.csv`."""
+        """Add named numbers to this rank's row of the current step in `steps.csv`.
+
+        The names `samples`, `incarnation` and `time_s`, and `members` in an elastic strategy, belong to psgdsim: their
+        values go to the columns `recorded_samples` and so on. `loss` and `staleness` fill the columns of these names.
+
+        Raises:
+            ProgramError: the name is that of another built-in column, such as `time` or `bytes`.
+        """
 
     async def restore(self, state: Any) -> Any:
         """Return the initial state: `state` in a new run, or the state passed to `checkpoint` in a resumed run.

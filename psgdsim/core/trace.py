@@ -32,6 +32,12 @@ _COLUMNS = tuple(f"{activity}_s" for activity in ACTIVITIES)
 RESERVED = frozenset({"rank", "step", "time", "bytes", *_COLUMNS})
 """Columns of a step's row that a program cannot record."""
 
+RECORDED = "recorded_"
+"""The prefix of the column for a recorded value whose name psgdsim uses too."""
+
+RENAMED = frozenset({"samples", "incarnation", "time_s"})
+"""Names that a program may record, under `RECORDED`; data frames and trackers call the column `time` `time_s`."""
+
 _COUNTS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "num_replaced", "samples")
 
 _PLAIN = frozenset({int, float, bool})
@@ -74,6 +80,22 @@ class Moment(NamedTuple):
     sent_nbytes: int
     seconds: list[float]
     samples: int = 0
+
+
+def as_columns(rank: int, values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values that a rank's program records, by their columns in a step's row.
+
+    Raises:
+        ProgramError: a name is reserved, or a value is not a number.
+    """
+    for name, value in values.items():
+        if name in RESERVED:
+            raise ProgramError(f"rank {rank} records {name!r}, which is filled in for every step; rename it")
+        is_plain = isinstance(value, bool | int | float)
+        if not (is_plain or (hasattr(value, "dtype") and name != "staleness")):
+            expected = "a plain number" if name == "staleness" else "a number or a value"
+            raise ProgramError(f"rank {rank} records {name}={value!r}; expected {expected}")
+    return {RECORDED + name if name in RENAMED else name: value for name, value in values.items()}
 
 
 @dataclass
@@ -191,19 +213,12 @@ class RankLog:
             self.has_several_blocks |= kernel.is_mapped and len(arguments[0]) > 1
 
     def record(self, values: dict[str, Any]) -> None:
-        """Add named values to the row of the current step.
+        """Add named values to the row of the current step; see `as_columns`."""
+        self._values.update(as_columns(self.rank, values))
 
-        Raises:
-            ProgramError: a name is reserved, or a value is not a number.
-        """
-        for name, value in values.items():
-            if name in RESERVED:
-                raise ProgramError(f"rank {self.rank} records {name!r}, which is filled in for every step; rename it")
-            is_plain = isinstance(value, bool | int | float)
-            if not (is_plain or (hasattr(value, "dtype") and name != "staleness")):
-                expected = "a plain number" if name == "staleness" else "a number or a value"
-                raise ProgramError(f"rank {self.rank} records {name}={value!r}; expected {expected}")
-        self._values.update(values)
+    def record_incarnation(self, incarnation: int) -> None:
+        """Mark the row of the current step as that of a restarted rank."""
+        self._values["incarnation"] = incarnation
 
     def moment(self) -> Moment:
         """Return a snapshot of the counters."""

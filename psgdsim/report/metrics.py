@@ -185,12 +185,14 @@ def metric_over(result: RunResult, metric: str, x: Quantity) -> tuple[np.ndarray
 def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Return the training samples up to some steps, counted as in the summary: without redundant or dropped ones."""
     from psgdsim.runs.results.progress import model_steps, samples_of
+    from psgdsim.runs.results.provenance import is_of_early_release
 
     total, rows = samples_of(result), result.steps
     if total is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to plot over them")
     share: np.ndarray = steps / max(1, result.summary["steps"])
-    if "samples" in rows and len(rows["step"]) and _only_kept_rank(rows) is None:
+    has_counts = "samples" in rows and not is_of_early_release(result)  # there, only a strategy wrote such a column
+    if has_counts and len(rows["step"]) and _only_kept_rank(rows) is None:
         counts = np.bincount(model_steps(result, steps, times), np.nan_to_num(rows["samples"]), len(steps) + 1)
         share = share[-1] * counts[:-1].cumsum() / counts[:-1].sum() if counts[:-1].any() else share
     return np.asarray(total * share)

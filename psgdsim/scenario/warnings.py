@@ -11,7 +11,7 @@ from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.base.units import TIME, horizon
-from psgdsim.core.trace import Outcome
+from psgdsim.core.trace import RECORDED, RENAMED, Outcome
 from psgdsim.data.report import warnings
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.learning import has_batches_of_one, has_not_learnt
@@ -294,7 +294,23 @@ def _in_step(experiment: Experiment, outcome: Outcome) -> str | None:
     )
 
 
-AFTERTHOUGHTS: Final[tuple[Afterthought, ...]] = (divergence, has_not_learnt, _unused_codec, _after_the_end, _in_step)
+def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Say where the values are that a user-defined strategy has recorded under one of psgdsim's names."""
+    if experiment.scenario.strategy.part.module.startswith("psgdsim."):  # spares reading millions of rows
+        return None
+    columns = set[str]().union(*outcome.rows)
+    moved = [f"{name} is in {RECORDED}{name}" for name in sorted({*RENAMED, "members"}) if RECORDED + name in columns]
+    return f"steps.csv: the strategy records names that psgdsim uses too; its {', '.join(moved)}" if moved else None
+
+
+AFTERTHOUGHTS: Final[tuple[Afterthought, ...]] = (
+    divergence,
+    has_not_learnt,
+    _unused_codec,
+    _after_the_end,
+    _in_step,
+    _renamed_columns,
+)
 """Checks after a successful run. Each returns a warning or None."""
 
 

@@ -343,7 +343,7 @@ class RealNode(Node):
     def end_step(self, step: int, moment: Any = None) -> None:
         """Close the row of a step."""
         if self.incarnation > 1:
-            self.log.record({"incarnation": self.incarnation})
+            self.log.record_incarnation(self.incarnation)
         self.step_time = self.log.close_step(step, moment)["time"]
 
     @contextmanager

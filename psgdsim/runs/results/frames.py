@@ -29,7 +29,10 @@ def data_frame(table: Mapping[str, Any] | Iterable[Mapping[str, Any]]) -> pd.Dat
     Raises:
         PsgdsimError: pandas is not installed.
     """
-    return _pandas().DataFrame(table).rename(columns=NAMES)
+    frame = _pandas().DataFrame(table)
+    return frame.rename(
+        columns={old: new for old, new in NAMES.items() if new not in frame}
+    )  # `nbytes` may be recorded
 
 
 def read_frame(path: str | os.PathLike[str], texts: Mapping[str, Any] | None = None) -> pd.DataFrame:

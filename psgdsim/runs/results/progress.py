@@ -109,7 +109,8 @@ def model_steps(run: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndar
     if not is_lock_step(run):
         return np.searchsorted(times, rows["time"])
     places = np.searchsorted(steps, rows["step"])
-    if "incarnation" in rows and "members" not in rows:  # a rank that was restarted counts from 1 again
+    is_elastic = "members" in rows and ("membership" in run.summary or "versions" not in run.summary)  # or unfinished
+    if "incarnation" in rows and not is_elastic:  # a rank that was restarted counts from 1 again
         return np.where(rows["incarnation"] > 1, np.searchsorted(times, rows["time"]), places)
     return places
 

@@ -415,6 +415,6 @@ class SimNode(Node):
 
     def _close(self, step: int, moment: Moment | None = None) -> None:
         if self.is_restarted:
-            self.log.record({"incarnation": self._incarnation})
+            self.log.record_incarnation(self._incarnation)
         self.log.close_step(step, moment)
         self.step = step

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from psgdsim.base.errors import ProgramError
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Node
+from psgdsim.core.trace import as_columns
 from psgdsim.core.views.protocol import Request
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.ranks.coroutines import Running, wait
@@ -105,7 +106,8 @@ class Follower(_Side):
 
     def record(self, **values: Any) -> None:
         """Keep the tensors for the row of the current step; the leader records the plain numbers."""
-        self._recorded |= {name: value for name, value in values.items() if hasattr(value, "dtype")}
+        tensors = {name: value for name, value in values.items() if hasattr(value, "dtype")}
+        self._recorded |= as_columns(self.rank, tensors)
 
     def _take_recorded(self) -> dict[str, Any]:
         recorded, self._recorded = self._recorded, {}

@@ -11,6 +11,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.types import Params, Payload
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node
 from psgdsim.core.task import Task
+from psgdsim.core.trace import RECORDED
 from psgdsim.core.views.protocol import View, tag_in
 from psgdsim.data.order import SampleOrder
 
@@ -119,8 +120,8 @@ class ViewNode(Node):
                 job.cancel()
 
     def record(self, **values: Any) -> None:
-        """Add values to the current step's row."""
-        self._node.record(**values)
+        """Add values to the current step's row, in which `members` is the size of the view."""
+        self._node.record(**{RECORDED + name if name == "members" else name: value for name, value in values.items()})
 
     async def restore(self, state: Any) -> Any:
         """Return the state with which the view begins."""
