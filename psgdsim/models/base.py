@@ -144,6 +144,8 @@ class Model:
         sources: set by psgdsim: for each name in the scenario, a function that finds the files that the model reads.
         prepare: set by psgdsim: builds a model whose functions exist only once the data is known.
         prepared: set by psgdsim: the result of applying `tuning` or `prepare`.
+        notes: set by psgdsim: the training flags that it has guessed, one line each.
+        warnings: set by psgdsim: the signs that it has missed a training flag, one line each.
     """
 
     init: Callable[[jax.Array, tuple[int, ...], int], Params]
@@ -167,6 +169,8 @@ class Model:
     sources: Mapping[str, Callable[[], Sequence[Path]]] = field(default_factory=dict, hash=False)
     prepare: Callable[[Model, Problem], Model] | None = None
     prepared: Prepared | None = None
+    notes: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         if self.state not in get_args(StateKept):
@@ -193,12 +197,12 @@ class Model:
         return self.prepared is not None and self.prepared.is_opaque
 
     def lines(self) -> list[str]:
-        """Return the lines to print before the first step; none for a jax model that is trained from scratch."""
+        """Return the lines to print before the first step."""
         if self.prepared is None:
-            return []
+            return [f"model: {line}" for line in self.notes]
         trained, total = self.prepared.num_trained, self.prepared.num_trained + self.prepared.num_frozen
         count = f"{trained:,} of {total:,} parameters are trained ({100 * trained / total:.3g} %)"
-        return [f"model: {line}" for line in (*self.prepared.notes, count)]
+        return [f"model: {line}" for line in (*self.notes, *self.prepared.notes, count)]
 
     def train_loss(
         self, params: Params, inputs: jax.Array, targets: jax.Array, ids: jax.Array, draw: Any = None

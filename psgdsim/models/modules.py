@@ -7,8 +7,7 @@ the parameters, where `plain` keeps it as a constant.
 from __future__ import annotations
 
 import dataclasses
-import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal
 
 from psgdsim.base.errors import ScenarioError, nearest
@@ -16,6 +15,7 @@ from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params
 from psgdsim.models import layers
 from psgdsim.models.base import STATE, Model, StateKept
+from psgdsim.models.flags import IN_TRAINING, Survey, defaults, flags, own_fields, review, set_fields
 
 Predict = Literal["class", "number", "token"]
 
@@ -25,25 +25,16 @@ _LOSSES: Final[dict[str, Any]] = {
     "token": (layers.token_loss, layers.share_right),
 }
 
-_IN_TRAINING: Final = {
-    "train": True,
-    "training": True,
-    "is_training": True,
-    "deterministic": False,
-    "use_running_average": False,
-}
-"""The names that modules use for their training flag, and each flag's value in training."""
-
-_Started = tuple[Params, Any, Callable[..., tuple[Any, Any]]]
-"""Parameters, state, and `(params, state, inputs, key) -> (outputs, state)`; the key is None in an evaluation."""
+_Started = tuple[Params, Any, Callable[..., tuple[Any, Any]], Survey]
+"""Parameters, state, `(params, state, inputs, key) -> (outputs, state)` with no key in evaluation, and the survey."""
 
 
 def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
     """Wrap a `flax.linen` module as a model.
 
-    If its `__call__` takes `train`, `training`, `is_training`, `deterministic` or `use_running_average`, that argument
-    is set; otherwise a field of that name is. Collections other than `params` are its state, and its random stream is
-    `dropout`.
+    If its `__call__` takes a training flag, such as `train`, `is_training` or `deterministic`, that argument is set;
+    otherwise a field of that name is. A run names the flags that it sets, and warns if training leaves the dropout off
+    or the state unchanged. Collections other than `params` are its state, and its random stream is `dropout`.
 
     Args:
         make: `(num_outputs) -> module`.
@@ -52,22 +43,32 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
     """
 
     def start(key: Key, inputs: Array, num_outputs: int) -> _Started:
-        module = make(num_outputs)
+        from flax import linen
+
+        module, called = make(num_outputs), []
+        arguments = defaults(module.__call__)
 
         def call(params: Params, state: Any, inputs: Array, key: Key) -> Any:
-            rngs, flags = None if key is None else {"dropout": key}, _flags(module.__call__, key)
+            rngs = None if key is None else {"dropout": key}
             return _in_mode(module, key).apply(
-                {"params": params, **state}, inputs, rngs=rngs, mutable=list(state), **flags
+                {"params": params, **state}, inputs, rngs=rngs, mutable=list(state), **flags(arguments, key)
             )
 
-        variables = dict(_in_mode(module, None).init(key, inputs, **_flags(module.__call__, None)))
-        return variables.pop("params", {}), variables, call
+        def note(method: Callable[..., Any], given: Any, named: Any, context: Any) -> Any:
+            called.append(context.module)
+            return method(*given, **named)
+
+        with linen.intercept_methods(note):  # layers exist only during a call
+            variables = dict(_in_mode(module, None).init(key, inputs, **flags(arguments, None)))
+        return variables.pop("params", {}), variables, call, Survey(arguments, own_fields([module]), called)
 
     return _model(start, predict, state)
 
 
 def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
     """Wrap a `flax.nnx` module as a model; its `train()` or `eval()` is called, and its streams get new keys.
+
+    Training flags are set as in `from_flax`, and also among the attributes of the modules inside it.
 
     Args:
         make: `(input_shape, num_outputs, rngs) -> module`.
@@ -79,7 +80,9 @@ def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateK
         from flax import nnx
 
         kinds = nnx.Param, nnx.RngKey, nnx.RngCount, ...
-        parts: Any = nnx.split(make(inputs.shape[1:], num_outputs, nnx.Rngs(key)), *kinds)
+        made = make(inputs.shape[1:], num_outputs, nnx.Rngs(key))
+        arguments, inner = defaults(made.__call__), _nnx_modules(made)
+        parts: Any = nnx.split(made, *kinds)
         graph, params, keys, counts, others = parts
         keys, counts = jax.eval_shape(lambda: (keys, counts))
 
@@ -88,9 +91,10 @@ def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateK
             drawn = jax.tree.map(lambda like: jax.random.split(next(fresh), like.shape), keys)
             module = nnx.merge(graph, params, drawn, jax.tree.map(jax.numpy.zeros_like, counts), state)
             (module.eval if key is None else module.train)()
-            return module(inputs, **_flags(module.__call__, key)), nnx.split(module, *kinds)[-1]
+            set_fields(_nnx_modules(module), key)
+            return module(inputs, **flags(arguments, key)), nnx.split(module, *kinds)[-1]
 
-        return params, others, call
+        return params, others, call, Survey(arguments, own_fields(inner), inner)
 
     return _model(start, predict, state)
 
@@ -99,7 +103,7 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
     """Wrap an equinox module as a model.
 
     The module is mapped over the axis `batch`. It receives one sample, then its state if it has one, and `key` if it
-    takes one.
+    takes one. `inference_mode` is applied, and other training flags are set as in `from_nnx`.
 
     Args:
         make: `(input_shape, num_outputs, key) -> module`.
@@ -113,12 +117,14 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
         made, first = equinox.nn.make_with_state(make)(inputs.shape[1:], num_outputs, key)
         params, rest = equinox.partition(made, equinox.is_array)
         leaves, structure = jax.tree.flatten(first)
+        arguments, inner = defaults(type(made).__call__), list(_equinox_modules(made))
 
         def call(params: Params, state: Any, inputs: Array, key: Key) -> Any:
             module = equinox.nn.inference_mode(equinox.combine(params, rest), key is None)
+            set_fields(_equinox_modules(module), key)  # `inference_mode` has made a copy
 
             def of_row(row: Any, key: Key) -> Any:
-                named = {"key": key} if "key" in inspect.signature(type(module).__call__).parameters else {}
+                named = flags(arguments, key) | ({"key": key} if "key" in arguments else {})
                 if not state:
                     return module(row, **named), []
                 return module(row, jax.tree.unflatten(structure, state), **named)
@@ -127,7 +133,7 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
             outputs, after = jax.vmap(of_row, out_axes=(0, None), axis_name="batch")(inputs, keys)
             return outputs, jax.tree.leaves(after)
 
-        return params, leaves, call
+        return params, leaves, call, Survey(arguments, own_fields(inner), inner)
 
     return _model(start, predict, state)
 
@@ -144,26 +150,38 @@ def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: S
     def start(key: Key, inputs: Array, num_outputs: int) -> _Started:
         import haiku
 
-        pure = haiku.transform_with_state(forward)
+        pure, arguments = haiku.transform_with_state(forward), defaults(forward)
 
         def call(params: Params, state: Any, inputs: Array, key: Key) -> Any:
-            return pure.apply(params, state, key, inputs, num_outputs, **_flags(forward, key))
+            return pure.apply(params, state, key, inputs, num_outputs, **flags(arguments, key))
 
-        params, first = pure.init(key, inputs, num_outputs, **_flags(forward, key))
-        return params, first, call
+        params, first = pure.init(key, inputs, num_outputs, **flags(arguments, key))
+        return params, first, call, Survey(arguments, {})
 
     return _model(start, predict, state)
 
 
 def _in_mode(module: Any, key: Key) -> Any:
     """Return a linen module with its training flags set, where they are fields and not arguments of the call."""
-    names = {field.name for field in dataclasses.fields(module)} - _flags(module.__call__, key).keys()
-    return module.clone(**{name: value == (key is not None) for name, value in _IN_TRAINING.items() if name in names})
+    names = {field.name for field in dataclasses.fields(module) if field.init} - defaults(module.__call__).keys()
+    return module.clone(**flags({name: getattr(module, name) for name in names & IN_TRAINING.keys()}, key))
 
 
-def _flags(function: Callable[..., Any], key: Key) -> dict[str, bool]:
-    taken = inspect.signature(function).parameters
-    return {name: value == (key is not None) for name, value in _IN_TRAINING.items() if name in taken}
+def _nnx_modules(module: Any) -> list[Any]:
+    """Return an nnx module and all modules inside it."""
+    from flax import nnx
+
+    return [node for _, node in nnx.iter_graph(module) if isinstance(node, nnx.Module)]
+
+
+def _equinox_modules(tree: Any) -> Iterator[Any]:
+    """Yield all equinox modules in a pytree."""
+    import equinox
+
+    for node in jax.tree.leaves(tree, lambda node: isinstance(node, equinox.Module)):
+        if isinstance(node, equinox.Module):
+            yield node
+            yield from _equinox_modules(list(vars(node).values()))
 
 
 def losses_of(predict: Predict) -> Any:
@@ -179,12 +197,13 @@ def _model(start: Callable[[Any, Any, int], _Started], predict: Predict, state: 
 
     def init(key: Key, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         inputs = jnp.zeros((2, *input_shape), "int32" if is_language else "float32")
-        params, first, call = start(key, inputs, num_outputs)
-        got = jax.eval_shape(call, params, first, inputs, key)[0].shape[1:]
+        params, first, call, survey = start(key, inputs, num_outputs)
+        reviewed, outputs = review(call, survey, params, first, inputs, key)
+        got = outputs.shape[1:]
         expected = (*input_shape, num_outputs) if is_language else (num_outputs,)
         if got != expected:  # classes beyond the last output would have no loss
             raise ScenarioError(f"model: expected outputs of shape {expected} for a sample of this data; got {got}")
-        return {"params": params, STATE: first, "call": call}
+        return {"params": params, STATE: first, "call": reviewed}
 
     def stateful_apply(params: Params, inputs: Array, key: Key) -> Any:
         return params["call"](params["params"], params[STATE], inputs, key)

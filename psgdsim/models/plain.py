@@ -14,6 +14,7 @@ from psgdsim.base.errors import PsgdsimError, place
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params, PyTree
 from psgdsim.models.base import STATE, Model, Stage, split_state
+from psgdsim.models.flags import Reviewed
 
 _CONSTANTS = (bool, int, str, bytes)
 
@@ -98,8 +99,11 @@ def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Cal
         outputs, state = train(before, inputs, key)
         return outputs, state_in(form.arrays({**before, STATE: state}))
 
+    reviewed = [each for each in form.constants.values() if isinstance(each, Reviewed)]
     return dataclasses.replace(
         model,
+        notes=tuple(line for each in reviewed for line in each.notes),
+        warnings=tuple(line for each in reviewed for line in each.warnings),
         init=init,
         apply=lambda params, inputs: model.apply(whole(params), inputs),
         stateful_apply=stateful_apply if dtypes else None,
@@ -119,25 +123,26 @@ class _Form:
         params: any pytree.
 
     Attributes:
+        constants: the leaves that are not arrays, by their index.
         is_plain: whether the parameters already consist only of dicts, lists, tuples and arrays.
     """
 
     def __init__(self, params: Params) -> None:
         pairs = trees.named_leaves(params)
         self._structure = jax.tree.structure(params)
-        self._constants = {i: leaf for i, (_, leaf) in enumerate(pairs) if _is_constant(leaf)}
+        self.constants = {i: leaf for i, (_, leaf) in enumerate(pairs) if _is_constant(leaf)}
         names = [name for name, _ in pairs]
         self._names = names if len(set(names)) == len(names) else [f"{i} {name}" for i, name in enumerate(names)]
-        self.is_plain = not self._constants and _is_plain(params)
+        self.is_plain = not self.constants and _is_plain(params)
 
     def arrays(self, params: Params) -> dict[str, Any]:
         """Return the arrays of `params` by name."""
         leaves = enumerate(jax.tree.leaves(params))
-        return {self._names[i]: leaf for i, leaf in leaves if i not in self._constants}
+        return {self._names[i]: leaf for i, leaf in leaves if i not in self.constants}
 
     def whole(self, arrays: Mapping[str, Any]) -> Params:
         """Rebuild the parameters from named arrays."""
-        leaves = [self._constants[i] if i in self._constants else arrays[name] for i, name in enumerate(self._names)]
+        leaves = [self.constants[i] if i in self.constants else arrays[name] for i, name in enumerate(self._names)]
         return jax.tree.unflatten(self._structure, leaves)
 
 

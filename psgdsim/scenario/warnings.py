@@ -194,6 +194,7 @@ REMARKS: Final[tuple[Remark, ...]] = (
 def remarks(experiment: Experiment) -> Iterator[str]:
     """Yield the warnings about an experiment before it runs."""
     yield from warnings(experiment.task.dataset)
+    yield from (f"model: {line}" for line in experiment.task.model.warnings)
     yield from experiment.assumptions
     for remark in REMARKS:
         if (line := remark(experiment)) is not None:

@@ -1,0 +1,134 @@
+"""The training flags of flax, equinox and haiku modules: find them, and check that training switches the module on.
+
+These libraries have no standard name for the flag, so it is guessed from the usual ones, and the guess is reported.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base import trees
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, Key, Params
+
+_TRUE: Final = "train training is_train is_training in_training train_mode training_mode enable_dropout"
+_FALSE: Final = (
+    "deterministic is_deterministic use_running_average use_running_stats inference is_inference inference_mode "
+    "eval is_eval eval_mode test is_test testing is_testing test_mode"
+)
+IN_TRAINING: Final = dict.fromkeys(_TRUE.split(), True) | dict.fromkeys(_FALSE.split(), False)
+"""The names that modules use for their training flag, and each flag's value in training."""
+
+_LIBRARIES: Final = ("flax.", "equinox.")
+_RATES: Final = ("rate", "p", "dropout_rate")
+"""The attributes in which the libraries' layers hold a dropout rate."""
+
+_ADVICE: Final = "call the module's training flag `train`, and pass it on to its layers"
+
+
+class Survey(NamedTuple):
+    """The parts of a module that tell training from evaluation.
+
+    Attributes:
+        arguments: the defaults of its call's arguments.
+        fields: the values of the fields that psgdsim can set.
+        layers: all modules in it.
+    """
+
+    arguments: Mapping[str, Any]
+    fields: Mapping[str, Any]
+    layers: Iterable[Any] = ()
+
+
+class Reviewed:
+    """The function that calls a module, with the lines to tell the user about it."""
+
+    def __init__(self, call: Callable[..., Any], notes: Iterable[str], warnings: Iterable[str]) -> None:
+        self._call, self.notes, self.warnings = call, tuple(notes), tuple(warnings)
+
+    def __call__(self, *arguments: Any) -> Any:
+        """Call the module."""
+        return self._call(*arguments)
+
+
+def defaults(function: Callable[..., Any]) -> dict[str, Any]:
+    """Return the default of each of a function's arguments; None if it has none."""
+    taken = inspect.signature(function).parameters
+    return {name: None if each.default is each.empty else each.default for name, each in taken.items()}
+
+
+def flags(values: Mapping[str, Any], key: Key) -> dict[str, bool]:
+    """Return the training flags among some arguments or fields, set for training, or for evaluation without a key."""
+    names = (name for name, value in values.items() if name in IN_TRAINING and _may_be_flag(value))
+    return {name: IN_TRAINING[name] == (key is not None) for name in names}
+
+
+def _may_be_flag(value: Any) -> bool:
+    return value is None or (isinstance(value, int) and value in (0, 1))
+
+
+def is_users(module: Any) -> bool:
+    """Whether a module's class is the user's, not a library's."""
+    return not type(module).__module__.startswith(_LIBRARIES)
+
+
+def own_fields(modules: Iterable[Any]) -> dict[str, Any]:
+    """Return the public attributes of the user's modules."""
+    return {name: value for each in filter(is_users, modules) for name, value in vars(each).items() if name[0] != "_"}
+
+
+def set_fields(modules: Iterable[Any], key: Key) -> None:
+    """Set the training flags among the attributes of the user's modules, in place."""
+    for module in filter(is_users, modules):
+        vars(module).update(flags(vars(module), key))
+
+
+def review(
+    call: Callable[..., Any], survey: Survey, params: Params, state: Any, inputs: Array, key: Key
+) -> tuple[Reviewed, Any]:
+    """Trace a training step; return the call with what the user should know, and the shape of the outputs."""
+    unchanged: list[str] = []
+
+    def step(params: Params, state: Any, inputs: Array, key: Key) -> Any:
+        before = trees.named_leaves(state)
+        outputs, after = call(params, state, inputs, key)
+        returned = set(map(id, jax.tree.leaves(after)))
+        unchanged.extend(name for name, leaf in before if id(leaf) in returned)
+        return outputs
+
+    traced, outputs = jax.make_jaxpr(step, return_shape=True)(params, state, inputs, key)
+    known = flags(survey.fields, key) | flags(survey.arguments, key)
+    notes = [
+        f"`{name}` is taken for a training flag: {value} in training, else {not value}" for name, value in known.items()
+    ]
+    warnings = list(_unknown_flags(survey, has_flag=bool(known)))
+    if unchanged:
+        arrays = unchanged[0] + f" and {len(unchanged) - 1} more" * (len(unchanged) > 1)
+        warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
+    if any(map(_has_dropout, survey.layers)) and not _is_random(traced):
+        warnings.append(f"training never switches dropout on; {_ADVICE}")
+    return Reviewed(call, notes, warnings), outputs
+
+
+def _unknown_flags(survey: Survey, *, has_flag: bool) -> Iterator[str]:
+    """Warn of the booleans that may be training flags; most fields, such as `use_bias`, only choose an architecture."""
+    fields = {name: value for name, value in survey.fields.items() if not name.startswith(("use_", "has_"))}
+    values = {**({} if has_flag else fields), **survey.arguments}
+    kept = [f"{name}={value}" for name, value in values.items() if isinstance(value, bool) and name not in IN_TRAINING]
+    if kept:
+        yield f"training and evaluation both use {', '.join(kept)}; if that is a training flag, call it `train`"
+
+
+def _has_dropout(layer: Any) -> bool:
+    rates = [] if is_users(layer) else [vars(layer).get(name) for name in _RATES]
+    return any(isinstance(rate, float) and 0 < rate < 1 for rate in rates)
+
+
+def _is_random(traced: Any) -> bool:
+    """Whether a jaxpr, or one inside it, draws random numbers."""
+    for equation in getattr(traced, "eqns", ()):
+        if equation.primitive.name == "random_bits" or any(map(_is_random, jax.tree.leaves(equation.params))):
+            return True
+    return False
