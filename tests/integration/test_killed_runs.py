@@ -193,3 +193,13 @@ def test_a_requeued_job_resumes_a_folder_whose_results_are_set_aside(
     backup.set_aside(killed)
     monkeypatch.setenv("SLURM_RESTART_COUNT", "1")
     assert is_to_resume(killed)
+
+
+def test_a_sweep_reuses_its_run_that_resume_has_completed(tmp_path: Path) -> None:
+    killed = killed_at_the_end(SCENARIO | {"seed": 3}, tmp_path / "run")
+    (tmp_path / "sweep").mkdir()
+    folder = psgdsim.resume(killed.rename(tmp_path / "sweep" / "seed=3")).folder
+    said: list[str] = []
+    done = psgdsim.sweep(SCENARIO, {"seed": "3"}, out=tmp_path / "sweep", announce=said.append)
+    assert said == ["1 of 1 runs are there already"]
+    assert [run.folder for run in done.runs] == [folder]

@@ -23,7 +23,7 @@ from psgdsim.runs.results.identity import device_kinds, identify, read_identity
 from psgdsim.runs.results.inputs import file_hash, input_files
 from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.sweeps.plan import Job, distinct
-from psgdsim.runs.sweeps.table import Record, read_records
+from psgdsim.runs.sweeps.table import RECORD, Record, read_records
 
 _LATER_KEYS = frozenset({"device", "utilisation", "tokens"})
 _ASK_DEVICE = "import jax; d = jax.devices()[0]; print(d.platform, '' if d.platform == 'cpu' else f'({d.device_kind})')"
@@ -40,6 +40,7 @@ def find(planned: Sequence[Job], folder: Path, mode: str, *, is_here: bool) -> t
         mode: `sim` or `real`.
         is_here: whether the jobs would compute on this machine; remote devices are not known in advance.
     """
+    _adopt(folder, {job.key: job for job in planned})
     records = {record.folder.name: record for record in read_records(folder)}
     found: dict[str, list[Record]] = {}
     for record in records.values():
@@ -56,6 +57,17 @@ def find(planned: Sequence[Job], folder: Path, mode: str, *, is_here: bool) -> t
             if run.settings != job.settings:
                 kept[run.folder.name].write()
     return jobs, kept
+
+
+def _adopt(folder: Path, jobs: Mapping[str, Job]) -> None:
+    """Record the completed runs of some jobs that the sweep did not see end: it was killed, or `resume` ended them."""
+    for summary in folder.glob(f"*/{backup.SUMMARY}"):
+        run = summary.parent
+        identity = None if (run / RECORD).exists() else read_identity(run)
+        if identity is not None and (job := jobs.get(identity.key)) is not None:
+            with suppress(PsgdsimError):
+                if load_run(run).summary["status"] == "completed":
+                    Record(run, job.key, job.settings, None).write()
 
 
 def _is_scrap(folder: Path, record: Record | None, keys: set[str]) -> bool:
