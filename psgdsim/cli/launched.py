@@ -52,7 +52,7 @@ def _is_unfinished(folder: Path) -> bool:
 
     try:
         return bool(recovery.reopen(folder).summary["status"] != "completed")
-    except PsgdsimError:  # version 0.1.0 was killed before it wrote its status; a user's own folder has other files
+    except PsgdsimError:  # no status and no fingerprint, as in release bba5c55; a user's own folder has other files
         names = {path.name for path in folder.glob("[!.]*")}
         is_ours = "scenario.yaml" in names and all(name.startswith(("scenario.", "live", "log.")) for name in names)
         return is_ours and not (folder / "live" / "status.json").exists()

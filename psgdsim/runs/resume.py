@@ -24,7 +24,7 @@ from psgdsim.runs.execute import Prepared, execute_prepared, prepare
 from psgdsim.runs.folder import Start
 from psgdsim.runs.preflight import Mode, read_hosts, refuse_if_ended
 from psgdsim.runs.results import RunResult, backup, recovery, write_text
-from psgdsim.runs.results.identity import AS_WRITTEN, Identity, identify, read_identity, settings_of
+from psgdsim.runs.results.identity import AS_WRITTEN, FIRST_VERSION, Identity, identify, read_identity, settings_of
 from psgdsim.runs.results.inputs import input_files
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.run import checked
@@ -278,6 +278,7 @@ def _continuation(run: RunResult, state: RunState | None, overrides: Sequence[st
     remarks = [*_schedule_remarks(before, now)]
     if began is None:
         remarks += _newer_inputs(run.folder, now)
+        identity = replace(identity, version=FIRST_VERSION)
     else:
         _refuse_edits(run.folder, began, before)
         remarks += _changed_plugins(run.folder, began, identity)

@@ -82,7 +82,7 @@ def recover(folder: Path) -> None:
 
 
 def _is_backup(kept: Path) -> bool:
-    return (kept / _MARK).exists() or (kept / SCENARIO).exists()  # version 0.1.0 wrote no marker
+    return (kept / _MARK).exists() or (kept / SCENARIO).exists()  # release bba5c55 wrote no marker
 
 
 def settle(folder: Path) -> Path:

@@ -30,9 +30,8 @@ def data_frame(table: Mapping[str, Any] | Iterable[Mapping[str, Any]]) -> pd.Dat
         PsgdsimError: pandas is not installed.
     """
     frame = _pandas().DataFrame(table)
-    return frame.rename(
-        columns={old: new for old, new in NAMES.items() if new not in frame}
-    )  # `nbytes` may be recorded
+    names = {old: new for old, new in NAMES.items() if new not in frame}  # a strategy may record `nbytes`
+    return frame.rename(columns=names)
 
 
 def read_frame(path: str | os.PathLike[str], texts: Mapping[str, Any] | None = None) -> pd.DataFrame:
