@@ -11,7 +11,7 @@ PIP_INSTALL = $(BIN)/python -m pip install --quiet --disable-pip-version-check
 # On every core, but the tests that start processes of their own (marked `real`) one after the other.
 PYTEST_WORKERS ?= auto
 PYTEST_FLAGS ?=
-PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadgroup $(PYTEST_FLAGS)
+PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadgroup --no-loadscope-reorder $(PYTEST_FLAGS)
 
 .DEFAULT_GOAL := help
 .PHONY: help install install-dev demo test test-slow lint format bench bench-peers faults reference verification docs clean
@@ -48,10 +48,10 @@ demo: $(VENV)/core.stamp  ## run the main scenario in the simulator, then for re
 	@echo "the same parameters in both modes, bit for bit"
 	@echo "The timelines open in https://ui.perfetto.dev: $(RUNS)/demo/sim/trace.json, $(RUNS)/demo/real/trace.json"
 
-test: $(VENV)/dev.stamp  ## run the tests, but for those that take long
+test: $(VENV)/dev.stamp  ## run the quick tests
 	$(PYTEST) -m "not slow"
 
-test-slow: $(VENV)/dev.stamp  ## run the tests that take long
+test-slow: $(VENV)/dev.stamp  ## run all other tests
 	$(PYTEST) -m slow
 
 faults: $(VENV)/dev.stamp  ## kill, freeze and cut off processes of real runs at each stage, and print what happens

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections import defaultdict
@@ -76,6 +77,7 @@ def page(rows: dict[str, list[tuple[str, ...]]]) -> str:
 
 
 if __name__ == "__main__":
+    os.environ["JAX_DISABLE_MOST_OPTIMIZATIONS"] = "0"  # the page shows the digits that users get
     kept = Rows()
     code = pytest.main(["-q", "-p", "no:cacheprovider", str(ROOT / "tests" / "oracle")], plugins=[kept])
     if kept.num_skipped:

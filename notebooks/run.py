@@ -22,28 +22,32 @@ FOLDER = Path(__file__).parent
 IMAGES = FOLDER.parent / "docs" / "images"
 
 
-class _ThisInterpreter(KernelSpecManager):
-    """Runs notebooks with the interpreter that runs this, whatever kernels the machine knows."""
+class _OneInterpreter(KernelSpecManager):
+    """Runs notebooks with the interpreter `python`, whatever kernels the machine knows."""
+
+    python = sys.executable
 
     def get_kernel_spec(self, kernel_name: str) -> Any:
         spec = super().get_kernel_spec(kernel_name)
-        spec.argv = [sys.executable, *spec.argv[1:]]
+        spec.argv = [self.python, *spec.argv[1:]]
         return spec
 
 
-def execute(path: Path, folder: Path, parameters: str = "") -> Any:
+def execute(path: Path, folder: Path, parameters: str = "", python: str = sys.executable) -> Any:
     """Run a notebook and return it with its outputs.
 
     Args:
         path: the notebook.
         folder: where it runs and leaves its files.
         parameters: code that runs after its cell of parameters, and is not kept.
+        python: the interpreter.
     """
     notebook = nbformat.read(path, as_version=4)
     (cell,) = (cell for cell in notebook.cells if "parameters" in cell.metadata.get("tags", []))
     source, cell.source = cell.source, f"{cell.source}\n{parameters}"
     client = NotebookClient(notebook, timeout=None, record_timing=False, resources={"metadata": {"path": str(folder)}})
-    client.create_kernel_manager().kernel_spec_manager = _ThisInterpreter()
+    kernels = client.create_kernel_manager().kernel_spec_manager = _OneInterpreter()
+    kernels.python = python
     client.execute(env={**os.environ, "MPLBACKEND": "module://matplotlib_inline.backend_inline"})
     cell.source = source
     notebook.metadata.language_info = {"name": "python"}

@@ -1,19 +1,27 @@
-"""What all tests share: a tiny scenario, reproducible hypothesis, what was compiled, and real runs one by one."""
+"""What all tests share: a tiny scenario, reproducible hypothesis, quick compiling, and processes that are forked."""
 
 from __future__ import annotations
 
 import copy
 import gc
+import subprocess
 import sys
-from collections import Counter
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
+import compiler_flags
+import forked_python
 import pytest
+from gate.durations import without_group
 from hypothesis import HealthCheck, settings
 
 from psgdsim.base.xla.jit import use_cache_on_disk
 from psgdsim.scenario.families import FAMILIES
+
+assert "jax" not in sys.modules, "jax reads its flags when it is imported"
+compiler_flags.compile_quickly()
+pytest_plugins = ["gate.plugin"]
 
 # The same examples in every run, and no wall clock: a failure can be repeated, and a slow machine is no failure.
 settings.register_profile(
@@ -55,6 +63,13 @@ def template() -> Iterator[None]:
 
     with launch.kept_template():
         yield
+
+
+@pytest.fixture(scope="session")
+def bin_folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The `bin` of an environment, with a `python` and a `psgdsim` that need no time for imports."""
+    with forked_python.programs(tmp_path_factory.mktemp("bin")) as folder:
+        yield folder
 
 
 @pytest.fixture(autouse=True)
@@ -104,15 +119,12 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Keep tests that start processes on one worker, lest they crowd each other out; `slow(but=2)` spares two rows."""
-    num_rows: Counter[str] = Counter()
-    for item in items:
-        if item.get_closest_marker("real") is not None:
-            item.add_marker(pytest.mark.xdist_group("real"))
-        slow = item.get_closest_marker("slow")
-        if slow is not None and slow.kwargs:
-            table = item.nodeid.partition("[")[0]
-            num_rows[table] += 1
-            if num_rows[table] <= slow.kwargs["but"]:
-                item.own_markers.remove(slow)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Run a test that is marked `default_flags` in a new process, because jax has read its flags in this one."""
+    if pyfuncitem.get_closest_marker("default_flags") is None or compiler_flags.are_default():
+        return None
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", without_group(pyfuncitem.nodeid)]
+    options = {"cwd": pyfuncitem.config.rootpath, "env": compiler_flags.users_environment(), "text": True}
+    ended = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, **options)
+    assert "\n1 passed in " in ended.stdout, ended.stdout
+    return True

@@ -34,7 +34,6 @@ RUN_FILES = {
 }
 
 
-@pytest.mark.slow
 def test_a_diverged_run_completes_and_its_summary_is_json(tmp_path):
     overrides = ["optimizer.learning_rate=1e38", "max_steps=4"]
     result = psgdsim.run("scenarios/ring_8nodes.yaml", out=tmp_path / "run", overrides=overrides)
@@ -44,7 +43,6 @@ def test_a_diverged_run_completes_and_its_summary_is_json(tmp_path):
     assert math.isnan(result.evals["train_loss"][-1])
 
 
-@pytest.mark.slow
 def test_the_best_of_several_models_is_not_one_that_diverged(tmp_path):
     rates = "[0.1, 0.2, 0.3, 0.1, 0.1, 0.1, 0.1, 1e38]"
     overrides = [f"strategy.learning_rates={rates}", "max_steps=6"]
@@ -83,7 +81,6 @@ def test_there_is_a_bound_on_blocks():
         psgdsim.run("scenarios/ring_8nodes.yaml", overrides=overrides)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("too_large", ["steps.csv", "trace.json", "summary.json", "params.npz"])
 def test_a_full_disk_costs_only_the_files_that_find_no_room(too_large, tmp_path, monkeypatch):
     write = results.write_whole
@@ -106,7 +103,6 @@ def test_a_full_disk_costs_only_the_files_that_find_no_room(too_large, tmp_path,
         assert summary["missing"] == {too_large: "No space left on device"}
 
 
-@pytest.mark.slow
 def test_a_strategy_that_ends_early_has_failed(tmp_path):
     experiment = [
         "plugins=[node_laws]",

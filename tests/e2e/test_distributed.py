@@ -13,7 +13,7 @@ import pytest
 
 import psgdsim
 
-pytestmark = [pytest.mark.slow, pytest.mark.real]
+pytestmark = pytest.mark.real
 
 
 def run_in_two(scenario, folder):

@@ -32,14 +32,12 @@ run = importlib.util.module_from_spec(_SPEC)
 _SPEC.loader.exec_module(run)
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.timeout(600)  # a dozen runs, each of which compiles its own
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_runs(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PYTHONPATH", str(FOLDER.parent))
+def test_notebook_runs(path: Path, tmp_path: Path, bin_folder: Path) -> None:
     before = sorted(FOLDER.rglob("*"))
-    ended = run.execute(path, tmp_path, SMALL[path.stem])
+    ended = run.execute(path, tmp_path, SMALL[path.stem], str(bin_folder / "python"))
     assert len(run.pictures(ended)) == len(run.pictures(nbformat.read(path, as_version=4)))
     assert sorted(FOLDER.rglob("*")) == before
 

@@ -41,7 +41,6 @@ def test_every_scenario_is_verified():
     assert {file.stem for file in papers().glob("*.yaml")} == PAPERS.keys()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", SMALL)
 def test_an_experiment_on_mnist_runs_on_smaller_digits(name):
     stem, _, setting = name.partition("/")
@@ -52,7 +51,6 @@ def test_an_experiment_on_mnist_runs_on_smaller_digits(name):
     assert float(check.got) == math.inf if stem == "fedavg_mnist" else 0 < float(check.got) < 0.6
 
 
-@pytest.mark.slow
 def test_marina_runs_on_a_file_like_mushrooms(tmp_path, monkeypatch, capsys):
     ones = np.random.default_rng(0).random((40, 112)) < 0.2
     lines = [f"{1 + row[:9].any()} " + " ".join(f"{i + 1}:1" for i in np.flatnonzero(row)) for row in ones]
@@ -66,14 +64,12 @@ def test_marina_runs_on_a_file_like_mushrooms(tmp_path, monkeypatch, capsys):
     assert norms[0] > norms[1] > 0  # longer steps get further
 
 
-@pytest.mark.slow
 def test_the_language_model_is_evaluated_with_random_weights():
     small = ["model.width=8", "model.depth=1", "model.heads=2", "model.weights=null", "data={kind: text, context: 8}"]
     [check] = reproductions(["distilgpt2"], None, small)
     assert float(check.got) == pytest.approx(math.log(256), rel=0.02)
 
 
-@pytest.mark.slow
 def test_missing_data_fails_one_check(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     [check] = reproductions(["marina_mushrooms"], None, [])

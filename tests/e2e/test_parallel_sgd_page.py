@@ -29,13 +29,11 @@ def test_the_page_has_examples():
     assert (len(SCENARIOS), len(PARTS)) == (3, 16)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("text", SCENARIOS, ids=lambda text: scenario.loads(text).name)
 def test_scenarios_run(text):
     assert num_steps(text) == STEPS
 
 
-@pytest.mark.slow(but=5)
 @pytest.mark.parametrize("part", PARTS)
 def test_parts_run_in_the_first_scenario(part):
     key, _, spec = part.partition(": ")

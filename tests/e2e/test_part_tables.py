@@ -50,7 +50,6 @@ def used() -> frozenset[tuple[str, str]]:
     return frozenset((part.module, part.name) for part in found)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("family", ["codecs", "strategies", "models", "datasets", "topologies", "optimizers"])
 def test_every_built_in_part_is_used_by_a_scenario(family):
     built_in = {(part.module, part.name) for part in FAMILIES[family] if re.match(r"psgdsim\.(?!testing)", part.module)}

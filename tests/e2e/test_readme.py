@@ -7,8 +7,8 @@ The blocks of a page run in order, in one folder of their own that has the repos
 - ```yaml that is no file is a whole scenario and must be valid;
 - ```console and ```json are only to be read.
 
-`make demo` is run for real, with an environment that is installed already; of `make test` only the command is looked
-at, since it is what runs this file.
+`make demo` is run for real, with an environment that is installed already and XLA's default flags; of `make test` only
+the command is looked at, since it is what runs this file.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ import os
 import re
 import shutil
 import subprocess
-import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from compiler_flags import users_environment
 
 from psgdsim import scenario
 
@@ -61,19 +61,6 @@ def blocks(page: Path) -> Iterator[Block]:
 
 
 @pytest.fixture
-def bin_folder(tmp_path: Path) -> Path:
-    """A stand-in for the `bin` of an environment in which psgdsim is installed."""
-    folder = tmp_path / "venv" / "bin"
-    folder.mkdir(parents=True)
-    path = f'PYTHONPATH="{ROOT}${{PYTHONPATH:+:$PYTHONPATH}}"'
-    for name, command in (("psgdsim", f'"{sys.executable}" -m psgdsim'), ("python", f'"{sys.executable}"')):
-        script = folder / name
-        script.write_text(f'#!/bin/sh\n{path} exec {command} "$@"\n', encoding="utf-8")
-        script.chmod(0o755)
-    return folder
-
-
-@pytest.fixture
 def place(tmp_path: Path) -> Path:
     """A folder that looks like the repository to the examples."""
     folder = tmp_path / "place"
@@ -82,8 +69,10 @@ def place(tmp_path: Path) -> Path:
     return folder
 
 
-def execute(command: list[str], place: Path, bin_folder: Path) -> subprocess.CompletedProcess[str]:
-    environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "MAKEFLAGS")}
+def execute(
+    command: list[str], place: Path, bin_folder: Path, variables: Mapping[str, str] = os.environ
+) -> subprocess.CompletedProcess[str]:
+    environment = {name: value for name, value in variables.items() if name not in ("PYTHONPATH", "MAKEFLAGS")}
     environment["PATH"] = f"{bin_folder}{os.pathsep}{os.environ['PATH']}"
     return subprocess.run(
         command,
@@ -129,7 +118,6 @@ def page_params() -> list[Any]:
     return [pytest.param(page, id=page.name, marks=[pytest.mark.real] * is_real[page]) for page in PAGES]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(2 * TIMEOUT)
 @pytest.mark.parametrize("page", page_params())
 def test_examples_run(page: Path, place: Path, bin_folder: Path) -> None:
@@ -169,14 +157,13 @@ def test_first_commands_of_the_readme() -> None:
     assert first.content.splitlines() == ["make demo", "make test"]
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.timeout(2 * TIMEOUT)
 def test_make_demo(tmp_path: Path, bin_folder: Path) -> None:
-    stamp = bin_folder.parent / "core.stamp"
-    stamp.touch()
+    (tmp_path / "bin").symlink_to(bin_folder)
+    (tmp_path / "core.stamp").touch()
     runs = tmp_path / "runs"
-    ended = execute(["make", "demo", f"VENV={bin_folder.parent}", f"RUNS={runs}"], ROOT, bin_folder)
+    ended = execute(["make", "demo", f"VENV={tmp_path}", f"RUNS={runs}"], ROOT, bin_folder, users_environment())
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "the same parameters in both modes, bit for bit" in ended.stdout
     for mode in ("sim", "real"):
@@ -184,7 +171,6 @@ def test_make_demo(tmp_path: Path, bin_folder: Path) -> None:
         assert f"{runs}/demo/{mode}/trace.json" in ended.stdout
 
 
-@pytest.mark.slow
 def test_make_test_installs_and_runs_pytest(tmp_path: Path, bin_folder: Path) -> None:
     ended = execute(["make", "--dry-run", "test", f"VENV={tmp_path / 'new'}"], ROOT, bin_folder)
     assert ended.returncode == 0, ended.stderr

@@ -47,6 +47,10 @@ SUMMARY = {
 REPEATED = ("params_sha256", "time_s", "bytes")
 
 
+def name_of(parameter: Path | str) -> str:
+    return parameter.stem if isinstance(parameter, Path) else parameter
+
+
 def test_every_scenario_has_its_figures() -> None:
     assert {path.stem for path in SCENARIOS} == FIGURES.keys()
 
@@ -67,12 +71,13 @@ def test_the_figures_that_a_scenario_states_are_those_that_are_checked(path: Pat
     assert checked - stated == set(), "the scenario no longer states them"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("name", "run"), RUNS)
-def test_a_run_gives_the_figures_that_its_scenario_states(name: str, run: str, tmp_path: Path) -> None:
-    summary = summary_of(next(path for path in SCENARIOS if path.stem == name), run, tmp_path / "run")
+@pytest.mark.parametrize(
+    ("path", "run"), [(path, run) for path in SCENARIOS for name, run in RUNS if name == path.stem], ids=name_of
+)
+def test_a_run_gives_the_figures_that_its_scenario_states(path: Path, run: str, tmp_path: Path) -> None:
+    summary = summary_of(path, run, tmp_path / "run")
     assert summary["status"] == "completed"
-    found = {figure: MEASURES[figure.measure](summary) for figure in figures_in(FIGURES[name][run])}
+    found = {figure: MEASURES[figure.measure](summary) for figure in figures_in(FIGURES[path.stem][run])}
     assert {figure: value for figure, value in found.items() if not figure.holds(value)} == {}
 
 
@@ -85,7 +90,6 @@ def assert_as_before(name: str, found: dict[str, Any]) -> None:
     assert found["sum"] == pytest.approx(expected["sum"], abs=1e-4 * expected["length"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
 def test_scenario_runs(path: Path, tmp_path: Path) -> None:
     result = psgdsim.run(path, mode="sim", out=tmp_path / "run", overrides=[STEPS])
@@ -131,7 +135,6 @@ ROWS = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("path", "row"), ROWS, ids=[f"{path.stem}: {' '.join(row)}" for path, row in ROWS])
 def test_check_accepts_every_row_of_a_scenario(path: Path, row: list[str]) -> None:
     if "compressed" in row[0]:
@@ -140,7 +143,6 @@ def test_check_accepts_every_row_of_a_scenario(path: Path, row: list[str]) -> No
     assert dry_run(resolved).world_size == resolved.world_size
 
 
-@pytest.mark.slow
 def test_the_timeline_of_asynchronous_faults_shows_all_three(tmp_path: Path) -> None:
     path = next(path for path in SCENARIOS if path.stem == "faults_async_8nodes")
     result = psgdsim.run(path, out=tmp_path / "run")

@@ -21,7 +21,6 @@ from psgdsim.runs.sweeps.reuse import find
 from psgdsim.runs.sweeps.table import Record
 
 
-@pytest.mark.slow
 def test_a_sweep_has_a_row_and_a_folder_for_each_run(tiny, tmp_path):
     lines = []
     done = psgdsim.sweep(tiny, {"world_size": [1, 2]}, seeds=2, out=tmp_path / "s", jobs=1, announce=lines.append)
@@ -40,7 +39,6 @@ def test_a_sweep_has_a_row_and_a_folder_for_each_run(tiny, tmp_path):
     assert len(load_sweep(tmp_path / "s").runs) == len(more.runs) == 6
 
 
-@pytest.mark.slow
 def test_a_run_that_fails_is_a_row(tiny, tmp_path):
     faults = {"faults": [[], [{"kind": "crash", "rank": 1, "at_step": 2}]]}
     done = psgdsim.sweep({**tiny, "world_size": 2}, faults, out=tmp_path / "s", jobs=1)
@@ -49,7 +47,6 @@ def test_a_run_that_fails_is_a_row(tiny, tmp_path):
     assert len(done.runs) == 1
 
 
-@pytest.mark.slow
 def test_a_sweep_that_is_killed_goes_on(tiny, tmp_path):
     from psgdsim import scenario
 
@@ -67,7 +64,6 @@ def test_a_sweep_that_is_killed_goes_on(tiny, tmp_path):
     assert set(load_sweep(tmp_path / "s").table["status"]) == {"completed"}
 
 
-@pytest.mark.slow
 def test_what_is_left_of_a_run_that_was_cut_off_is_in_no_ones_way(tiny, tmp_path):
     for name in ("seed=1", "seed=2"):
         (tmp_path / "s" / name / "live").mkdir(parents=True)
@@ -76,7 +72,6 @@ def test_what_is_left_of_a_run_that_was_cut_off_is_in_no_ones_way(tiny, tmp_path
     assert done.table["status"].tolist() == ["completed", "completed"]
 
 
-@pytest.mark.slow
 def test_two_sweeps_do_not_write_into_one_folder(tiny, tmp_path, monkeypatch):
     monkeypatch.setattr("psgdsim.runs.sweeps.run.LOCK_TIMEOUT", 0.1)
 
@@ -87,7 +82,6 @@ def test_two_sweeps_do_not_write_into_one_folder(tiny, tmp_path, monkeypatch):
     psgdsim.sweep(tiny, {"seed": "1"}, out=tmp_path / "s", jobs=1, announce=second)
 
 
-@pytest.mark.slow
 def test_a_queue_starts_the_workers(tiny, tmp_path, monkeypatch):
     srun = tmp_path / "srun"
     srun.write_text(
@@ -127,7 +121,6 @@ def dask(monkeypatch):
     cluster.threads.shutdown()
 
 
-@pytest.mark.slow
 def test_a_cluster_runs_commands_and_gets_nothing_but_text(tiny, tmp_path, dask):
     done = psgdsim.sweep({**tiny, "world_size": 2}, {"max_steps": "2,3"}, out=tmp_path / "s", executor="dask")
     assert done.table["steps"].tolist() == [2, 3]
@@ -159,7 +152,6 @@ def test_without_a_cluster_nothing_is_started(tiny, tmp_path, monkeypatch):
     assert not (tmp_path / "s").exists()
 
 
-@pytest.mark.slow
 def test_a_run_on_a_cluster_ends_with_its_sweep(tiny, tmp_path):
     from psgdsim import scenario
 
@@ -185,7 +177,6 @@ def test_runs_are_found_whatever_they_were_called(tiny, tmp_path):
     assert json.loads((tmp_path / "length=short" / "sweep.json").read_text())["settings"]["length"] == "long"
 
 
-@pytest.mark.slow
 def test_a_plugin_that_changes_meanwhile_is_noticed(tiny, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     plugin = tmp_path / "changing_part_of_a_sweep.py"

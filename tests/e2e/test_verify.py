@@ -34,7 +34,6 @@ def test_an_unknown_subject_is_an_error(capsys):
     assert "did you mean 'coded'" in capsys.readouterr().err
 
 
-@pytest.mark.slow
 def test_every_built_in_strategy_goes_through_schedules():
     built_in = {part.name for part in strategies if part.module.startswith("psgdsim.strategies.")}
     assert {check.name.partition(",")[0] for check in end_well(1)} == built_in

@@ -113,7 +113,6 @@ def test_every_command_is_tried():
     assert commands | groups == {command.split()[0] for command in (*WORKING, *NEEDING_AN_EXTRA)} | WAITING
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.timeout(900)  # some forty commands, among them a plan and several real runs
 def test_commands_work_or_name_their_extra(tmp_path):

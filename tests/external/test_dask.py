@@ -15,7 +15,6 @@ from psgdsim.sweeps import load_sweep
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.slow,
     pytest.mark.skipif(importlib.util.find_spec("distributed") is None, reason="needs the extra dask"),
 ]
 

@@ -247,7 +247,6 @@ def test_the_split_t10k_divides_the_real_test_images():
     assert (data.train_inputs.min(), data.train_inputs.max()) == (-0.5, 0.5)
 
 
-@pytest.mark.slow
 @needs_fashion_mnist
 def test_the_real_fashion_mnist():
     data = fashion_mnist(subset=1000).load(0)
@@ -278,7 +277,6 @@ def test_every_data_set_explains_itself():
     assert all(parameter.help for part in built_in for parameter in part.parameters)
 
 
-@pytest.mark.slow
 def test_listing_and_building_data_sets_imports_no_numerics():
     code = (
         "import sys; from psgdsim.data import datasets, partitions; "

@@ -13,7 +13,7 @@ from typing import Any
 import machines
 import pytest
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 HOSTS = """\
 - node1

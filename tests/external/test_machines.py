@@ -17,7 +17,7 @@ import psgdsim
 from psgdsim.real.net.certificates import make_certificates
 from psgdsim.runs.sweeps import load_sweep
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 SCENARIO = {
     "name": "on-machines",

@@ -26,7 +26,6 @@ SCENARIO = {
 
 
 @pytest.mark.real
-@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("mpirun") is None, reason="needs mpirun (package openmpi-bin)")
 def test_every_process_of_mpirun_is_a_rank(tmp_path):
     (tmp_path / "case.yaml").write_text(json.dumps(SCENARIO))

@@ -83,7 +83,6 @@ def test_the_page_of_a_run_begins_with_its_answers(folders, tmp_path):
 BROWSER = shutil.which("chromium") or shutil.which("google-chrome")
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(BROWSER is None, reason="no Chromium here")
 def test_a_browser_draws_the_page_without_complaint_and_offers_no_upload(folders, tmp_path):
     page = report(folders / "two", folders / "one", out=tmp_path / "page.html")

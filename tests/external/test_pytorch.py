@@ -31,8 +31,6 @@ from psgdsim.runs.results.identity import identify
 from psgdsim.scenario import from_dict, load
 from psgdsim.scenario.experiment import build
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[2]
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_steps": 2}
 

@@ -43,7 +43,6 @@ def test_a_node_has_a_rank_for_each_gpu_or_else_for_each_core():
 
 
 @pytest.mark.real
-@pytest.mark.slow
 @pytest.mark.skipif(importlib.util.find_spec("ray") is None, reason="needs the extra ray, which is not in dev")
 def test_actors_train_the_model_of_a_simulation(tiny, tmp_path, monkeypatch):
     monkeypatch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")  # loopback alone

@@ -117,7 +117,6 @@ LV08 = {"bandwidth_factor": 0.97, "latency_factor": 13.01, "weight_s": 20537, "g
 CM02 = {**NO_TCP, "gamma": 4194304, "cross_traffic": True}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tcp", [NO_TCP, CM02, LV08], ids=["factors 1", "cm02", "lv08"])
 @pytest.mark.parametrize(("shared", "seed"), [(False, 1), (True, 2), (None, 3)], ids=["full", "shared", "mixed"])
 def test_random_trees_with_435_flows(tcp, shared, seed):
@@ -125,7 +124,6 @@ def test_random_trees_with_435_flows(tcp, shared, seed):
     assert worst_error(tree, tree.flows(435, spread=2.0), tcp) < 1e-6
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("shared", "seed"), [(False, 4), (True, 5), (None, 6)], ids=["full", "shared", "mixed"])
 def test_plain_fairness_where_nothing_has_latency(shared, seed):
     tree = Tree(seed, 30, shared, latencies=(0.0,))

@@ -12,7 +12,7 @@ from patience import PATIENT
 import psgdsim
 from psgdsim.sweeps import load_sweep
 
-pytestmark = [pytest.mark.real, pytest.mark.slow]
+pytestmark = pytest.mark.real
 
 PSGDSIM = (sys.executable, "-m", "psgdsim")
 

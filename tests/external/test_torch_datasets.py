@@ -11,8 +11,6 @@ import pytest
 from psgdsim.base.errors import DatasetError
 from psgdsim.data import from_torch
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def torch():

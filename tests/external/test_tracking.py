@@ -164,7 +164,6 @@ def export_twice(folder: Path, tracker: str, then: str = "") -> str:
     return subprocess.run(command, cwd=folder.parent, stdout=subprocess.PIPE, text=True, check=True, timeout=250).stdout
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(importlib.util.find_spec("mlflow") is None, reason="needs the extra mlflow")
 def test_mlflow_has_one_run_however_often_it_is_exported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MLFLOW_DISABLE_TELEMETRY", "true")
@@ -178,7 +177,6 @@ def test_mlflow_has_one_run_however_often_it_is_exported(tmp_path: Path, monkeyp
     assert history[2] == [2, 400]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(importlib.util.find_spec("wandb") is None, reason="needs the extra wandb")
 def test_weights_and_biases_has_one_offline_run_however_often_it_is_exported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -208,7 +206,6 @@ psgdsim.run(json.loads(sys.argv[1]), out=sys.argv[2], track="tensorboard", progr
 """
 
 
-@pytest.mark.slow
 def test_a_run_that_is_killed_is_tracked_until_then(tiny: dict[str, Any], tmp_path: Path) -> None:
     pytest.importorskip("tensorboardX")
     scenario = json.dumps({**tiny, "max_steps": 9})
@@ -221,7 +218,6 @@ def test_a_run_that_is_killed_is_tracked_until_then(tiny: dict[str, Any], tmp_pa
     assert 0 < len(found) < 9
 
 
-@pytest.mark.slow
 def test_a_tracker_that_fails_is_one_warning(
     tiny: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

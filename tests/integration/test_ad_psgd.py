@@ -56,7 +56,6 @@ def test_what_cannot_be_is_refused(strategy, changes, message):
         from_dict({**BASE, **changes, "strategy": {"kind": "ad_psgd", **strategy}})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "num", "asked"),
     [
@@ -84,7 +83,6 @@ def test_bytes_are_those_of_the_formula_and_the_headers(run):
     assert 0 < long["sent"][0] - 15 * (offered + 16) < 128  # that it has made all its steps
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("dim", "step"), [(1_000, 0.1), (12_000, 0.1), (25_000, 0.2 + 2 * 0.001)])
 def test_an_average_costs_only_what_takes_longer_than_the_gradient(dim, step, run):
     topology = {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "1 ms"}

@@ -24,7 +24,6 @@ def run(scenario, folder, **settings):
     return psgdsim.run(scenario, out=folder)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_all_algorithms_train_the_same_model(algorithm, tiny, tmp_path):
     tiny["world_size"], tiny["max_steps"] = 4, 2
@@ -91,7 +90,6 @@ def test_more_micro_batches_than_rows_are_one_clear_error(tiny, tmp_path):
         run(tiny, tmp_path / "run", accumulation=9)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{"bucket_size": "1 B"}, {"double_buffer": True}])
 def test_an_update_that_is_not_finite_is_named_by_step_and_leaf(settings, tiny, tmp_path):
     tiny |= {"world_size": 2, "batch_size": 1, "epochs": 1, "max_steps": None, "plugins": ["overflowing"]}

@@ -42,7 +42,6 @@ def remembering_the_parameters():
     return optax.GradientTransformation(lambda params: (params,) * 4, update)
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("kind", [None, *KINDS])
 def test_a_donating_step_has_the_same_bits_and_spares_the_parameters(kind):
     task = build(from_dict(SCENARIO | {"optimizer": {"kind": kind or "sgd", "learning_rate": 0.1}})).task
@@ -62,7 +61,6 @@ def test_a_donating_step_has_the_same_bits_and_spares_the_parameters(kind):
     np.testing.assert_allclose(vector(plain.params), vector(of_mean.params), atol=1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "is_fused"),
     [

@@ -112,7 +112,6 @@ def assert_alike(one: Any, other: Any) -> None:
                 assert value == found or abs(value - found) <= 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 def test_a_run_as_a_whole_is_the_run_message_by_message(case: str) -> None:
     experiment = experiment_of(**CASES[case])
@@ -150,7 +149,6 @@ def test_what_a_message_may_decide_is_simulated_message_by_message(changes: dict
     assert not async_server.can_run(experiment_of(**changes))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [
@@ -170,7 +168,6 @@ def test_networks_with_other_ways_to_meet_are_simulated_message_by_message(chang
     assert run_sim(experiment).error is None
 
 
-@pytest.mark.slow
 def test_a_run_of_many_workers_takes_the_short_way(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(driver, "Simulation", None)
     assert run_sim(experiment_of()).error is None
@@ -178,7 +175,6 @@ def test_a_run_of_many_workers_takes_the_short_way(monkeypatch: pytest.MonkeyPat
         run_sim(experiment_of(world_size=4))
 
 
-@pytest.mark.slow
 def test_rows_are_let_go_of_where_only_the_last_ones_are_wanted(monkeypatch: pytest.MonkeyPatch) -> None:
     experiment = experiment_of(trace="off", max_steps=20)
     whole = run_as_a_whole(experiment)
@@ -193,7 +189,6 @@ def test_rows_are_let_go_of_where_only_the_last_ones_are_wanted(monkeypatch: pyt
     assert len(parts.reports[-1].rows) == 20
 
 
-@pytest.mark.slow
 def test_progress_is_told_of_each_step_of_the_server() -> None:
     calls: list[tuple[Any, ...]] = []
     experiment = experiment_of()
@@ -207,7 +202,6 @@ def test_progress_is_told_of_each_step_of_the_server() -> None:
     assert calls[-1][4] > outcome.reports[-1].rows[-1]["bytes"]  # which are the server's alone
 
 
-@pytest.mark.slow
 def test_a_signal_ends_a_run_with_what_it_has() -> None:
     def interrupt(_time: float, step: int, *_: Any) -> None:
         if step == 3:
@@ -227,7 +221,6 @@ def test_a_signal_ends_a_run_with_what_it_has() -> None:
         assert sum(report.seconds.values()) == pytest.approx(outcome.time)
 
 
-@pytest.mark.slow
 def test_a_signal_counts_though_an_update_must_not_be_used() -> None:
     codec = codec_of(lambda update, state, _key: (jax.tree.map(lambda leaf: leaf / 0, update), state))
 
@@ -239,7 +232,6 @@ def test_a_signal_counts_though_an_update_must_not_be_used() -> None:
     assert isinstance(outcome.error, Interrupted)
 
 
-@pytest.mark.slow
 def test_a_computation_that_never_ends_is_told_rank_by_rank() -> None:
     def start(rank: int, _generator: Any) -> Draw:
         times = itertools.chain([1e-3, 2e-3], itertools.repeat(math.inf if rank == 1 else 1e-3))
@@ -259,7 +251,6 @@ def codec_of(encode: Any) -> Codec:
     return Codec(init=lambda _like: (), encode=encode, decode=lambda payload, state, _like: (payload, state))
 
 
-@pytest.mark.slow
 def test_an_update_that_must_not_be_used_is_told_with_its_rank_and_step() -> None:
     experiment = with_codec(codec_of(lambda update, state, _key: (jax.tree.map(lambda leaf: leaf / 0, update), state)))
     assert async_server.run(experiment) is None
@@ -268,7 +259,6 @@ def test_an_update_that_must_not_be_used_is_told_with_its_rank_and_step() -> Non
     assert "step 1: the update has values that are too large" in str(error)
 
 
-@pytest.mark.slow
 def test_a_codec_may_have_a_memory_that_never_changes() -> None:
     codec = Codec(
         init=lambda _like: jnp.float32(2.0),
@@ -280,7 +270,6 @@ def test_a_codec_may_have_a_memory_that_never_changes() -> None:
     assert [check for check in checks if not check.is_right] == []
 
 
-@pytest.mark.slow
 def test_updates_that_are_left_out_are_counted() -> None:
     def encode(update: Any, state: Any, key: Any) -> tuple[Any, Any]:
         """Make infinity of one update in three, but for its zeros."""
@@ -367,7 +356,6 @@ def test_workers_links_may_differ_only_where_that_changes_nothing(
     assert (wires_of(dataclasses.replace(star, links=tuple(links))) is not None) == is_one
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes", [{}, {"codec": {"kind": "top_k", "ratio": 0.25}}, {"network": {"message_overhead": {"nbytes": "40 B"}}}]
 )

@@ -9,8 +9,6 @@ from patience import PATIENT
 import psgdsim
 from psgdsim.sim import run as engines
 
-pytestmark = pytest.mark.slow
-
 MODULE = """
 import torch
 from psgdsim.data import from_torch, register_dataset

@@ -265,7 +265,6 @@ def test_what_changes_about_the_network_is_in_the_trace():
 # --- jitter and loss ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("distribution", ["exponential", "uniform"])
 def test_jitter_delays_each_message_by_its_own_time(distribution):
     change = {"kind": "jitter", "mean": "10 ms", "links": "host0.up", "distribution": distribution}
@@ -340,7 +339,6 @@ def test_messages_take_as_long_as_in_linux_where_a_fifth_is_lost(nbytes, seconds
     assert mean_time(nbytes, 0.2, latency=0.01) == pytest.approx(seconds, rel=0.2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("latency", [50e-6, 0.01, 0.1])
 def test_messages_take_longer_the_larger_they_are_and_the_more_is_lost(latency):
     sizes, losses = (100, 4000, 5600, 14_000, 100_000, 10**7), (0.001, 0.01, 0.05, 0.2, 0.5)

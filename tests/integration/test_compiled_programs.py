@@ -35,7 +35,6 @@ def variants() -> list[Any]:
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("variant", "num_ranks"), variants())
 def test_many_ranks_need_few_programs(variant: Variant, num_ranks: int) -> None:
     is_shuffled = variant.kind == "coded_shuffle"  # its blocks are as many as groups of so many ranks

@@ -21,7 +21,7 @@ BASE = {
     "strategy": {"kind": "all_reduce"},
     "topology": STILL,
     "max_steps": 3,
-    "evaluate": {"every": None},
+    "evaluate": {"every": None, "max_rows": 1024},
 }
 MODELS = [
     CONSTANT,
@@ -52,7 +52,6 @@ def test_every_kind_of_compute_time_is_tried_here():
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: model["kind"])
 def test_twice_the_rows_are_half_the_time(model, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
@@ -63,7 +62,6 @@ def test_twice_the_rows_are_half_the_time(model, tmp_path, monkeypatch):
     assert run("c", compute=model)[0]["time_s"] == as_it_is["time_s"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "way"),
     [
@@ -85,7 +83,6 @@ def test_the_same_rows_on_more_workers_take_less_time(strategy, way, tmp_path):
         assert said == []
 
 
-@pytest.mark.slow
 def test_a_time_without_rows_is_that_of_any_share_and_the_user_is_told(tmp_path):
     shared = {"batch_size": None, "global_batch_size": 120}
     for num in (2, 4):
@@ -96,7 +93,6 @@ def test_a_time_without_rows_is_that_of_any_share_and_the_user_is_told(tmp_path)
         assert "compute.rows=120" in said[0]
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     "changes",
     [

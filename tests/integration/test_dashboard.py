@@ -82,7 +82,6 @@ def test_it_shows_what_it_has_listed_and_nothing_else(served):
     assert served("/", method="POST", **cookie)[0].status == 501
 
 
-@pytest.mark.slow
 def test_a_run_is_shown_while_it_is_under_way(tiny, tmp_path, monkeypatch):
     monkeypatch.setattr(live, "INTERVAL", 0.0)
     monkeypatch.setattr(live, "FIRST_SECONDS", 1e9)
@@ -118,7 +117,6 @@ def test_a_run_is_shown_before_its_first_step(tmp_path):
     assert "failed: reading the data" in pages.page("/")
 
 
-@pytest.mark.slow
 def test_a_sweep_says_how_many_runs_there_are(tiny, tmp_path):
     rows = []
     for size in ("1", "2"):

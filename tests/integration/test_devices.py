@@ -14,8 +14,6 @@ import device_runs
 import numpy as np
 import pytest
 
-pytestmark = pytest.mark.xdist_group("devices")  # all need what one process has done
-
 NUM_DEVICES = 4
 TOLERANCE = 1e-5
 """Largest difference of a parameter, relative to the largest parameter."""
@@ -39,7 +37,6 @@ def on_four(tmp_path_factory: pytest.TempPathFactory) -> tuple[Any, dict[str, An
     return np.load(path), json.loads(ended.stdout)
 
 
-@pytest.mark.slow
 def test_rows_lie_on_all_devices_and_their_sum_on_one(on_four: tuple[Any, dict[str, Any]]) -> None:
     _, places = on_four
     assert places["rows per device"] == {str(i): 3 for i in range(NUM_DEVICES)}
@@ -48,7 +45,6 @@ def test_rows_lie_on_all_devices_and_their_sum_on_one(on_four: tuple[Any, dict[s
     assert places["sum"] == pytest.approx(sum(math.sin(i) for i in range(device_runs.NUM)), abs=1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", device_runs.RUNS)
 def test_several_devices_train_the_model_of_one(name: str, on_four: tuple[Any, dict[str, Any]]) -> None:
     models, _ = on_four
@@ -56,7 +52,6 @@ def test_several_devices_train_the_model_of_one(name: str, on_four: tuple[Any, d
         assert np.abs(models[f"{name} {i}"] - leaf).max() <= TOLERANCE * np.abs(leaf).max()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", device_runs.ONE_BY_ONE)
 def test_ranks_take_the_devices_in_turn_with_the_bits_of_one(name: str, on_four: tuple[Any, dict[str, Any]]) -> None:
     spread = on_four[1][name]

@@ -19,8 +19,6 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.testing.training import run_scenario
 
-pytestmark = pytest.mark.slow
-
 TIMEOUT = {"heartbeat_timeout": "200 ms"}
 FEEDBACK = {"kind": "error_feedback", "codec": {"kind": "top_k", "k": 2}}
 

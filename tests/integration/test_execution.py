@@ -47,7 +47,6 @@ def wrong(checks: Sequence[Check]) -> list[Check]:
     return [check for check in checks if not check.is_right]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strategy", ["ring", "tree", "broadcast_redundant", "parameter_server_async"])
 def test_rank_by_rank_has_the_bits_of_exact(strategy: str) -> None:
     experiment = experiment_of(strategy, "top_k" if strategy.startswith("broadcast") else "identity")

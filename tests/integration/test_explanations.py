@@ -77,7 +77,6 @@ def test_shares_of_a_ring_follow_its_closed_form(tmp_path):
     assert found.rounds == 5
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "strategy",
     [
@@ -108,7 +107,6 @@ def test_a_command_names_the_slow_rank_and_marks_it_once(tmp_path, capsys):
     assert sum(row["dur"] for row in marks) / 1e6 == pytest.approx(psgdsim.load_run(tmp_path / "run").summary["time_s"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("change", ["topology.bandwidth=8 Mbit/s", "target_accuracy=0.99"])
 def test_what_if_says_what_a_run_would(tiny, tmp_path, change):
     psgdsim.run(tiny, out=tmp_path / "run")

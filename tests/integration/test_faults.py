@@ -152,7 +152,6 @@ with tempfile.TemporaryDirectory() as folder:
 """
 
 
-@pytest.mark.slow
 def test_same_seed_gives_the_same_trace_in_other_processes():
     outputs = {
         subprocess.run(
@@ -168,7 +167,6 @@ def test_same_seed_gives_the_same_trace_in_other_processes():
     assert len(outputs.pop()) == 2 * hashlib.sha256().digest_size
 
 
-@pytest.mark.slow
 def test_faults_change_times_but_not_what_is_learned(tmp_path):
     disturbed = psgdsim.run(EVERYTHING, out=tmp_path / "disturbed").summary
     healthy = psgdsim.run({**EVERYTHING, "faults": [], "changes": []}, out=tmp_path / "healthy").summary

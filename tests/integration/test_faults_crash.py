@@ -218,7 +218,6 @@ def test_a_program_starts_again_from_the_beginning_as_a_new_incarnation():
     assert faults_of(outcome) == {1: [("crash", 2.0, 3.0)]}
 
 
-@pytest.mark.slow
 def test_steps_after_a_restart_say_so():
     async def worker(node, task):
         for step in (1, 2):

@@ -107,7 +107,6 @@ def assert_is(result, params):
         np.testing.assert_allclose(a, b, rtol=1e-4, atol=2e-6)  # float32; w + (w_k - w) is not w_k to the last bit
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("optimizer", ["sgd", "momentum"])
 @pytest.mark.parametrize(("fraction", "epochs", "full_batch"), [(0.4, 2, False), (1.0, 1, True), (0.6, 3, True)])
 def test_it_is_what_a_plain_loop_computes(optimizer, fraction, epochs, full_batch, run):
@@ -116,7 +115,6 @@ def test_it_is_what_a_plain_loop_computes(optimizer, fraction, epochs, full_batc
     assert_is(result, plain_loop(changes, fraction, epochs, None if full_batch else 8))
 
 
-@pytest.mark.slow
 def test_all_clients_with_all_their_rows_at_once_are_gradient_descent(run):
     result = run({"client_fraction": 1.0, "local_epochs": 1, "full_batch": True}, **NETWORK)
     task = build(from_dict({**BASE, "topology": FREE, **NETWORK})).task
@@ -126,7 +124,6 @@ def test_all_clients_with_all_their_rows_at_once_are_gradient_descent(run):
     assert_is(result, state.params)
 
 
-@pytest.mark.slow
 def test_schedules_count_rounds(run):
     schedule = {"kind": "step_decay", "every_steps": 1, "factor": 1e-9}
     optimizer = {"kind": "sgd", "learning_rate": 0.1}
@@ -139,7 +136,6 @@ def test_schedules_count_rounds(run):
 # --- who takes part, and bytes --------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("fraction", "num"), [(0.01, 1), (0.3, 3), (0.25, 2), (1.0, 10)])
 def test_so_many_clients_are_drawn_in_each_round(fraction, num, run):
     result = run({"client_fraction": fraction}, world_size=10, max_steps=12, data={"kind": "none", "num_samples": 20})
@@ -162,7 +158,6 @@ def test_bytes_are_those_of_the_formula(on_peer_loss, run):
     assert result.summary["bytes"]["sent"][4] == down
 
 
-@pytest.mark.slow
 def test_a_codec_with_memory_has_its_ends_on_client_and_server(run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
     bowl = {**BOWL, "model": {"kind": "quadratic", "dim": 4}, "max_steps": 60}
@@ -238,7 +233,6 @@ def test_a_run_whose_clients_are_all_lost_has_failed(run):
         run(DROP, **BOWL, faults=[{"kind": "crash", "rank": rank, "at": "250 ms"} for rank in range(4)])
 
 
-@pytest.mark.slow(but=8)
 @pytest.mark.parametrize("more", [{}, {"timeout": "250 ms"}], ids=str)
 @pytest.mark.parametrize("crash", [450, 590])
 @pytest.mark.parametrize("back", [591, 598, 600, 602, 604, 605, 606, 607])
@@ -255,7 +249,6 @@ def test_a_client_that_comes_back_as_the_run_ends_ends_with_it(more, crash, back
     assert (simulation.unfinished(), simulation.unreceived()) == ([], {})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_clients_that_crash_again_and_again_do_not_stop_the_others(seed, run):
     faults = [{"kind": "crash", "mtbf": "2 s", "mttr": "200 ms", "rank": rank} for rank in range(4)]
@@ -268,7 +261,6 @@ def test_clients_that_crash_again_and_again_do_not_stop_the_others(seed, run):
     assert result.summary["final"]["train_loss"] < 0.2 * result.evals["train_loss"].max()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("batch_size", [50, 10**6])
 def test_a_batch_above_a_clients_rows_is_all_of_them(batch_size, run):
     changes = {**NETWORK, "batch_size": batch_size}

@@ -57,7 +57,6 @@ def test_what_cannot_be_is_refused(strategy, changes, message):
         from_dict({**BASE, "strategy": strategy, **changes})
 
 
-@pytest.mark.slow
 def test_error_feedback_is_remarked_on_only_where_it_acts_twice():
     codec = {"kind": "error_feedback", "codec": {"kind": "scaled_sign"}}
     for strategy, num in (({"kind": "choco_sgd"}, 1), ({"kind": "bidirectional", "downlink": codec}, 0)):
@@ -65,7 +64,6 @@ def test_error_feedback_is_remarked_on_only_where_it_acts_twice():
         assert sum("twice" in line for line in said) == num
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strategy", [{"kind": "fedbuff", "buffer_size": 3}, {**RINGMASTER, "delay_threshold": 5}])
 def test_workers_come_and_go(strategy):
     scenario = {**BASE, "data": {"kind": "none", "num_samples": 8}, "strategy": {**strategy, "on_peer_loss": "drop"}}
@@ -77,7 +75,6 @@ def test_workers_come_and_go(strategy):
         run_scenario({**scenario, "faults": crashes})
 
 
-@pytest.mark.slow
 def test_marina_goes_on_beyond_its_end(tmp_path):
     scenario = {**SCENARIO, "world_size": 2, "strategy": {"kind": "marina"}, "codec": {"kind": "ef21", "codec": TOP_K}}
     half = psgdsim.run({**scenario, "max_steps": 4, "checkpoint": {"every": "4 steps"}}, out=tmp_path / "half")

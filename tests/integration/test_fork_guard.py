@@ -7,12 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 SCRIPT = Path(__file__).parents[1] / "support" / "run_in_a_fork.py"
 
 
-@pytest.mark.slow
 def test_a_simulation_in_a_fork_is_the_same_as_anywhere_else(tmp_path):
     ended = subprocess.run([sys.executable, SCRIPT, str(tmp_path)], capture_output=True, text=True, check=True)
     early, here, late, failed, refused = json.loads(ended.stdout)

@@ -66,7 +66,6 @@ def test_what_cannot_be_is_refused(strategy, message):
 # --- bytes ----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize(
     ("strategy", "messages", "tensors"),
     [
@@ -94,7 +93,6 @@ def test_a_network_that_copies_messages_takes_parameters_once(run):
     assert run({"kind": "d_psgd"}, topology=topology).summary["bytes"]["payload_total"] == 6 * 4 * 16
 
 
-@pytest.mark.slow
 def test_a_codec_codes_parameters_and_not_the_weight(run):
     strategies = [{"kind": "d_psgd"}, {"kind": "sgp"}]
     plain, coded = (
@@ -143,7 +141,6 @@ def test_late_shares_cost_no_time(tau, run):
     np.testing.assert_allclose(ends_of(result), step * np.arange(1, 7), rtol=1e-9)
 
 
-@pytest.mark.slow
 def test_tau_hides_a_network_that_is_not_slower_than_so_many_steps(run):
     slow = {**SLOW, "topology": {"kind": "star", "bandwidth": None, "latency": "250 ms"}}
     times = [ends_of(run({"kind": "sgp", "tau": tau}, **slow, max_steps=12))[-1] for tau in (0, 1, 2, 3)]

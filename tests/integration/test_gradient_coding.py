@@ -59,14 +59,12 @@ def test_what_cannot_be_is_refused(parameters, message):
         from_dict({**BASE, "strategy": {"kind": "gradient_coding", **parameters}})
 
 
-@pytest.mark.slow
 def test_codes_that_multiply_rounding_errors_are_refused(monkeypatch):
     monkeypatch.setattr(codes, "BAD", 10.0)
     with pytest.raises(ValueError, match=r"stragglers: 3 of 12 are too many .* expected at most 1e\+01; use fewer"):
         CyclicRepetition(12, 3)
 
 
-@pytest.mark.slow
 def test_the_best_of_several_codes_is_taken():
     first = CyclicRepetition(12, 3)
     largest = [
@@ -94,7 +92,6 @@ def test_workers_run_freely_and_stragglers_may_be_lost(stragglers):
 # --- bytes ----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize(("stragglers", "num_slow"), [(0, 0), (1, 0), (1, 1), (2, 1), (2, 2)])
 def test_bytes_are_those_of_the_formula(stragglers, num_slow, run):
     compute = {"kind": "fixed_slow_set", "time": "100 ms", "delay": "100 s", "ranks": list(range(num_slow))}
@@ -110,7 +107,6 @@ def test_bytes_are_those_of_the_formula(stragglers, num_slow, run):
     assert 0 < headers[0] < 128
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stragglers", [0, 1])
 def test_a_codec_with_memory_has_its_ends_on_worker_and_server(stragglers, run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
@@ -165,7 +161,6 @@ def test_one_lost_worker_more_ends_the_run(run):
         run(1, faults=faults)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("code", ["cyclic_repetition", "fractional_repetition"])
 def test_a_worker_that_has_come_back_takes_part_again(code, run):
     faults = [

@@ -19,6 +19,7 @@ from psgdsim import scenario
 from psgdsim.report.compare.formats import as_cells
 from psgdsim.report.explain import what_if
 from psgdsim.runs.results.identity import AS_WRITTEN, identify, settings_of
+from psgdsim.runs.results.provenance import versions_of
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.reuse import find
@@ -38,7 +39,6 @@ def test_only_what_changes_a_result_changes_the_key(tiny):
     assert settings_of(scenario.from_dict(tiny))["optimizer"] == {"kind": "sgd", "learning_rate": 0.1}
 
 
-@pytest.mark.slow
 def test_a_scenario_has_the_same_settings_with_its_defaults_written_out():
     for name in examples():
         found = scenario.load(name)
@@ -178,7 +178,6 @@ def test_repeated_and_failed_seeds_are_said(tmp_path):
 # --- as written -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("change", ["strategy.kind=diloco", "model.hidden=[64]"])
 def test_what_if_starts_from_the_scenario_as_it_was_written(tiny, tmp_path, change):
     more = {"strategy": {"kind": "local_sgd"}, "compute": {"kind": "flops", "rate": "1 MFLOP/s"}, "max_steps": 17}
@@ -210,19 +209,20 @@ def test_an_old_sweep_is_reused_until_its_data_changes(old):
     assert find(plan("old.yaml", axes, None, "sim")[0], old / "sweep", "sim", is_here=True)[1] == {}
 
 
-@pytest.mark.slow
+@pytest.mark.default_flags
 def test_an_old_run_is_resumed_and_compared(old):
     whole = psgdsim.run("old.yaml", out="new", overrides=["checkpoint.every=2 steps", "max_steps=4"])
     os.utime("table.csv")
     again = psgdsim.resume("sim", overrides="max_steps=4")
     assert again.summary["params_sha256"] == whole.summary["params_sha256"]
     assert again.summary["remarks"][0].startswith("the input table.csv is newer than the run")
+    assert versions_of(again) == ["0.1.0", psgdsim.__version__]
     rates = [row.measures["rows/s"] for row in psgdsim.compare("new", "sweep", "real", "fedavg").rows]
     assert sorted(rate.num for rate in rates) == [0, 1, 1, 1, 1]  # the old folder of FedAvg does not tell
 
 
-@pytest.mark.slow
 @pytest.mark.real
+@pytest.mark.default_flags
 @pytest.mark.usefixtures("old")
 def test_an_old_real_run_is_replayed_and_resumed():
     assert psgdsim.replay("real").params_sha256 == psgdsim.load_run("real").summary["params_sha256"]

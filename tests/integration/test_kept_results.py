@@ -47,7 +47,6 @@ def files(folder: Path) -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in folder.iterdir() if file.is_file()}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("file", "change", "message"),
     [
@@ -69,7 +68,6 @@ def ending_with(error, monkeypatch):
     monkeypatch.setattr(execute, "judge", lambda _experiment, _mode, outcome: setattr(outcome, "error", error))
 
 
-@pytest.mark.slow
 def test_a_resume_that_fails_leaves_the_completed_run(run, monkeypatch):
     before = files(run)
     with monkeypatch.context() as patch:
@@ -84,7 +82,6 @@ def test_a_resume_that_fails_leaves_the_completed_run(run, monkeypatch):
     assert run_checkpoints.saved_steps(run) == [10, 12]
 
 
-@pytest.mark.slow
 def test_a_resume_that_is_stopped_or_crashes_keeps_the_completed_run(run, monkeypatch):
     before = files(run)
     monkeypatch.setattr(execute, "judge", lambda *_: 1 / 0)
@@ -104,7 +101,6 @@ def test_a_folder_of_the_user_is_not_taken_for_ours(run):
     assert (run / backup.BEFORE / "summary.json").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("steps", "keep", "whole"), [(3, 1, [3]), (4, 1, [4]), (6, 2, [4, 6])])
 def test_a_damaged_checkpoint_is_not_among_those_kept(run, steps, keep, whole):
     (run / "checkpoints" / "step-4.safetensors").write_bytes(b"")

@@ -58,7 +58,6 @@ def test_what_cannot_be_is_refused(strategy, codec, message):
 # --- the grid -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=7)
 @pytest.mark.parametrize("bits", [1, 2, 3, 5, 8, 11, 16])
 @pytest.mark.parametrize("num", [1, 7, 64])
 def test_a_change_is_rounded_to_the_nearest_point(bits, num):
@@ -108,13 +107,11 @@ def test_workers_that_are_not_called_have_rows_for_the_steps_that_went_by(run):
     assert result.summary["bytes"]["payload_total"] == 2 * 16 * rows_of(result, 4)["uploads"].sum()
 
 
-@pytest.mark.slow
 def test_no_gradient_is_older_than_it_may_be(run):
     result = run("laq", {"bits": 1, "max_staleness": 3}, model=BOWL, max_steps=30)
     assert result.summary["staleness"]["max"] == 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("trigger", ["worker", "server"])
 def test_both_ends_know_what_a_codec_leaves_out(trigger, run):
     codec = {"kind": "top_k", "ratio": 0.5}

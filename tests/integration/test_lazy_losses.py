@@ -54,7 +54,6 @@ def test_nobody_is_waited_for(kind):
 # --- nobody is lost -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("strategy", WAYS, ids=str)
 def test_where_nobody_is_lost_only_the_beginning_and_the_end_are_other_messages(strategy, run):
     drop = run(strategy, max_steps=12)
@@ -71,7 +70,6 @@ def test_where_nobody_is_lost_only_the_beginning_and_the_end_are_other_messages(
 # --- somebody is lost ---------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("at", ["0 s", "150 ms", "250 ms"])
 def test_without_laziness_it_is_the_parameter_server_that_goes_on(at, run):
     changes = {
@@ -85,7 +83,6 @@ def test_without_laziness_it_is_the_parameter_server_that_goes_on(at, run):
     np.testing.assert_allclose(rows_of(result, 4)["time"], 0.12 * np.arange(1, 7), rtol=1e-12)  # 3 rows of 2.5
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strategy", WAYS, ids=str)
 def test_a_worker_that_is_lost_before_it_begins_was_never_there(strategy, run):
     # Without noise all have the same gradient, of which each contributes 1 / N; and the rule divides by N^2.
@@ -98,7 +95,6 @@ def test_a_worker_that_is_lost_before_it_begins_was_never_there(strategy, run):
     np.testing.assert_allclose(lost.params["weight"], never.params["weight"], rtol=1e-4, atol=1e-6)
 
 
-@pytest.mark.slow
 def test_one_that_has_come_back_is_called_in_the_next_step_and_begins_with_its_whole_gradient(run):
     result = run({"kind": "laq"}, faults=[BACK], model={"kind": "quadratic", "dim": 4}, max_steps=30)
     server, back = rows_of(result, 4), rows_of(result, 1)
@@ -119,7 +115,6 @@ def test_a_server_that_asks_knows_nothing_of_one_that_has_come_back(run):
         assert list(rows["step"][rows["staleness"] == 0]) == steps
 
 
-@pytest.mark.slow
 def test_both_ends_begin_anew_with_the_memory_of_a_codec(run):
     # The places follow from how many payloads there were: an end that had counted more would mistake them.
     changes = {"codec": {"kind": "random_k", "ratio": 0.25}, "model": {"kind": "quadratic", "dim": 8}, "max_steps": 80}
@@ -155,7 +150,6 @@ def test_a_step_without_any_gradient_changes_nothing(run):
     assert losses[2] == losses[1] != losses[3]
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize("strategy", WAYS, ids=str)
 @pytest.mark.parametrize("at", [f"{at} ms" for at in (480, 597, 599, 600, 601, 603)])
 def test_one_that_comes_back_as_the_run_ends_ends_with_it(strategy, at):
@@ -167,7 +161,6 @@ def test_one_that_comes_back_as_the_run_ends_ends_with_it(strategy, at):
     assert unreceived == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strategy", WAYS, ids=str)
 @pytest.mark.parametrize("seed", range(2))
 def test_workers_that_crash_again_and_again_do_not_stop_the_others(strategy, seed, run):

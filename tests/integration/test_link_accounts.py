@@ -18,7 +18,7 @@ BASE: dict[str, Any] = {
     "seed": 3,
     "world_size": 4,
     "model": {"kind": "quadratic", "dim": 500, "noise": 0.5},
-    "data": {"kind": "none"},
+    "data": {"kind": "none", "num_samples": 256},
     "batch_size": 2,
     "optimizer": {"kind": "sgd", "learning_rate": 0.1},
     "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
@@ -45,7 +45,6 @@ def matrix(result: RunResult, column: str) -> np.ndarray:
     return result.link_series[column].reshape(-1, len(result.links["name"]))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("disturbances", [{}, DISTURBANCES], ids=["healthy", "disturbed"])
 @pytest.mark.parametrize("model", MODELS)
 def test_the_series_adds_up_to_the_totals(tmp_path: Path, model: str, disturbances: dict[str, Any]) -> None:
@@ -64,7 +63,6 @@ def test_the_series_adds_up_to_the_totals(tmp_path: Path, model: str, disturbanc
     assert used.max() <= 1 + 1e-9 or model == "ideal"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "down", "most"),
     [("fluid", [3, 3, 3, 3], [3] * 8), ("fifo", [6 / 3, 4 / 3, 5 / 3, 6 / 3], [3, 3, 3, 3, 3, 2, 2, 3])],
@@ -85,14 +83,12 @@ def test_messages_that_share_a_link_or_wait_for_it(
     assert links["queue_mean"] / links["utilisation"] == pytest.approx([*up, *down], rel=1e-9)
 
 
-@pytest.mark.slow
 def test_nothing_queues_where_messages_do_not_feel_each_other(tmp_path: Path) -> None:
     links = run(tmp_path / "run", "ideal").links
     assert np.isnan(links["queue_mean"]).all()
     assert np.isnan(links["queue_max"]).all()
 
 
-@pytest.mark.slow
 def test_the_tables_have_these_columns(tmp_path: Path) -> None:
     folder = run(tmp_path / "run").folder
     heads = [(folder / name).read_text(encoding="utf-8").split("\n")[0] for name in ("links.csv", "link_series.csv")]
@@ -103,13 +99,11 @@ def test_the_tables_have_these_columns(tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.slow
 def test_the_same_run_writes_the_same_bytes(tmp_path: Path) -> None:
     tables = {(run(tmp_path / name, **DISTURBANCES).folder / "link_series.csv").read_bytes() for name in ("a", "b")}
     assert len(tables) == 1
 
 
-@pytest.mark.slow
 def test_a_run_without_traffic_has_a_table_of_zeros(tmp_path: Path) -> None:
     result = run(tmp_path / "run", world_size=1)
     assert result.links["nbytes"].tolist() == [0, 0]

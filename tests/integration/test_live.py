@@ -50,7 +50,6 @@ def rows_of(table: Mapping[str, Any]) -> set[tuple[Any, ...]]:
     return {tuple(np.nan_to_num(values, nan=-1.0).tolist()) for values in zip(*(table[n] for n in names), strict=True)}
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.usefixtures("_write_always")
 @pytest.mark.parametrize("case", WAYS)
 def test_a_run_can_be_opened_while_it_is_under_way(case: str, tiny: dict[str, Any], tmp_path: Path) -> None:
@@ -74,7 +73,6 @@ def test_a_run_can_be_opened_while_it_is_under_way(case: str, tiny: dict[str, An
     assert not (tmp_path / "run" / "live").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.usefixtures("_write_always")
 @pytest.mark.parametrize("strategy", [{"kind": "all_reduce"}, SERVER])
@@ -97,7 +95,6 @@ def test_a_real_run_can_be_opened_while_it_is_under_way(strategy: Any, tiny: dic
     assert rows_of(seen[0].evals) <= rows_of(run.evals)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("case", ["ring", "server", "ranks as one", "as they come"])
 def test_an_interrupted_run_has_all_its_evaluations(case: str, tiny: dict[str, Any], tmp_path: Path) -> None:
     def interrupt(_time: float, step: int, *_: object) -> None:
@@ -110,7 +107,6 @@ def test_an_interrupted_run_has_all_its_evaluations(case: str, tiny: dict[str, A
     assert set(run.evals["step"]) >= set(range(1, 5))
 
 
-@pytest.mark.slow
 def test_a_killed_run_can_be_opened(tmp_path: Path) -> None:
     code = """if True:
         import os, pathlib, signal, sys

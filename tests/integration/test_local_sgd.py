@@ -54,7 +54,6 @@ def test_only_broadcast_takes_codecs_whose_payloads_cannot_be_added(kind):
     from_dict({**BASE, **codec, "strategy": {"kind": kind, "algorithm": "broadcast"}})
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("kind", ALL)
 def test_the_last_average_is_evaluated(kind, run):
     result = run(kind, max_steps=10, evaluate={"every": "1 step"})
@@ -70,7 +69,6 @@ def test_a_run_that_time_ends_within_a_round_averages_once_more(run):
     np.testing.assert_array_equal(short.params["weight"], run("local_sgd", max_steps=7).params["weight"])
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("kind", ALL)
 def test_a_codec_with_memory_codes_changes(kind, run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}

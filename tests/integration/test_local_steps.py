@@ -21,8 +21,6 @@ from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import chains
 from psgdsim.sim.values.one_by_one import OneByOne
 
-pytestmark = pytest.mark.slow
-
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 2}
 SCENARIO = {
     "name": "local",

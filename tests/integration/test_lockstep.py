@@ -89,7 +89,6 @@ def assert_alike(one: Any, other: Any) -> None:
             assert value == found or math.isclose(value, found, rel_tol=1e-9, abs_tol=1.0 if value == int(value) else 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 def test_ranks_that_are_carried_on_as_one_are_those_that_are_not(case: str) -> None:
     experiment = experiment_of(**CASES[case])
@@ -106,7 +105,6 @@ def test_ranks_that_are_carried_on_as_one_are_those_that_are_not(case: str) -> N
             }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", ["server", "server_constant", "server_downlink", "ring", "local_average"])
 def test_ranks_that_are_carried_on_as_one_have_the_timeline_of_those_that_are_not(case: str) -> None:
     one, other = run_both_ways(experiment_of(**{**CASES[case], "trace": "full", "world_size": 6}))
@@ -125,7 +123,6 @@ def assert_same_events(events: list[Event], others: list[Event]) -> None:
         assert (event.start, event.end) == pytest.approx((same.start, same.end), rel=1e-9)
 
 
-@pytest.mark.slow
 def test_rounds_take_up_what_the_rounds_before_them_have_left() -> None:
     """Copies of each rank, buffers of its own, and a step that its learning rate depends on."""
     optimizer = {"kind": "momentum", "learning_rate": 0.1, "schedule": {"kind": "step_decay", "every_steps": 5}}
@@ -133,7 +130,6 @@ def test_rounds_take_up_what_the_rounds_before_them_have_left() -> None:
     assert wrong(compare_outcomes("schedule", one, other, 10 * TOLERANCE)) == []
 
 
-@pytest.mark.slow
 def test_replicas_carried_on_as_one_end_with_the_same_parameters() -> None:
     outcome = Simulation(experiment_of(), is_spmd=True).run()
     assert len({report.digest for report in outcome.reports}) == 1
@@ -183,7 +179,6 @@ async def by_loss(node: Node, task: Task) -> None:
     await node.checkpoint(1, [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", [by_rank, to_a_neighbour, at_once, by_loss])
 def test_ranks_that_part_are_simulated_one_by_one(
     program: Callable[[Node, Task], Coroutine[Any, Any, None]],
@@ -209,7 +204,6 @@ async def to_the_server(node: Node, task: Task) -> None:
     await node.checkpoint(1, [])
 
 
-@pytest.mark.slow
 def test_a_server_that_hears_workers_one_by_one_is_not_stuck() -> None:
     strategy = Strategy(
         to_the_server, server=one_message_after_the_other, num_servers=1, is_spmd=True, is_replicated=False
@@ -227,7 +221,6 @@ async def before_the_first_block(node: Node, task: Task) -> None:
     task.blocks(node.world_size).ids(1, node.rank - 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("program", "what"), [(backwards, "delay"), (before_the_first_block, "block")])
 def test_what_is_wrong_for_one_rank_is_wrong_for_all(
     program: Callable[[Node, Task], Coroutine[Any, Any, None]], what: str
@@ -248,7 +241,6 @@ def test_each_rank_has_the_digest_of_its_own_model() -> None:
     assert len({report.digest for report in simulation.run().reports}) == 40
 
 
-@pytest.mark.slow
 def test_without_a_trace_older_rows_are_those_of_the_first_rank() -> None:
     experiment = experiment_of(strategy=SERVER, trace="off")
     simulation = Simulation(experiment, is_spmd=True)
@@ -269,7 +261,6 @@ def test_late_steps_draw_no_more_often_than_early_ones(monkeypatch: pytest.Monke
     assert len(draws) <= 4 * 6
 
 
-@pytest.mark.slow
 def test_an_error_names_the_rank_that_it_happens_to() -> None:
     async def fails(node: Node, task: Task) -> None:
         raise ValueError("no more")
@@ -280,7 +271,6 @@ def test_an_error_names_the_rank_that_it_happens_to() -> None:
     assert "in the program of rank 0 at 0 s" in str(error)
 
 
-@pytest.mark.slow
 def test_an_update_that_is_not_finite_names_rank_and_step() -> None:
     experiment = experiment_of(
         strategy=SERVER, codec=TOP_K, optimizer={"kind": "sgd", "learning_rate": 1e30}, max_steps=20
@@ -288,7 +278,6 @@ def test_an_update_that_is_not_finite_names_rank_and_step() -> None:
     assert "NaN or infinity" in str(run_sim(experiment).error)
 
 
-@pytest.mark.slow
 def test_updates_that_are_left_out_are_counted_for_each_rank() -> None:
     experiment = experiment_of(
         strategy=SERVER,
@@ -305,7 +294,6 @@ def test_updates_that_are_left_out_are_counted_for_each_rank() -> None:
     assert sum(each.num_replaced for each in one.reports) > 0
 
 
-@pytest.mark.slow
 def test_a_run_of_many_ranks_in_step_takes_few_events(monkeypatch: pytest.MonkeyPatch) -> None:
     counts: list[int] = []
     step = Clock.step

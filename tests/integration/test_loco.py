@@ -44,7 +44,6 @@ def test_the_last_digits_of_a_clock_do_not_change_a_period(rounded, steps):
     assert [pace.steps(worker) for worker in seconds] == steps
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "settings", "nbytes"),
     [
@@ -59,7 +58,6 @@ def test_bytes_by_hand(kind, settings, nbytes):
     assert sum(report.payload_nbytes for report in run(kind, settings).reports) == nbytes
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "count"), [(7, 7), (1000, 31), (2**20, 2)])
 def test_places_come_back(size, count):
     there_and_back = jax.jit(lambda places: unpack_places(pack_places(places, size), size, count))
@@ -68,7 +66,6 @@ def test_places_come_back(size, count):
         np.testing.assert_array_equal(there_and_back(places), places)
 
 
-@pytest.mark.slow
 def test_what_is_sent_and_what_is_left_is_all_for_any_shape():
     top, generator = TopOfChunks(4, k=3, has_dct=True, bits=2), np.random.default_rng(0)
     update = [generator.standard_normal(shape, np.float32) for shape in ((), (0, 3), (2, 3, 5))]
@@ -77,7 +74,6 @@ def test_what_is_sent_and_what_is_left_is_all_for_any_shape():
         np.testing.assert_allclose(np.add(sent, rest), 1.5 * array, atol=1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "settings"), [("async_diloco", {"grace": "1 s"}), ("decoupled_diloco", {"quorum": 4})]
 )
@@ -92,7 +88,6 @@ def test_workers_may_be_lost_and_come_back(kind, settings):
         run(kind, {**settings, "period": 3, "on_peer_loss": "fail"}, faults=faults)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("grace", "merged"), [("0 s", 2), (None, 4)])
 def test_the_grace_takes_in_slower_workers_and_nobody_waits(grace, merged):
     reports = run("decoupled_diloco", {"period": 6, "fragments": 1, "quorum": 2, "grace": grace}).reports
@@ -100,7 +95,6 @@ def test_the_grace_takes_in_slower_workers_and_nobody_waits(grace, merged):
     np.testing.assert_allclose(np.diff([row["time"] for row in reports[0].rows]), 8 / 7.5)
 
 
-@pytest.mark.slow
 def test_more_parameters_than_32_bits_count():
     huge = {"model": {"kind": "sized", "parameters": 2**32, "layers": 2}, "data": {"kind": "none"}, "max_steps": 1}
     assert sum(report.payload_nbytes for report in run("sparta", {"density": 2**-8}, **huge).reports) == 6 * 4 * 2**24

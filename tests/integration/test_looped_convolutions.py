@@ -9,7 +9,6 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import pays_off
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "data", "expected"),
     [

@@ -13,7 +13,6 @@ WAITING = "the others wait for what each of them sends"
 DROP = "on_peer_loss is 'fail'; with 'drop', sync '{}' continues with the remaining workers"
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize(
     ("strategy", "why"),
     [

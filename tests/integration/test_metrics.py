@@ -40,7 +40,6 @@ def assert_same(one, other, *, but=(), rel=0.0):
         np.testing.assert_allclose(array, other.best_params[name], atol=rel, rtol=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "engine"),
     [({"kind": "all_reduce", "algorithm": "ring"}, "vectorized"), (ASYNC, "arrivals first")],
@@ -62,7 +61,6 @@ def test_every_engine_gives_the_same_metrics(tiny, tmp_path, monkeypatch, strate
     assert not fast.evals["replica_distance"].any()
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.parametrize("strategy", [GOSSIP, {"kind": "fedavg", "local_epochs": 1}], ids=lambda each: each["kind"])
 def test_both_modes_give_the_same_metrics(tiny, tmp_path, strategy):
@@ -75,7 +73,6 @@ def test_both_modes_give_the_same_metrics(tiny, tmp_path, strategy):
     assert real.summary["bytes"]["sent"] == simulated.summary["bytes"]["sent"]
 
 
-@pytest.mark.slow
 @pytest.mark.real
 def test_asynchronous_workers_are_asked_for_their_models_until_a_target_is_reached(tiny, tmp_path):
     tiny |= {"strategy": {"kind": "ad_psgd"}, "world_size": 2, "evaluate": EVALUATE | {"every": "5 steps"}}
@@ -86,7 +83,6 @@ def test_asynchronous_workers_are_asked_for_their_models_until_a_target_is_reach
         assert run.evals["replica_distance"].max() > 0
 
 
-@pytest.mark.slow
 def test_replicas_are_compared_at_the_same_step_without_waiting_for_each_other(tiny, tmp_path):
     tiny |= {"strategy": GOSSIP, "world_size": 6, "max_steps": None, "max_time": "40 ms"}
     tiny["compute"] = {"kind": "shifted_exponential", "shift": "1 ms", "mean": "5 ms"}
@@ -98,7 +94,6 @@ def test_replicas_are_compared_at_the_same_step_without_waiting_for_each_other(t
     assert_same(free, waiting, but={"time"})
 
 
-@pytest.mark.slow
 def test_workers_that_run_as_one_program_each_hand_in_their_model(tiny):
     seen = []
     count = Metric(of_model=lambda view: seen.append(len(view.replicas)) or 0, needs_replicas=True)
@@ -116,7 +111,6 @@ def test_the_replica_distance_is_the_root_mean_square_distance_from_the_mean(tin
     assert np.isnan(evaluator.evaluate(replicas[0])["replica_distance"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strategy", [GOSSIP, ASYNC], ids=lambda each: each["kind"])
 def test_a_resumed_run_has_the_metrics_of_an_uninterrupted_one(tiny, tmp_path, strategy):
     tiny |= {"strategy": strategy, "world_size": 6, "evaluate": EVALUATE, "max_steps": 6}
@@ -129,7 +123,6 @@ def test_a_resumed_run_has_the_metrics_of_an_uninterrupted_one(tiny, tmp_path, s
         psgdsim.resume(cut, overrides=["max_steps=9", "target={metric: f1, value: 0}"])
 
 
-@pytest.mark.slow
 def test_the_best_model_is_that_of_its_step(tiny, tmp_path):
     tiny |= {"optimizer": {"kind": "sgd", "learning_rate": 4.0}, "max_steps": 8}
     run = psgdsim.run(tiny | {"evaluate": {"every": "1 step", "keep_best": "test_loss"}}, out=tmp_path / "long")
@@ -147,7 +140,6 @@ def test_the_best_model_is_that_of_its_step(tiny, tmp_path):
     assert {"best", "metrics"}.isdisjoint(short.summary)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["sim", "real"])
 def test_no_steps_only_evaluates_the_models_that_a_run_begins_with(tiny, tmp_path, mode):
     tiny |= {"strategy": {"kind": "coded_shuffle", "redundancy": 1}, "world_size": 4, "evaluate": EVALUATE}
@@ -160,7 +152,6 @@ def test_no_steps_only_evaluates_the_models_that_a_run_begins_with(tiny, tmp_pat
     assert only.params.keys() == still.params.keys()
 
 
-@pytest.mark.slow
 def test_partial_results_have_the_values_of_workers(tiny, tmp_path, monkeypatch):
     monkeypatch.setattr(live, "INTERVAL", 0.0)
     seen = []
@@ -179,7 +170,6 @@ def misspelt() -> Metric:
     return Metric(lambda outputs, _targets: outputs.meen())
 
 
-@pytest.mark.slow
 def test_a_metric_that_fails_loses_no_training(tiny, tmp_path):
     with pytest.raises(PsgdsimError, match="metric 'test_misspelt' failed: AttributeError"):
         psgdsim.run(tiny | {"evaluate": {"metrics": ["test_misspelt"]}}, out=tmp_path)
@@ -214,7 +204,6 @@ def test_metrics_that_cannot_be_computed_are_refused(tiny, tmp_path, changes, me
     assert not (tmp_path / "run").exists()
 
 
-@pytest.mark.slow
 def test_the_new_keys_are_in_the_fingerprint_only_if_they_are_set(tiny, tmp_path):
     evaluate = {"metrics": [], "per_worker": False, "at_start": False, "keep_best": None}
     psgdsim.run(tiny | {"max_steps": 0, "target": None, "evaluate": evaluate}, out=tmp_path)

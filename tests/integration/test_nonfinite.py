@@ -43,7 +43,6 @@ def test_updates_that_are_skipped_are_counted(execution, tmp_path):
     assert result.summary["status"] == "completed"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "codec"),
     [
@@ -59,7 +58,6 @@ def test_sums_in_rounds_and_lazy_gradients_look_too(strategy, codec, tmp_path):
         run(tmp_path / "fail", strategy=strategy, codec=codec)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("execution", ["exact", "batched"])
 def test_what_is_too_large_for_a_codec_is_found_and_leaves_its_memory_whole(execution, tmp_path):
     changes = {
@@ -74,7 +72,6 @@ def test_what_is_too_large_for_a_codec_is_found_and_leaves_its_memory_whole(exec
     assert all(np.isfinite(array).all() for array in result.params.values())
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     "strategy",
     [
@@ -105,7 +102,6 @@ STEPPING_ALONE = {
 }
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("name", list(STEPPING_ALONE)[:-1])
 def test_a_rank_that_steps_alone_leaves_out_its_own_updates(name, tmp_path):
     strategy = {"kind": name.split()[0], **STEPPING_ALONE[name]}
@@ -116,7 +112,6 @@ def test_a_rank_that_steps_alone_leaves_out_its_own_updates(name, tmp_path):
     np.testing.assert_allclose(result.params["wild"], -0.5, atol=tolerance)
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("name", ["all_reduce", "coded_shuffle", *STEPPING_ALONE])
 def test_whoever_writes_fail_has_the_run_fail(name, tmp_path):
     settings = {"redundancy": 1} if name == "coded_shuffle" else STEPPING_ALONE.get(name, {})
@@ -138,7 +133,6 @@ def test_updates_that_are_finite_are_not_counted(tmp_path):
     assert "skipped_updates" not in result.summary
 
 
-@pytest.mark.slow
 @pytest.mark.real
 def test_real_mode_skips_and_counts_the_same(tmp_path):
     changes = {"on_nonfinite": "skip", "execution": "exact", **PATIENT}
@@ -147,7 +141,6 @@ def test_real_mode_skips_and_counts_the_same(tmp_path):
     assert real["params_sha256"] == sim["params_sha256"]
 
 
-@pytest.mark.slow
 @pytest.mark.real
 def test_real_mode_fails_with_the_same_error(tmp_path):
     with pytest.raises(Exception, match=r"step \d+: the update of wild has NaN or infinity in it"):

@@ -26,7 +26,6 @@ def trained(scenario, folder, **changes):
     return sorted(params.values(), key=np.size)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", plugin_models.FORMS)
 def test_any_class_that_jax_knows_holds_parameters(form, tiny, tmp_path):
     plain = trained(tiny, tmp_path / "plain", model={"kind": "softmax_regression"})
@@ -35,7 +34,6 @@ def test_any_class_that_jax_knows_holds_parameters(form, tiny, tmp_path):
         np.testing.assert_allclose(ours, theirs, atol=1e-7)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strategy", STRATEGIES, ids=lambda strategy: strategy["kind"])
 def test_whatever_the_strategy_sends(strategy, tiny, tmp_path):
     plain = trained(tiny, tmp_path / "plain", model={"kind": "softmax_regression"}, strategy=strategy)
@@ -44,7 +42,6 @@ def test_whatever_the_strategy_sends(strategy, tiny, tmp_path):
         np.testing.assert_allclose(ours, theirs, atol=1e-6)
 
 
-@pytest.mark.slow
 @pytest.mark.real
 def test_real_runs_send_them_too(tiny, tmp_path):
     changes = {

@@ -118,7 +118,6 @@ def test_evaluations_are_of_the_servers_model_and_take_no_time(run):
     assert often.summary["final"] == never.summary["final"]
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize(("sync", "on_peer_loss"), MODES)
 def test_a_target_ends_the_run_at_once(sync, on_peer_loss, tiny, tmp_path):
     strategy = {"kind": "parameter_server", "sync": sync, "on_peer_loss": on_peer_loss}
@@ -138,7 +137,6 @@ def test_a_schedule_counts_steps_not_updates(run):
     assert np.abs(one.params["weight"]).max() > 1e-3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sync", "on_peer_loss"), MODES)
 def test_a_codec_with_memory_has_its_ends_on_worker_and_server(sync, on_peer_loss, run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
@@ -213,7 +211,6 @@ def test_a_worker_that_is_lost_while_it_is_told_to_end_does_no_harm(run):
     assert [len(rows_of(result, rank)["step"]) for rank in range(5)] == [2, 1, 1, 0, 1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sync", ["bsp", "async"])
 @pytest.mark.parametrize("seed", range(3))
 def test_workers_that_crash_again_and_again_do_not_stop_the_others(sync, seed, run):

@@ -10,8 +10,6 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.report.plan.clock import Clocks
 
-pytestmark = pytest.mark.slow
-
 PROBLEM = {
     "model": {"kind": "softmax_regression"},
     "world_size": 2,

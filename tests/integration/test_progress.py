@@ -26,7 +26,6 @@ SCENARIO = {
 SLOW = {"kind": "fixed_slow_set", "time": "10 ms", "delay": "90 ms", "ranks": [1]}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "rate"),
     [
@@ -46,7 +45,6 @@ def test_throughput_is_that_of_the_workers_at_every_trace_level(strategy, rate, 
         assert rows_per_second(run) == pytest.approx(rate)
 
 
-@pytest.mark.slow
 def test_an_export_has_the_steps_and_times_of_the_evaluated_model(tmp_path):
     changes = {"model": {"kind": "quadratic"}, "compute": SLOW, "evaluate": {"every": "2 steps"}}
     run = psgdsim.run({**SCENARIO, **changes, "strategy": {"kind": "parameter_server", "sync": "async"}}, out=tmp_path)
@@ -56,7 +54,6 @@ def test_an_export_has_the_steps_and_times_of_the_evaluated_model(tmp_path):
     assert [times[step] for step in run.evals["step"]] == run.evals["time"].tolist()
 
 
-@pytest.mark.slow
 def test_only_a_slow_rank_is_called_slow_and_its_marks_can_be_drawn(tmp_path):
     strategy = {"kind": "fedavg", "client_fraction": 0.7}
     run = psgdsim.run({**SCENARIO, "strategy": strategy, "compute": SLOW}, out=tmp_path)

@@ -27,7 +27,6 @@ def run(folder, **changes):
     return result.summary["time_s"], result.summary.get("remarks", [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", LINKS)
 def test_link_traces_of_a_clock(kind, tmp_path):
     for name, begin in (("clock", CLOCK), ("run", 0)):

@@ -122,7 +122,6 @@ def test_parameters_read_back_by_name(tiny: dict[str, Any], tmp_path: Path) -> N
     assert all(array.dtype == np.float32 for array in params.values())
 
 
-@pytest.mark.slow
 def test_parameters_of_several_models_are_told_apart(tiny: dict[str, Any], tmp_path: Path) -> None:
     strategy = {"kind": "coded_shuffle", "redundancy": 1}
     result = psgdsim.run({**tiny, "strategy": strategy, "max_steps": 1}, out=tmp_path / "run")
@@ -140,7 +139,6 @@ def test_summary_is_plain_json(tiny: dict[str, Any], tmp_path: Path) -> None:
     assert json.loads(text, parse_constant=refuse)["status"] == "completed"
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize(
     ("stops", "key"),
     [

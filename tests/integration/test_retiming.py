@@ -12,8 +12,6 @@ from psgdsim.runs import execute
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.sharing import grouped
 
-pytestmark = pytest.mark.slow
-
 SLOW = {"topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "3 ms", "multicast": "native"}}
 EVERYTHING = {"every": "2 steps", "metrics": ["f1"], "per_worker": True, "at_start": True, "keep_best": "test_loss"}
 

@@ -44,7 +44,6 @@ def test_the_default_algorithm_follows_the_codec(tiny, kind, codec, algorithm):
     assert f"algorithm: {algorithm}" in dump(scenario)
 
 
-@pytest.mark.slow
 def test_a_preset_takes_a_sparse_codec(tiny):
     preset = _outcome(tiny | BOWL | {"strategy": {"kind": "pa"}, "codec": TOP_K})
     spelled = {"kind": "local_sgd", "period": 1, "algorithm": "broadcast"}
@@ -59,7 +58,6 @@ CROWDING = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("changes", CROWDING, ids=lambda changes: changes["strategy"]["kind"])
 @pytest.mark.parametrize("saved_at", [2, 4])
 def test_the_ring_shortcut_falls_back_also_in_a_resumed_run(tiny, tmp_path, changes, saved_at):
@@ -72,7 +70,6 @@ def test_the_ring_shortcut_falls_back_also_in_a_resumed_run(tiny, tmp_path, chan
     assert resumed["time_s"] == pytest.approx(full["time_s"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("codec", [{"kind": "dgc", "warmup_steps": 8}, {"kind": "dgc", "index_coding": "rice"}])
 def test_a_codec_that_packs_on_the_host_resumes_with_its_state(tiny, tmp_path, codec):
     scenario = tiny | BOWL | {"strategy": {"kind": "all_reduce"}, "codec": codec, "checkpoint": {"every": "4 steps"}}
@@ -83,7 +80,6 @@ def test_a_codec_that_packs_on_the_host_resumes_with_its_state(tiny, tmp_path, c
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("parts", "whole"),
     [
@@ -101,7 +97,6 @@ def test_a_byzantine_worker_acts_on_every_part_of_an_update(tiny, parts, whole):
         np.testing.assert_allclose(train(parts, fault), train(whole, fault), atol=1e-6)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     "strategy",
     [
@@ -131,7 +126,6 @@ def test_dropout_depends_on_the_seed(tiny):
     assert build(from_dict(tiny)).task.draws(1) == ()
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     "optimizer",
     [optimizers.adam(), optimizers.adamw(), optimizers.lamb(), optimizers.lion(), optimizers.muon(), fed_adam(0.1)],
@@ -157,7 +151,6 @@ def test_a_quorum_is_the_share_that_was_written():
         assert [rounds.num_needed(n) for n in range(1, 101)] == [-(-percent * n // 100) for n in range(1, 101)]
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("kind", ["all_reduce", "parameter_server", "d_psgd", "fedavg"])
 @pytest.mark.parametrize("on_nonfinite", [None, "skip"])
 def test_without_a_codec_no_time_is_spent_on_one(tiny, kind, on_nonfinite):
@@ -220,7 +213,6 @@ LIKELY_CAUSES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cause", LIKELY_CAUSES)
 def test_a_run_that_does_not_learn_names_the_likely_cause(tiny, tmp_path, cause):
     summary = psgdsim.run(tiny | {"max_steps": 30} | LIKELY_CAUSES[cause], out=tmp_path / "run").summary
@@ -228,12 +220,10 @@ def test_a_run_that_does_not_learn_names_the_likely_cause(tiny, tmp_path, cause)
     assert cause in warning
 
 
-@pytest.mark.slow
 def test_a_run_that_learns_gets_no_warning(tiny, tmp_path):
     assert "remarks" not in psgdsim.run(tiny | {"max_steps": 30}, out=tmp_path / "run").summary
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("batch_size", "is_warned"), [(1, True), (2, False)])
 def test_batch_normalisation_of_one_sample_gets_a_warning(tiny, batch_size, is_warned):
     scenario = tiny | {"model": {"kind": "resnet", "norm": "batch"}, "batch_size": batch_size}
@@ -245,7 +235,6 @@ def test_list_takes_the_keys_of_a_scenario(key, family):
     assert catalogue([key]) == catalogue([family])
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("strategy", [{"kind": "async_diloco", "period": 2}, {"kind": "asgd"}, {"kind": "easgd"}])
 def test_the_time_of_a_run_is_that_of_its_final_model(tiny, strategy):
     straggler = [{"kind": "slow", "rank": 1, "at": "0 s", "factor": 20}]
@@ -253,12 +242,12 @@ def test_the_time_of_a_run_is_that_of_its_final_model(tiny, strategy):
     assert outcome.time == outcome.evals[-1]["time"]
 
 
-@pytest.mark.slow
-def test_a_bfloat16_sum_of_many_workers_is_named_as_the_cause(tiny, tmp_path):
-    changes = {"world_size": 64, "batch_size": 1, "max_steps": 30, "codec": {"kind": "cast"}}
+def test_a_bfloat16_sum_of_many_workers_is_named_as_the_cause(tiny, tmp_path, monkeypatch):
+    monkeypatch.setattr("psgdsim.scenario.learning.MANY_SUMMANDS", 4)  # 64 ranks take a minute
+    changes = {"world_size": 4, "batch_size": 1, "max_steps": 30, "codec": {"kind": "cast"}}
     stalled = {"optimizer": {"kind": "sgd", "learning_rate": 1e-6}, "model": {"kind": "softmax_regression"}}
     summary = psgdsim.run(tiny | changes | stalled, out=tmp_path / "run").summary
-    assert any("a sum over 64 workers in bfloat16" in line for line in summary["remarks"])
+    assert any("a sum over 4 workers in bfloat16" in line for line in summary["remarks"])
 
 
 @pytest.mark.parametrize("stop_rule", [{}, {"max_time": "1 s"}])

@@ -67,7 +67,6 @@ def test_what_cannot_be_is_refused(strategy, message):
         from_dict({**BASE, "strategy": strategy})
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("settings", [{}, {"sync": "async"}, {"servers": 2}, {"sync": "ssp", "staleness_bound": 1}])
 def test_identity_changes_nothing(settings, run):
     plain, identity = (run(server(codec, **settings)) for codec in (None, {"kind": "identity"}))
@@ -76,7 +75,6 @@ def test_identity_changes_nothing(settings, run):
     assert identity.summary["time_s"] == plain.summary["time_s"]
 
 
-@pytest.mark.slow
 def test_other_names_take_the_same_downlink(run):
     for name, sync in (("ssgd", "bsp"), ("asgd", "async")):
         other, mine = run({"kind": name, "downlink": SGQ}), run(server(SGQ, sync=sync))
@@ -86,7 +84,6 @@ def test_other_names_take_the_same_downlink(run):
 # --- both ends --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize(
     "codec",
     [
@@ -129,7 +126,6 @@ def test_a_worker_has_what_the_server_thinks_it_has(codec):
     assert not np.array_equal(held[1]["weight"], held[2]["weight"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("servers", [1, 2])
 @pytest.mark.parametrize("downlink", [QSGD, SGQ, TOP_K], ids=["qsgd", "sgq", "top_k"])
 def test_all_replicas_end_with_what_workers_have(downlink, servers):
@@ -152,7 +148,6 @@ def test_what_is_dropped_comes_later(run):
 # --- bytes ------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("downlink", "codec"), [(SGQ, codecs.sgq()), (TOP_K, codecs.top_k(ratio=0.1))])
 def test_bytes_down_are_those_of_the_payload_and_a_header(downlink, codec, run):
     like = {"weight": np.zeros(100, np.float32)}
@@ -163,7 +158,6 @@ def test_bytes_down_are_those_of_the_payload_and_a_header(downlink, codec, run):
     assert sent[:4] == [sum(wire.nbytes((step, like, 0)) for step in range(6))] * 4
 
 
-@pytest.mark.slow
 def test_only_the_first_parameters_of_each_worker_are_sent_as_they_are(run):
     model = {"kind": "quadratic", "dim": 100, "noise": 0.5}
     plain, coded = (
@@ -179,7 +173,6 @@ def test_only_the_first_parameters_of_each_worker_are_sent_as_they_are(run):
 FAST = {**DIGITS, "optimizer": {"kind": "sgd", "learning_rate": 0.5}, "max_steps": 40}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("downlink", "settings"),
     [
@@ -197,7 +190,6 @@ def test_training_comes_about_as_far_as_without(downlink, settings, run):
     assert coded == pytest.approx(dense, rel=0.05)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sync", "on_peer_loss"), [("bsp", "drop"), ("bsp", "wait"), ("async", "drop")])
 def test_a_worker_that_has_come_back_has_what_the_server_thinks_it_has(sync, on_peer_loss, run):
     # They crash before they push, meanwhile, and while the answer is coded or under way. Without noise the model comes
@@ -217,13 +209,11 @@ def test_a_worker_that_has_come_back_has_what_the_server_thinks_it_has(sync, on_
     assert np.abs(result.params["weight"]).max() < 1e-3
 
 
-@pytest.mark.slow
 def test_workers_lose_the_model_if_the_codec_is_no_contraction(run):
     rough = {"kind": "qsgd", "levels": 1, "bucket_size": 64, "norm": "l2"}  # its variance is up to 8 times the square
     assert run(server(rough), **FAST).summary["final"]["train_loss"] > 100
 
 
-@pytest.mark.slow
 def test_a_vote_of_signs_costs_one_bit_each_way_and_loses_nothing(run):
     settings = {
         "model": {"kind": "quadratic", "dim": 64, "start": 0.5, "noise": 4.0},

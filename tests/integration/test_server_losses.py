@@ -114,7 +114,6 @@ def test_nobody_is_waited_for_when_the_run_is_over(run):
         assert result.summary["time_s"] == pytest.approx(0.15)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("parameters", WAITING, ids=str)
 @pytest.mark.parametrize("seed", range(2))
 def test_workers_that_crash_again_and_again_are_waited_for(parameters, seed, run):

@@ -128,7 +128,6 @@ def pulls_of(result, bound, is_cached):
     return pulls
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("bound", [0, 1, 4])
 def test_a_copy_is_pulled_only_when_it_may_be_too_old(bound, run):
     pulls, staleness = [], []
@@ -144,7 +143,6 @@ def test_a_copy_is_pulled_only_when_it_may_be_too_old(bound, run):
     assert staleness[1] >= staleness[0]
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("is_cached", [False, True])
 @pytest.mark.parametrize("bound", [0, 3])
 def test_nobody_gets_further_ahead_than_the_bound(bound, is_cached, run):
@@ -158,7 +156,6 @@ def test_nobody_gets_further_ahead_than_the_bound(bound, is_cached, run):
     assert largest == bound + 1  # when it commits; when it begins, `bound`
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("parameters", MODES, ids=str)
 def test_all_modes_learn_with_a_codec_with_memory_over_a_slow_network(parameters, run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.5}}
@@ -171,14 +168,12 @@ def test_all_modes_learn_with_a_codec_with_memory_over_a_slow_network(parameters
 # --- workers come and go ----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize("parameters", MODES, ids=str)
 def test_a_lost_worker_ends_a_run_that_cannot_do_without(parameters, run):
     with pytest.raises(PeerLost, match=r"rank 4: lost rank 1: it crashed at 0\.25 s"):
         run(parameters, faults=[{"kind": "crash", "rank": 1, "at": "250 ms"}], max_steps=20)
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("parameters", MODES, ids=str)
 @pytest.mark.parametrize("is_back", [False, True])
 def test_the_others_go_on_without_a_lost_worker(parameters, is_back, run):
@@ -190,7 +185,6 @@ def test_the_others_go_on_without_a_lost_worker(parameters, is_back, run):
     assert late.any() == is_back
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("parameters", MODES, ids=str)
 def test_workers_that_crash_again_and_again_do_not_stop_the_others(parameters, run):
     faults = [{"kind": "crash", "mtbf": "2 s", "mttr": "200 ms", "rank": rank} for rank in range(4)]

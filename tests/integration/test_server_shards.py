@@ -46,7 +46,6 @@ def test_shards_that_would_come_apart_are_refused(parameters, message):
         from_dict({**BASE, "strategy": {"kind": "parameter_server", **parameters}})
 
 
-@pytest.mark.slow
 def test_more_servers_than_parameters_are_refused(run):
     with pytest.raises(ScenarioError, match="servers: expected at most one per parameter of the model, 7; got 8"):
         run(8)
@@ -76,7 +75,6 @@ def test_a_model_is_cut_where_its_parameters_lie_in_a_row():
     jax.tree.map(np.testing.assert_array_equal, seen["whole"], tree)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("servers", [2, 3, 7])
 def test_bytes_are_those_of_one_server_in_more_frames(servers, run):
     counted = run(servers).summary["bytes"]
@@ -87,7 +85,6 @@ def test_bytes_are_those_of_one_server_in_more_frames(servers, run):
     assert counted["sent"] == [sum(up)] * 4 + [4 * nbytes for nbytes in down]
 
 
-@pytest.mark.slow
 def test_all_ranks_end_every_step_and_the_first_worker_is_evaluated(run):
     result = run(3, evaluate={"every": "2 steps"})
     assert sorted(zip(result.steps["rank"], result.steps["step"], strict=True)) == [
@@ -99,14 +96,12 @@ def test_all_ranks_end_every_step_and_the_first_worker_is_evaluated(run):
     assert result.params["weight"].shape == (7,)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("rank", [1, 5])
 def test_a_lost_rank_ends_the_run(rank, run):
     with pytest.raises((PeerLost, RankFailed), match=rf"rank {rank}\b.*: it crashed at 0\.25 s"):
         run(2, faults=[{"kind": "crash", "rank": rank, "at": "250 ms"}])
 
 
-@pytest.mark.slow
 def test_each_shard_has_a_codec_with_a_memory_of_its_own(run):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.5}}
     result = run(2, codec=codec, max_steps=40)

@@ -36,7 +36,6 @@ def built(family, **spec):
     return read_spec(family, spec).build()
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     "changes",
     [
@@ -77,7 +76,6 @@ def test_a_part_of_ones_own_is_built_anew_also_inside_of_others():
     assert built(codecs, kind="chain", codecs=[own]) is not built(codecs, kind="chain", codecs=[own])
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("wrap", [lambda own: own, lambda own: {"kind": "leafwise", "codec": own}])
 def test_a_part_of_ones_own_does_what_it_says_now(wrap, tiny, tmp_path, monkeypatch):
     tiny["strategy"] = {"kind": "parameter_server"}
@@ -150,7 +148,6 @@ def test_a_function_is_jitted_once_for_its_owner_and_facts():
     assert make(object(), 1) is not make(object(), 1)
 
 
-@pytest.mark.slow
 def test_what_is_jitted_goes_with_its_owner():
     class Big:
         """Something that a function holds."""

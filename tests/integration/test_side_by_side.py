@@ -37,7 +37,6 @@ def callers(monkeypatch):
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "strategy",
     [

@@ -28,6 +28,7 @@ QUADRATIC = {
     "world_size": 4,
     "model": {"kind": "quadratic", "dim": 4, "noise": 0.5},
     "data": {"kind": "none"},
+    "evaluate": {"max_rows": 1024},  # the noise of all samples takes longer than the run
     "batch_size": 2,
     "optimizer": {"kind": "sgd", "learning_rate": 0.1},
     "strategy": {"kind": "all_reduce", "algorithm": "ring"},
@@ -141,7 +142,6 @@ def test_seconds_by_activity_add_up_to_the_time_of_each_rank():
             assert spent == pytest.approx(row["time"] - (before["time"] if before else 0.0), rel=1e-9, abs=1e-12)
 
 
-@pytest.mark.slow
 def test_more_rows_take_proportionally_longer():
     strategy = {"kind": "coded_shuffle", "redundancy": 3}
     plain = Simulation(build(from_dict({**QUADRATIC, "max_steps": 1}))).run()
@@ -163,7 +163,6 @@ def test_stop_rules_end_all_ranks_at_the_same_step(stop):
         assert last["step"] == before["step"] + 1
 
 
-@pytest.mark.slow
 def test_target_accuracy_ends_a_run_early(tmp_path):
     result = psgdsim.run(
         "scenarios/ring_8nodes.yaml", out=tmp_path / "run", overrides=["target_accuracy=0.5", "evaluate.every=1 step"]
@@ -190,7 +189,6 @@ with tempfile.TemporaryDirectory() as folder:
 """
 
 
-@pytest.mark.slow
 def test_same_scenario_and_seed_give_the_same_bytes_in_other_processes():
     outputs = {
         subprocess.run(
@@ -320,7 +318,6 @@ def test_an_error_is_not_hidden_by_a_program_that_awaits_in_finally():
     assert ended == []
 
 
-@pytest.mark.slow
 def test_a_program_that_will_not_be_cancelled_is_named():
     async def stubborn(node):
         while True:
@@ -429,7 +426,6 @@ print(type(outcome.error).__name__, getattr(outcome.error, "exit_code", 0))
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("before", "said"), [("SIG_DFL", "Interrupted 129"), ("SIG_IGN", "NoneType 0")])
 def test_a_hang_up_ends_a_run_unless_it_is_ignored(before, said):
     command = [sys.executable, "-c", HANG_UP, json.dumps(QUADRATIC), before]

@@ -31,7 +31,6 @@ def outcome(**changes):
     return run_sim(build(from_dict({**BASE, **ENDLESS, **changes})))
 
 
-@pytest.mark.slow(but=3)
 @pytest.mark.parametrize(
     ("changes", "way"),
     [

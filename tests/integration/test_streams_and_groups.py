@@ -18,7 +18,6 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("execution", ["exact", "batched"])
 def test_streaming_does_not_change_a_run(execution, tiny, tmp_path):
     np.save(tmp_path / "images.npy", np.random.default_rng(0).integers(256, size=(40, 8, 8), dtype=np.uint8))

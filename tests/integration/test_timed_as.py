@@ -25,8 +25,6 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_clock, run_sim
 from psgdsim.strategies.base import strategies
 
-pytestmark = pytest.mark.slow
-
 LARGE = {"parameters": 1_000_003, "dtype": "bfloat16", "layers": 3, "width": 128}
 TIMED = f"timed_as={json.dumps(LARGE)}"
 SIZED = [f"model={json.dumps({'kind': 'sized', **LARGE})}", "data={kind: none, num_samples: 1437}"]

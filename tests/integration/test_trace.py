@@ -38,7 +38,6 @@ def nearly(tree):
     return pytest.approx(tree, rel=1e-9, abs=1e-12) if isinstance(tree, float) else tree
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strategy", sorted(STRATEGIES))
 def test_the_summary_does_not_depend_on_what_is_kept(tiny, strategy, tmp_path):
     tiny |= {"world_size": 4, "strategy": STRATEGIES[strategy], "execution": "exact"}
@@ -52,7 +51,6 @@ def test_the_summary_does_not_depend_on_what_is_kept(tiny, strategy, tmp_path):
     assert [len(run.evals["step"]) for run in runs] == [len(runs[0].evals["step"])] * 3
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("strategy", sorted(STRATEGIES))
 def test_what_each_level_keeps(tiny, strategy):
     tiny |= {"world_size": 4, "strategy": STRATEGIES[strategy], "changes": CHANGES}

@@ -11,11 +11,7 @@ from variants import VARIANTS
 
 import psgdsim
 
-FIRST = {variant.kind: variant for variant in reversed(VARIANTS)}
-STRATEGIES = [
-    pytest.param(variant, id=variant.label, marks=() if variant is FIRST[variant.kind] else pytest.mark.slow)
-    for variant in VARIANTS
-]
+STRATEGIES = [pytest.param(variant, id=variant.label) for variant in VARIANTS]
 PLAIN = [row for row in ROWS if row.label == row.name]
 
 
@@ -26,7 +22,6 @@ def run(scenario, folder, strategy, codec=None, **types):
     return psgdsim.run({**scenario, **changes, "max_steps": 3}, out=folder)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("variant", STRATEGIES)
 def test_every_strategy_trains_in_the_types_of_the_model(variant, tiny, tmp_path):
     done = run({**tiny, "world_size": variant.world_size}, tmp_path / "run", variant.spec)
@@ -34,7 +29,6 @@ def test_every_strategy_trains_in_the_types_of_the_model(variant, tiny, tmp_path
     assert done.summary["final"]["train_loss"] < 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strategy", [{"kind": "all_reduce"}, {"kind": "parameter_server"}, {"kind": "local_sgd"}])
 def test_half_the_size_takes_half_the_bytes(strategy, tiny, tmp_path):
     half, whole = (
@@ -44,7 +38,6 @@ def test_half_the_size_takes_half_the_bytes(strategy, tiny, tmp_path):
     assert half == whole / 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["ring", "tree", "broadcast"])
 def test_types_may_differ_from_array_to_array(algorithm, tiny, tmp_path):
     strategy = {"kind": "all_reduce", "algorithm": algorithm}
@@ -52,7 +45,6 @@ def test_types_may_differ_from_array_to_array(algorithm, tiny, tmp_path):
     assert {name: str(array.dtype) for name, array in params.items()} == {"weight": "bfloat16", "bias": "float32"}
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("row", PLAIN, ids=lambda row: row.label)
 def test_every_codec_returns_the_types_it_was_given(row):
     codec, key = row.make(), jax.random.key(0)
@@ -64,7 +56,6 @@ def test_every_codec_returns_the_types_it_was_given(row):
     assert {str(leaf.dtype) for leaf in jax.tree.leaves(decoded)} == {"bfloat16"}
 
 
-@pytest.mark.slow
 @pytest.mark.real
 def test_real_runs_send_the_same(tiny, tmp_path):
     scenario = {**tiny, "model": {"kind": "typed_for_test", "bias": "float32"}, "plugins": ["plugin_models"]}

@@ -168,7 +168,6 @@ def test_the_fingerprint_follows_the_content_of_the_weights(tiny, arrays, file):
     assert identify(from_dict(tiny), "sim").settings["model"] == {"kind": "mlp", "hidden": [8]}
 
 
-@pytest.mark.slow
 def test_frozen_parameters_are_those_of_the_same_seed(tiny):
     whole, task = start_of(tiny), task_of(tiny, trainable=["layers.1.bias"])
     inputs = task.dataset.train_inputs[:5]
@@ -176,7 +175,6 @@ def test_frozen_parameters_are_those_of_the_same_seed(tiny):
     np.testing.assert_allclose(got, logits(whole, inputs), atol=1e-6)
 
 
-@pytest.mark.slow
 def test_lora_has_the_gradient_of_its_formula(tiny, arrays, file):
     task = task_of(tiny, weights=file, lora=LORA, trainable=["layers.1.bias"])
     params, ids = task.init.function(0, None).params, np.arange(16)
@@ -200,7 +198,6 @@ def test_lora_has_the_gradient_of_its_formula(tiny, arrays, file):
         np.testing.assert_allclose(gradient[name], expected, atol=1e-6)
 
 
-@pytest.mark.slow
 def test_frozen_parameters_are_no_constants_of_compiled_functions(tiny, file):
     task = task_of(tiny, weights=file, lora=LORA)
     params, inputs = task.init.function(0, None).params, task.dataset.train_inputs[:2]
@@ -210,14 +207,12 @@ def test_frozen_parameters_are_no_constants_of_compiled_functions(tiny, file):
     assert call.params["jaxpr"].consts == []
 
 
-@pytest.mark.slow
 def test_a_run_continues_from_the_folder_of_another(tiny, tmp_path):
     first = psgdsim.run(tiny, out=tmp_path / "first")
     for name, array in start_of(tiny, weights=str(first.folder)).items():
         np.testing.assert_array_equal(array, first.params[name])
 
 
-@pytest.mark.slow
 def test_only_trained_parameters_are_sent_and_saved(tiny, file, tmp_path):
     tiny |= {"strategy": {"kind": "parameter_server"}, "compute": {"kind": "flops", "rate": "1 GFLOP/s"}}
     whole = psgdsim.run(changed(tiny, weights=file), out=tmp_path / "whole")
@@ -228,7 +223,6 @@ def test_only_trained_parameters_are_sent_and_saved(tiny, file, tmp_path):
     assert part.summary["final"]["train_loss"] > whole.summary["final"]["train_loss"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strategy", [{"kind": "all_reduce"}, {"kind": "parameter_server", "sync": "async"}])
 def test_many_ranks_train_adapters_alike_in_each_engine(strategy, tiny, file, tmp_path):
     scenario = changed(tiny, weights=file, lora=LORA) | {"world_size": 66, "max_steps": 2, "strategy": strategy}
@@ -238,7 +232,6 @@ def test_many_ranks_train_adapters_alike_in_each_engine(strategy, tiny, file, tm
         np.testing.assert_allclose(fast.params[name], array, atol=1e-4)
 
 
-@pytest.mark.slow
 def test_a_resumed_run_ends_as_a_whole_one_unless_its_weights_have_changed(tiny, arrays, file, tmp_path):
     scenario = changed(tiny, weights=file, lora=LORA) | {"checkpoint": {"every": "2 steps"}}
     whole = psgdsim.run(scenario, out=tmp_path / "whole")
@@ -252,7 +245,6 @@ def test_a_resumed_run_ends_as_a_whole_one_unless_its_weights_have_changed(tiny,
         psgdsim.resume(half.folder, overrides=["max_steps=6"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", ["shared", "recomputed"])
 def test_batch_norm_keeps_its_state_beside_frozen_parameters(state, tiny, tmp_path):
     tiny["model"] = {"kind": "resnet", "depth": 8, "width": 2, "norm": "batch", "state": "shared"}
@@ -264,7 +256,6 @@ def test_batch_norm_keeps_its_state_beside_frozen_parameters(state, tiny, tmp_pa
     assert trees.shapes(gradient) == trees.shapes(params)
 
 
-@pytest.mark.slow
 def test_adapters_of_a_model_without_values_set_its_bytes(tiny, tmp_path):
     model = {"kind": "sized", "parameters": 2**36, "layers": 4, "width": 2**17, "lora": {"rank": 8}}
     result = psgdsim.run(tiny | {"model": model, "data": {"kind": "none"}, "max_steps": 1}, out=tmp_path / "run")
@@ -272,7 +263,6 @@ def test_adapters_of_a_model_without_values_set_its_bytes(tiny, tmp_path):
     assert result.summary["bytes"]["total"] == pytest.approx(2 * 2 * 4 * 4 * 8 * 2**18, rel=1e-3)
 
 
-@pytest.mark.slow
 @pytest.mark.real
 def test_real_processes_train_the_same_adapters(tiny, tmp_path):
     scenario = changed(tiny, lora=LORA) | {"world_size": 2}
@@ -280,7 +270,6 @@ def test_real_processes_train_the_same_adapters(tiny, tmp_path):
     assert (real["params_sha256"], real["final"]) == (sim["params_sha256"], sim["final"])
 
 
-@pytest.mark.slow
 def test_a_saved_model_has_its_frozen_parameters_and_merged_adapters(tiny, arrays, file, tmp_path):
     result, out = psgdsim.run(changed(tiny, weights=file, lora=LORA), out=tmp_path / "run"), tmp_path / "m.safetensors"
     save_model(result.folder, out)
@@ -298,7 +287,6 @@ def test_a_saved_model_has_its_frozen_parameters_and_merged_adapters(tiny, array
         save_model(result.folder, tmp_path / "other.safetensors")
 
 
-@pytest.mark.slow
 def test_a_model_without_these_keys_is_saved_as_it_is(tiny, tmp_path):
     result = psgdsim.run(tiny, out=tmp_path / "run")
     save_model(result.folder, tmp_path / "m.safetensors")

@@ -99,7 +99,6 @@ PAIRS = [
 ]
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("strategy", "codec"), PAIRS)
 def test_a_step_does_not_depend_on_the_strategy(strategy, codec, tmp_path):
     (spec, world_size), (settings, kept) = STRATEGIES[strategy], CODECS[codec]
@@ -107,7 +106,6 @@ def test_a_step_does_not_depend_on_the_strategy(strategy, codec, tmp_path):
     assert one_step(tmp_path, spec, settings, world_size, unlike) == pytest.approx(RATE * kept, rel=1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "codec", "rows"),
     [

@@ -37,7 +37,6 @@ def test_a_million_steps_of_any_length_end_in_time(duration):
             assert not schedule.is_end(n - 1, time - step, None)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("way", WAYS)
 def test_max_time_is_a_multiple_of_a_step(way, tmp_path):
     scenario = {**BASE, **WAYS[way], "topology": STILL, "max_steps": None, "max_time": "1 s"}
@@ -45,7 +44,6 @@ def test_max_time_is_a_multiple_of_a_step(way, tmp_path):
     assert (summary["way"], summary["steps"]) == (way, 10)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_a_factor_holds_from_its_time_on(way, tmp_path):
     (tmp_path / "slow.csv").write_text(SLOW)
@@ -86,7 +84,6 @@ def arrivals(starts, **changes):
     return times
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("model", ["fluid", "fifo", "ideal"])
 def test_what_changes_about_a_link_holds_for_what_starts_then(model):
     network, changes = {"model": model}, [{"kind": "latency_trace", "rows": [["0.8 s", "*", "250 ms"]]}]
@@ -101,7 +98,6 @@ def test_a_message_that_is_through_when_its_link_goes_down_has_arrived(model):
     assert arrivals([0.8], network={"model": model}, changes=changes) == pytest.approx([0.8 + took], abs=1e-9)
 
 
-@pytest.mark.slow
 def test_a_slow_rank_is_slow_from_its_time_on():
     slow = {"kind": "slow", "rank": 0, "at": "0.8 s", "for": "1 s", "factor": 5}
     outcome = simulate(faults=[slow], topology=STILL, max_steps=12, world_size=1)

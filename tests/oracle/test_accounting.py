@@ -21,7 +21,7 @@ BASE = {
     "seed": 5,
     "world_size": 8,
     "model": {"kind": "quadratic", "dim": 500, "noise": 0.5},
-    "data": {"kind": "none"},
+    "data": {"kind": "none", "num_samples": 256},
     "batch_size": 2,
     "optimizer": {"kind": "sgd", "learning_rate": 0.1},
     "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
@@ -92,7 +92,6 @@ def total(outcome, kind):
     return sum(event.nbytes for report in outcome.reports for event in report.events if event.kind == kind)
 
 
-@pytest.mark.slow(but=6)
 @pytest.mark.parametrize("disturbances", [{}, DISTURBANCES], ids=["healthy", "disturbed"])
 @pytest.mark.parametrize("model", ["fluid", "fifo", "ideal"])
 @pytest.mark.parametrize("multicast", ["native", "relay", "unicast"])
@@ -104,7 +103,6 @@ def test_up_goes_what_is_sent_and_down_comes_what_is_received(multicast, model, 
     assert down / up == (1 if multicast == "unicast" else 7)
 
 
-@pytest.mark.slow(but=5)
 @pytest.mark.parametrize(
     "topology",
     [
@@ -157,7 +155,6 @@ def test_headers_are_carried_but_not_sent():
     assert carried[1] - carried[0] == 2 * 100 * num
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("model", ["fluid", "fifo"])
 def test_no_link_is_used_beyond_its_capacity(model):
     for disturbances in ({}, {**DISTURBANCES, "changes": DISTURBANCES["changes"][:3]}):
@@ -168,7 +165,6 @@ def test_no_link_is_used_beyond_its_capacity(model):
             assert link.utilisation * outcome.time >= 8 * link.nbytes / 8e6 * (1 - 1e-9)
 
 
-@pytest.mark.slow(but=5)
 @pytest.mark.parametrize("disturbances", [{}, DISTURBANCES], ids=["healthy", "disturbed"])
 @pytest.mark.parametrize("multicast", ["native", "relay", "unicast"])
 def test_the_seconds_of_each_rank_and_step_add_up(multicast, disturbances):
@@ -193,7 +189,6 @@ def test_seconds_add_up_when_a_rank_is_down_for_a_while():
         assert sum(report.seconds.values()) == pytest.approx(outcome.time, rel=1e-9)
 
 
-@pytest.mark.slow
 def test_the_run_folder_has_all_links_and_the_summary_the_busiest(tmp_path):
     scenario = {
         **BASE,

@@ -151,7 +151,6 @@ def test_each_average_is_that_of_its_pair_and_keeps_the_sum(graph):
     assert square_distance(places[-1]) < 0.2 * square_distance(places[0])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("graph", ["ring", "complete"])
 def test_pairs_are_drawn_so_that_distances_shrink_as_they_should(graph):
     num = 8
@@ -171,7 +170,6 @@ def test_pairs_are_drawn_so_that_distances_shrink_as_they_should(graph):
     assert abs(np.mean(surprises)) < 4 * np.std(surprises) / np.sqrt(len(surprises))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("num", [4, 8, 16])
 def test_an_average_of_two_takes_its_share_of_the_square_distance(num, row):
     """Two ranks that lie at random take 1 / (N - 1) of the square distance of all N from their mean."""
@@ -183,7 +181,6 @@ def test_an_average_of_two_takes_its_share_of_the_square_distance(num, row):
     row(compare(name, 1 - 1 / (num - 1), after / before, "1 - 1 / (N - 1)", tolerance))
 
 
-@pytest.mark.slow
 def test_one_rank_is_plain_sgd_bit_for_bit(tiny):
     one, plain = (
         run_scenario(build(from_dict({**tiny, "world_size": 1, "execution": "exact", "strategy": strategy}))).models

@@ -55,7 +55,6 @@ def assert_close(a, b):
         np.testing.assert_allclose(x, y, rtol=1e-4, atol=1e-6)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["broadcast", "ring"])
 @pytest.mark.parametrize("num", [1, 2, 3, 4, 7])
 def test_equals_one_process_on_the_whole_batch(algorithm, num):
@@ -67,7 +66,6 @@ def test_equals_one_process_on_the_whole_batch(algorithm, num):
     assert_close(outcome.models[0], reference(experiment, optax.sgd(0.3), num))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spec", "optimizer"),
     [
@@ -85,7 +83,6 @@ def test_optimizers_are_those_of_optax(spec, optimizer):
     assert_close(outcome.models[0], reference(experiment, optimizer, 3))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("assignment", ["subsets", "duplicate", "cyclic"])
 @pytest.mark.parametrize("algorithm", ["broadcast", "ring"])
 def test_redundant_blocks_change_nothing_but_the_work(assignment, algorithm):
@@ -96,7 +93,6 @@ def test_redundant_blocks_change_nothing_but_the_work(assignment, algorithm):
     assert_close(outcome.models[0], reference(experiment, optax.sgd(0.3), num_blocks))
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("num", [2, 3, 8])
 def test_bytes_are_the_formulas_plus_headers_exactly(num):
     for algorithm in ("broadcast", "ring"):

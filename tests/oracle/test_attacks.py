@@ -12,8 +12,6 @@ from by_hand import CLASSES, RATE, SCENARIO, STEPS, agree, batch, gradients, sta
 import psgdsim
 from psgdsim.strategies.common import aggregation as rules
 
-pytestmark = pytest.mark.slow
-
 SERVER = {"kind": "parameter_server"}
 FORGERIES = {
     "IPM": ({"kind": "ipm", "epsilon": 0.7}, lambda g: -0.7 * g.mean(0), "arXiv 1903.03936"),

@@ -84,7 +84,6 @@ def test_the_loop_is_the_rule(num, bound):
     np.testing.assert_allclose(bounded_ends(times, bound), ends_by_events(times, bound), rtol=1e-12)
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize("bound", TIMES_PER_CLOCK)
 def test_a_clock_takes_as_long_as_the_table_says(bound):
     # 64 runs of 3,500 clocks: the standard error is 0.1 %.
@@ -99,7 +98,6 @@ def test_no_bound_takes_the_mean_of_all_times():
     assert 8 * bounded_time(8, 80_000, 10_000) == pytest.approx(1.0, abs=4 / np.sqrt(80_000))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bound", TIMES_PER_CLOCK)
 def test_a_clock_takes_what_the_loop_finds_with_the_same_times(bound, row):
     n, num = 8, 2_400
@@ -110,7 +108,6 @@ def test_a_clock_takes_what_the_loop_finds_with_the_same_times(bound, row):
     row(compare(f"{name}, these times", n * bounded_time(n, num, bound), got, "loop over clocks"))
 
 
-@pytest.mark.slow
 def test_cached_reads_take_no_other_time(row):
     got = 8 * run_server(8, 160, sync="ssp", staleness_bound=1, cached_reads=True).time
     row(

@@ -10,8 +10,6 @@ from by_hand import RATE, STEPS, agree, gradients, start, trained
 from psgdsim.strategies.base import strategies
 from psgdsim.strategies.common.aggregation import krum, median, trimmed_mean
 
-pytestmark = pytest.mark.slow
-
 BOWL = {"model": {"kind": "quadratic", "dim": 2}, "data": {"kind": "none", "num_samples": 20}}
 
 

@@ -89,7 +89,6 @@ def test_gain_over_combining_without_coding(k, r, ratio):
     assert expected_load("ccdc", k, r) / expected_load("combine", k, r) == ratio
 
 
-@pytest.mark.slow(but=3)
 @pytest.mark.parametrize("code", ["ccdc", "combine", "cdc_all_gather"])
 @pytest.mark.parametrize(("k", "r"), [(1, 1), (2, 1), (3, 1), (3, 2), (4, 2), (4, 3), (5, 2), (4, 4)])
 def test_every_code_trains_as_synchronous_sgd_does(code, k, r):
@@ -159,7 +158,6 @@ def test_a_lost_packet_stops_the_run_and_is_named(monkeypatch):
     assert "recv(tag='packet 2 " in str(outcome.error)
 
 
-@pytest.mark.slow
 def test_replicas_that_differ_are_named(monkeypatch):
     monkeypatch.setattr(one_by_one, "MAX_MISSES", 0)  # each rank makes its own calls, as on machines of their own
     experiment = build(from_dict(scenario(4, {"code": "ccdc", "redundancy": 3})))

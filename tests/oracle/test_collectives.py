@@ -56,7 +56,6 @@ CASES = [
 ]
 
 
-@pytest.mark.slow(but=9)
 @pytest.mark.parametrize(("name", "num", "size"), CASES)
 def test_all_reduce_sums_exactly_and_sends_what_the_table_says(name, num, size):
     program = ALL_REDUCES[name]
@@ -71,7 +70,6 @@ def test_all_reduce_sums_exactly_and_sends_what_the_table_says(name, num, size):
     assert all(report.unread == 0 for report in run.reports)
 
 
-@pytest.mark.slow(but=7)
 @pytest.mark.parametrize(("name", "num"), sorted({(name, num) for name, num, _ in CASES if num > 5}))
 def test_all_ranks_end_with_the_same_bits(name, num):
     vectors = [np.random.default_rng(rank).standard_normal(50).astype(np.float32) for rank in range(num)]
@@ -80,7 +78,6 @@ def test_all_ranks_end_with_the_same_bits(name, num):
     np.testing.assert_allclose(np.asarray(run.results[0].array), np.sum(vectors, axis=0), rtol=1e-5, atol=1e-5)
 
 
-@pytest.mark.slow(but=10)
 @pytest.mark.parametrize("name", [name for name in LAWS if name not in ("parameter server", "barrier")])
 def test_bytes_of_each_rank_are_those_of_the_table(name):
     num, nbytes = 16, 1600
@@ -128,7 +125,6 @@ FRAMES = {
 }
 
 
-@pytest.mark.slow(but=7)
 @pytest.mark.parametrize(("num", "size"), [(4, 1000), (16, 160_000)])
 @pytest.mark.parametrize("name", FRAMES)
 def test_frames_take_the_time_of_the_alpha_beta_model(name, num, size):
@@ -159,7 +155,6 @@ def test_a_broadcast_takes_a_rounded_logarithm_for_any_number_of_ranks(num):
     assert run.time == pytest.approx(math.ceil(math.log2(num)) * (ALPHA + 10_000 / BANDWIDTH), rel=1e-12)
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("num", [2, 5, 16])
 @pytest.mark.parametrize("multicast", ["unicast", "native", "relay"])
 def test_broadcast_of_all_to_all_takes_the_time_of_the_alpha_beta_model(num, multicast):
@@ -175,7 +170,6 @@ def test_broadcast_of_all_to_all_takes_the_time_of_the_alpha_beta_model(num, mul
     assert all(len(result) == num for result in run.results)
 
 
-@pytest.mark.slow(but=13)
 @pytest.mark.parametrize("name", LAWS)
 @pytest.mark.parametrize("num", [2, 8])
 def test_times_are_exact_for_other_numbers_of_ranks(name, num):
@@ -183,7 +177,6 @@ def test_times_are_exact_for_other_numbers_of_ranks(name, num):
     assert run_law(name, num, 64_000).time == pytest.approx(expected, rel=1e-12)
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize("name", ["recursive doubling", "halving and doubling"])
 @pytest.mark.parametrize("num", [3, 6, 11, 17])
 def test_folding_adds_two_messages(name, num):
@@ -196,7 +189,6 @@ def test_folding_adds_two_messages(name, num):
     assert ideal * (1 - 1e-12) <= time_program(program, num, network()).time <= 1.6 * ideal
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize("name", ["reduce", "tree all-reduce"])
 @pytest.mark.parametrize("num", [3, 6, 11, 31])
 @pytest.mark.parametrize("nbytes", [100, 10_000_000])
@@ -205,7 +197,6 @@ def test_a_tree_takes_at_most_the_time_of_the_next_power_of_two(name, num, nbyte
     assert run_law(name, num, nbytes).time <= bound * (1 + 1e-12)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     ("num", "segments", "nbytes"), [(8, 1, 64_000), (9, 4, 64_000_000), (16, 4, 64_000), (30, 8, 64_000_000)]
 )
@@ -217,7 +208,6 @@ def test_a_pipelined_tree_takes_about_the_time_of_its_formula(num, segments, nby
     assert (stages - 3) * stage <= time <= (stages + 2) * stage
 
 
-@pytest.mark.slow
 def test_a_pipelined_tree_of_many_segments_sends_each_byte_twice():
     program = partial(collectives.pipelined_tree_all_reduce, vector=sized(1_280_000_000), tag="x", segments=64)
     time = time_program(program, 8, network()).time
@@ -249,7 +239,6 @@ def two_levels(num_groups: int, group_size: int, near: tuple[float, float], far:
     return TopologyPart(lambda _num_hosts: network, "unicast", len(hosts))
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize(("groups", "q"), [(2, 2), (4, 4), (3, 8), (8, 1), (1, 8)])
 def test_two_levels_take_the_time_of_the_formula(groups, q):
     nbytes = 96_000

@@ -83,7 +83,6 @@ def test_closed_forms_have_the_published_values():
 # --- order statistics -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("num_ranks", [8, 16])
 def test_exponential(num_ranks):
     values = np.sort(times(exponential(1.0), num_ranks), axis=0)
@@ -106,7 +105,6 @@ def test_shifted_exponential():
         assert_mean(values[k - 1], 1.0 + exponential_order(k, 8))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("shape", "largest"), [(2.0, 7), (3.0, 8), (1.259, 6)])
 def test_pareto(shape, largest):
     # The k-th smallest of 8 has a finite variance while (9 - k) * shape > 2; beyond that see the medians.
@@ -115,7 +113,6 @@ def test_pareto(shape, largest):
         assert_mean(values[k - 1], pareto_order(k, 8, shape))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shape", [2.0, 3.0, 1.259, 0.8])
 def test_median_of_the_slowest_where_the_variance_is_infinite(shape):
     # P(max <= x) = (1 - x**-shape)**8 = 1/2; the share of samples below has the variance of a fair coin.
@@ -124,13 +121,11 @@ def test_median_of_the_slowest_where_the_variance_is_infinite(shape):
     assert abs(below - 0.5) < Z * 0.5 / math.sqrt(SAMPLES)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("num_ranks", "expected"), [(8, 2.138940), (16, 2.513190)])
 def test_slowest_of_lognormal_times(num_ranks, expected):
     assert_mean(times(lognormal(1.0, 0.5), num_ranks).max(axis=0), expected)
 
 
-@pytest.mark.slow
 def test_bernoulli_slowdown():
     values = np.sort(times(bernoulli_slowdown(1.0, 4.0, 0.1), 8), axis=0)
     binomial = [math.comb(8, j) * 0.1**j * 0.9 ** (8 - j) for j in range(9)]
@@ -144,7 +139,6 @@ def test_bernoulli_slowdown():
 # --- means ----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=5)
 @pytest.mark.parametrize(
     "model",
     [
@@ -304,7 +298,6 @@ def test_a_slow_rank_must_exist(tiny):
         from_dict(tiny)
 
 
-@pytest.mark.slow
 def test_a_recorded_time_stays_the_same_bit_for_bit(tmp_path):
     result = psgdsim.run(SCENARIOS / "ccdc_8nodes.yaml", seed=1, out=tmp_path / "run")
     assert result.summary["time_s"] == 14.292251075984552

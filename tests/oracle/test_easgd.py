@@ -33,7 +33,6 @@ def centre(*arguments, **changes):
 # --- the springs alone ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("beta", [0.5, 0.9, 1.0])
 @pytest.mark.parametrize("num", [1, 3, 8])
 def test_springs_of_all_contract_by_the_closed_form(num, beta):
@@ -50,7 +49,6 @@ def test_springs_of_all_contract_by_the_closed_form(num, beta):
         assert centre("bsp", beta, world_size=num, max_steps=5, **still) == pytest.approx(x, rel=2e-6)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("compute", [{"kind": "constant", "time": "1 s"}, {"kind": "exponential", "mean": "1 s"}])
 def test_springs_keep_the_sum_whoever_comes_first(compute):
     still = {"optimizer": {"kind": "sgd", "learning_rate": 0.1, **STILL}}
@@ -61,7 +59,6 @@ def test_springs_keep_the_sum_whoever_comes_first(compute):
 # --- springs and steps ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sync", ["bsp", "async"])
 def test_it_is_what_a_plain_loop_computes(sync):
     # Equally fast workers on one noisy bowl; asynchronously they come in the order of their ranks.
@@ -89,7 +86,6 @@ def test_it_is_what_a_plain_loop_computes(sync):
     np.testing.assert_allclose(weight, middle, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.slow
 def test_a_slow_worker_holds_up_nobody():
     slow = {"compute": {"kind": "fixed_slow_set", "time": "1 s", "delay": "9 s", "ranks": [3]}, "max_steps": 100}
     # Three make a step a second and one a tenth of one: 3.1 local steps a second of 400.

@@ -121,7 +121,6 @@ CASES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_a_run_equals_a_loop_over_the_same_members(name):
     strategy, loop = CASES[name]

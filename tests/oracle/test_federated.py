@@ -11,8 +11,6 @@ from by_hand import RATE, STEPS, N, agree, batch, gradient, run, shard, start, t
 from psgdsim.base import rng
 from psgdsim.cli.verify.checks import at_least, at_most, compare
 
-pytestmark = pytest.mark.slow
-
 FEDAVG = {"kind": "fedavg", "client_fraction": 0.6, "local_epochs": 2}
 
 

@@ -16,7 +16,6 @@ from psgdsim.core import wire
 STEPS = 40
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     "inner", [top_k(ratio=0.1), random_k(ratio=0.1), codecs.scaled_sign(), codecs.power_sgd(rank=1), top_k(0.1, "auto")]
 )
@@ -114,7 +113,6 @@ def test_with_masking_everything_sent_leaves_no_momentum(masking, momentum):
         np.testing.assert_allclose(ends.send(normals(20, step)), velocity, rtol=1e-5)
 
 
-@pytest.mark.slow
 def test_dgc_clips_and_warms_up():
     update = normals(1000)
     norm = np.linalg.norm(update)
@@ -131,7 +129,6 @@ def test_dgc_clips_and_warms_up():
     np.testing.assert_allclose(Ends(dgc(ratio=1, momentum=0, clip=2 * norm), update).send(update), update, rtol=1e-6)
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize(
     ("ratio", "warmup_steps", "expected"),
     [(0.05, 4, [250, 62, 50, 50, 50, 50]), (0.3, 4, [300] * 6), (0.01, 2, [250, 15, 10, 10, 10, 10])],
@@ -165,7 +162,6 @@ def test_ef21_of_identity_is_gradient_descent():
         np.testing.assert_allclose(ends.send(normals(50, step)), normals(50, step), atol=1e-6)
 
 
-@pytest.mark.slow
 def test_ef21_converges_where_error_feedback_stalls():
     ef21_error, _ = descend(lambda: ef21(top_k(ratio=0.1)), rate=0.1)
     feedback_error, _ = descend(lambda: error_feedback(top_k(ratio=0.1)), rate=0.1)
@@ -256,7 +252,6 @@ def test_codecs_made_of_one_that_looks_at_arrays_look_at_arrays(structured):
     assert not codecs.flat(structured).is_structured
 
 
-@pytest.mark.slow
 def test_unbiased_codecs_in_a_chain_multiply_their_variances():
     """U(a) after U(b) is U(ab + a + b); for random places and independent rounding of them it is met exactly."""
     vector = np.full(64, 1.5, np.float32)  # halfway between two powers of two: 1/9 of its square when rounded

@@ -27,8 +27,6 @@ from psgdsim.base import rng
 from psgdsim.cli.verify.checks import at_most, compare
 from psgdsim.testing.training import APART, run_ranks
 
-pytestmark = pytest.mark.slow
-
 D = 24
 SPARSE = 8 * D // 4
 """Bytes of a payload of `TOP_K`."""

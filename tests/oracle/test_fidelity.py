@@ -16,7 +16,6 @@ def _all() -> dict[str, Measurement]:
     return {each.what: each for each in published()}
 
 
-@pytest.mark.slow
 def test_rows_take_the_time_of_the_formula_and_come_close_to_what_was_measured() -> None:
     rows = _all()
     ring = rows["nccl all-reduce, 32 nodes, 128 MiB, 5.0 ms, 2.0 Gbit/s"]

@@ -53,7 +53,6 @@ def test_mixing_with_all_along_with_the_step_is_not(tiny):
     assert np.ptp(models, axis=0).max() > 1e-3  # each rank keeps the whole of its own last gradient
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("mix", ["with_step", "after_step"])
 @pytest.mark.parametrize("graph", [{"graph": "ring"}, {"graph": "custom", "edges": [[0, 1], [1, 2], [1, 3], [3, 4]]}])
 def test_the_mean_of_all_ranks_moves_as_in_synchronous_sgd(mix, graph):
@@ -79,7 +78,6 @@ def distance(models):
     return np.linalg.norm(models - models.mean(axis=0))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "graph", [{"graph": "torus", "dims": [3, 4]}, {"graph": "random_regular", "degree": 3}, {"graph": "exponential"}]
 )
@@ -91,19 +89,16 @@ def test_no_step_shrinks_the_distance_by_less_than_the_second_eigenvalue(graph):
     assert distances[2] <= factor * distances[1] * (1 + 1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("num", [8, 16])
 def test_one_step_before_two_to_the_k_ranks_have_the_exact_mean_they_are_apart(num):
     assert distance(train({"kind": "sgp"}, num, **APART, max_steps=num.bit_length() - 2)[0]) > 1
 
 
-@pytest.mark.slow
 def test_six_ranks_do_not():
     models, _ = train({"kind": "sgp"}, 6, **APART, max_steps=3)
     assert distance(models) > 0.1
 
 
-@pytest.mark.slow
 def test_uneven_graphs_have_the_mean_too_because_of_the_weights():
     sync, _ = train(SYNC, 5, **APART, max_steps=1)
     models, rows = train(IRREGULAR, 5, **APART, max_steps=60)
@@ -113,7 +108,6 @@ def test_uneven_graphs_have_the_mean_too_because_of_the_weights():
     assert np.ptp(weights[:, -1]) > 0.5  # without them, the ranks would count unequally
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tau", [1, 3])
 def test_late_shares_lead_to_the_same_mean(tau):
     sync, _ = train(SYNC, 8, **APART, max_steps=1)
@@ -124,7 +118,6 @@ def test_late_shares_lead_to_the_same_mean(tau):
     assert weights[-1] == pytest.approx(16 / (2 + tau), rel=1e-5)  # what is under way: half as much, tau times
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tau", [0, 1, 2, 5])
 @pytest.mark.parametrize("strategy", [{"kind": "sgp"}, {"kind": "sgp", "graph": "exponential"}, IRREGULAR])
 def test_weights_with_those_under_way_add_up_to_the_number_of_ranks(strategy, tau):
@@ -141,7 +134,6 @@ def test_weights_with_those_under_way_add_up_to_the_number_of_ranks(strategy, ta
         assert weights[step].sum() + under_way == pytest.approx(num, rel=1e-6)
 
 
-@pytest.mark.slow
 def test_gossip_learns_what_synchronous_sgd_learns(tiny, tmp_path):
     scenario = {**tiny, "world_size": 8, "max_steps": 60, "execution": "exact"}
     scenario |= {"optimizer": {"kind": "sgd", "learning_rate": 0.3}, "evaluate": {"every": None}}

@@ -143,7 +143,6 @@ def test_exact_codes_have_no_error():
 # --- training -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("rows", [{"batch_size": 8}, {"batch_size": None, "global_batch_size": 41}])
 @pytest.mark.parametrize("strategy", [coded(0), coded(2), coded(2, "fractional_repetition"), coded(1)])
 def test_whoever_straggles_the_steps_are_those_of_synchronous_sgd(strategy, rows, tiny):
@@ -159,7 +158,6 @@ def leaves(tree):
     return jax.tree.leaves(tree)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("code", "copies"), [("stochastic", 1), ("stochastic", 3), ("bernoulli", 6)])
 def test_without_stragglers_the_steps_are_those_of_synchronous_sgd(code, copies, tiny):
     strategy = {**coded(0, code), "copies": copies}
@@ -182,7 +180,6 @@ def test_one_copy_of_each_block_ignores_stragglers(tiny):
         np.testing.assert_allclose(one, two, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("code", ["stochastic", "bernoulli"])
 def test_gradients_that_are_not_exact_train_nearly_as_well(code, tiny, tmp_path):
     changes = {"world_size": 8, "max_steps": 60, "compute": {"kind": "exponential", "mean": "10 ms"}}
@@ -224,7 +221,6 @@ def additive_tail() -> ComputeTime:
     return ComputeTime(start, 1.1)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("name", "stragglers"), [("cyclic_repetition", 2), ("fractional_repetition", 2)])
 def test_a_step_lasts_until_all_but_s_are_there(name, stragglers):
     # Everybody begins anew in every step, so each worker draws once per step: the order statistics of these draws.

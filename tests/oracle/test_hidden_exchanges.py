@@ -18,7 +18,6 @@ HIDING = {
 }
 
 
-@pytest.mark.slow(but=3)
 @pytest.mark.parametrize("name", HIDING)
 def test_what_is_shorter_than_a_gradient_takes_no_time(name):
     # A gradient takes 100 ms and a message 10 ms, or 20 where two share a link; the last one may come after all else.

@@ -140,7 +140,6 @@ def weights(*arguments, **changes):
 # --- what it saves --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "strategy", [{"kind": "lag"}, {"kind": "laq", "bits": 8}], ids=lambda strategy: strategy["kind"]
 )
@@ -155,7 +154,6 @@ def test_as_few_steps_as_gradient_descent_and_a_third_of_its_uploads(strategy, r
     row(at_most(f"{name}, uploads", NUM * plain // 3, PROBLEM.num_uploads(outcome), source))
 
 
-@pytest.mark.slow
 def test_workers_with_smooth_losses_send_less_often():
     outcome = learn("lag")
     sent = [sum(row["staleness"] == 0 for row in outcome.reports[rank].rows) for rank in range(NUM)]
@@ -163,7 +161,6 @@ def test_workers_with_smooth_losses_send_less_often():
     assert sum(sent[:3]) < 0.5 * sum(sent[-3:])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("smoothness", [list(SMOOTHNESS), None])
 def test_a_server_that_asks_saves_uploads_downloads_and_gradients(smoothness):
     # 54 steps and 108 uploads with what is known of the losses, 85 and 130 with what it finds out.
@@ -191,7 +188,6 @@ def train(kind, **parameters):
     return run_scenario({**tiny_scenario({"kind": kind, **parameters}, 3), **NETWORK})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("parameters", [{}, {"trigger": "server"}, {"trigger": "server", "smoothness": 1.0}], ids=str)
 def test_without_laziness_it_is_synchronous_sgd(parameters):
     outcome, plain = train("lag", **parameters, xi=0.0), train("all_reduce")
@@ -201,7 +197,6 @@ def test_without_laziness_it_is_synchronous_sgd(parameters):
     assert outcome.reports[0].staleness == {0: 7}
 
 
-@pytest.mark.slow
 def test_with_many_bits_and_without_laziness_it_is_gradient_descent():
     plain = weights("parameter_server")
     np.testing.assert_allclose(weights("laq", {"bits": 16, "xi": 0.0}), plain, atol=1e-4)
@@ -256,7 +251,6 @@ def plain_loop(steps, *, xi, history=10, ask=None, bits=None, max_staleness=100,
     return w, uploads
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "parameters", "settings"),
     [
@@ -279,7 +273,6 @@ def test_it_is_what_a_plain_loop_computes(kind, parameters, settings):
     np.testing.assert_allclose(outcome.models[0]["weight"], expected, atol=1e-4)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "parameters", "settings"),
     [
@@ -303,7 +296,6 @@ def test_without_workers_that_are_lost_it_is_what_a_plain_loop_computes(kind, pa
     np.testing.assert_allclose(outcome.models[0]["weight"], expected, atol=1e-4)
 
 
-@pytest.mark.slow
 def test_under_a_schedule_each_way_is_measured_in_its_own_rate():
     schedule = {"kind": "step_decay", "every_steps": 5, "factor": 0.5}
     optimizer = {"kind": "sgd", "learning_rate": RATE, "schedule": schedule}
@@ -316,7 +308,6 @@ def test_under_a_schedule_each_way_is_measured_in_its_own_rate():
 # --- bytes ----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     ("kind", "parameters", "message"),
     [

@@ -18,7 +18,6 @@ def warm_up(steps, then):
     return optax.join_schedules([rising, then], [steps])
 
 
-@pytest.mark.slow(but=3)
 @pytest.mark.parametrize(
     ("schedule", "theirs"),
     [

@@ -111,7 +111,6 @@ def train(strategy, changes):
     return model["weight"]
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("case", CASES)
 def test_both_end_alike(case):
     one, other, changes = CASES[case]

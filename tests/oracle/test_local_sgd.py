@@ -89,14 +89,12 @@ def assert_is(outcome, params):
 # --- local SGD ------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("algorithm", SUMS)
 def test_a_period_of_one_is_synchronous_sgd(algorithm):
     local = train("local_sgd", {"period": 1, "algorithm": algorithm}, **NETWORK)
     assert_same(local, train("all_reduce", **NETWORK))
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("buffers", ["maintain", "average"])
 def test_a_period_of_one_is_synchronous_sgd_with_momentum(buffers):
     changes = {**NETWORK, "optimizer": {"kind": "momentum", "learning_rate": 0.1, "momentum": 0.8}}
@@ -104,14 +102,12 @@ def test_a_period_of_one_is_synchronous_sgd_with_momentum(buffers):
     assert_same(local, train("all_reduce", **changes))
 
 
-@pytest.mark.slow
 def test_a_period_of_one_without_memory_is_synchronous_sgd_without_momentum():
     momentum = {"kind": "momentum", "learning_rate": 0.3, "momentum": 0.8}
     local = train("local_sgd", {"period": 1, "buffers": "reset"}, **{**NETWORK, "optimizer": momentum})
     assert_same(local, train("all_reduce", **NETWORK))
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("buffers", ["maintain", "reset", "average"])
 @pytest.mark.parametrize("optimizer", ["momentum", "adam"])
 def test_it_is_what_a_plain_loop_computes(buffers, optimizer):
@@ -124,7 +120,6 @@ def test_buffers_of_an_optimizer_without_memory_average_to_nothing():
     assert_is(train("local_sgd", {"period": 3, "buffers": "average"}, **NETWORK), reference(NETWORK, 3))
 
 
-@pytest.mark.slow
 def test_post_local_sgd_is_synchronous_first():
     changes = {**NETWORK, "optimizer": {"kind": "adam", "learning_rate": 0.02}}
     early = [train("local_sgd", {"period": 3, "post_local": 4}, **{**changes, "max_steps": n}) for n in (4, 5)]
@@ -156,7 +151,6 @@ def test_slow_momentum_alone_is_momentum():
     assert_same(slow, train("all_reduce", **{**NETWORK, "optimizer": optimizer}))
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     "schedule",
     [
@@ -174,7 +168,6 @@ def test_slow_momentum_follows_the_rate_of_the_schedule(schedule):
     assert_same(slow, train("all_reduce", **{**changes, "optimizer": momentum}))
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     ("kind", "parameters", "buffers"),
     [
@@ -189,7 +182,6 @@ def test_an_outer_optimizer_that_does_nothing_is_local_sgd(kind, parameters, buf
     assert_same(outer, train("local_sgd", {"period": 3, "buffers": buffers}, **changes))
 
 
-@pytest.mark.slow
 def test_slow_learning_of_one_worker_is_lookahead():
     # Zhang et al., NeurIPS 2019, as optax has it.
     changes = {**NETWORK, "world_size": 1, "max_steps": 9}
@@ -211,7 +203,6 @@ def test_block_momentum_is_slow_momentum_at_a_constant_rate():
     assert_same(block, train("slow_mo", slow, **NETWORK))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("world_size", [2, 4])
 def test_a_constant_change_moves_the_model_by_as_much_as_all_workers_together(world_size):
     # A bowl so wide that its gradient is 1 all along; after r rounds the block has moved G (1 - eta^r) / (1 - eta).
@@ -242,7 +233,6 @@ def test_block_momentum_by_hand(nesterov):
     np.testing.assert_allclose(weights("bmuf", parameters, **bowl), model, rtol=1e-5)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("nesterov", [False, True])
 def test_diloco_steps_like_the_outer_optimizer_of_optax(nesterov):
     changes = {**NETWORK, "optimizer": {"kind": "adamw", "learning_rate": 0.02}}
@@ -253,7 +243,6 @@ def test_diloco_steps_like_the_outer_optimizer_of_optax(nesterov):
 # --- bytes ----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("kind", ["local_sgd", "slow_mo", "bmuf", "diloco"])
 @pytest.mark.parametrize("num", [2, 3, 8])
 def test_bytes_are_those_of_one_all_reduce_per_round(kind, num):
@@ -265,7 +254,6 @@ def test_bytes_are_those_of_one_all_reduce_per_round(kind, num):
     assert sum(report.sent_nbytes for report in outcome.reports) == payload + 3 * 2 * (num - 1) * num * header
 
 
-@pytest.mark.slow
 def test_averaging_a_momentum_doubles_the_bytes():
     changes = {"max_steps": 4, "optimizer": {"kind": "momentum", "learning_rate": 0.1}}
     payloads = [
@@ -275,7 +263,6 @@ def test_averaging_a_momentum_doubles_the_bytes():
     assert payloads == [2 * 2 * 3 * 16] * 2 + [2 * 2 * 3 * 32]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["local_sgd", "slow_mo", "bmuf", "diloco"])
 def test_rounds_take_as_long_as_their_steps_and_one_all_reduce(kind):
     model, topology = {"kind": "quadratic", "dim": 4000}, {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "1 ms"}

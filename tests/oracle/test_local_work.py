@@ -17,13 +17,11 @@ BOWL = {"model": {"kind": "quadratic", "dim": 2}, "data": {"kind": "none", "num_
 SIZES = [10, 10, 9, 9, 9]
 
 
-@pytest.mark.slow
 def test_local_steps_continue_into_further_epochs():
     got = trained({"kind": "fedavg", "local_steps": 7}, **BOWL, max_steps=2)  # an epoch has two batches
     np.testing.assert_allclose(got, (1 - RATE) ** 14, rtol=1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("work", "steps"), [({"local_steps": 4}, 1), ({"local_epochs": 4}, 2)])
 def test_stragglers_return_partial_work_or_are_dropped(work, steps):
     """One client per round contracts the model by 1 - rate in each step, so its loss tells the steps done."""
@@ -41,7 +39,6 @@ def test_stragglers_return_partial_work_or_are_dropped(work, steps):
     assert outcome.reports[N].rows[-1]["dropped"] == rounds - sum(row["clients"] for row in outcome.reports[N].rows)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("server", [None, {"kind": "sgd", "learning_rate": 1.0}])
 def test_local_parameters_stay_on_the_clients(server, row):
     x, models = start(), np.tile(start(), (N, 1))
@@ -61,7 +58,6 @@ def test_local_parameters_stay_on_the_clients(server, row):
         assert all(a.sent_nbytes < b.sent_nbytes for a, b in zip(outcome.reports, run(shared).reports, strict=True))
 
 
-@pytest.mark.slow
 def test_clients_score_their_personal_models():
     """With one class per client, a bias of its own is all that a client needs."""
     data = {**SCENARIO["data"], "partition": {"kind": "by_group"}}
@@ -72,7 +68,6 @@ def test_clients_score_their_personal_models():
         assert scores == {4: 1, 8: 1}
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("pattern", "words"), [("bais", "did you mean 'bias'"), ("*", "some parameters to be shared")])
 def test_patterns_must_match_some_parameters(pattern, words):
     with pytest.raises(ScenarioError, match=words):
@@ -84,13 +79,11 @@ def rounds_of(outcome):
     return [[row["version"] for row in report.rows] for report in outcome.reports[:N]]
 
 
-@pytest.mark.slow
 def test_round_robin_takes_the_clients_in_turn():
     outcome = run({**ALL, "client_fraction": 0.4, "selection": {"kind": "round_robin"}}, **BOWL, max_steps=5)
     assert rounds_of(outcome) == [[1, 3], [1, 4], [2, 4], [2, 5], [3, 5]]
 
 
-@pytest.mark.slow
 def test_power_of_choice_takes_the_client_with_the_largest_last_loss():
     outcome = run({"kind": "fedavg", "local_epochs": 1, "selection": {"kind": "power_of_choice", "pool": N}})
     turns = sorted((row["version"], each.rank, row["loss"]) for each in outcome.reports[:N] for row in each.rows)

@@ -12,8 +12,6 @@ from scipy.fft import dctn, idctn
 from psgdsim.strategies.local.no_loco import groups
 from psgdsim.strategies.local.sparta import draw_kernel
 
-pytestmark = pytest.mark.slow
-
 ALL = list(range(WORKERS))
 ADAM = {"kind": "adam", "learning_rate": 0.01, "b2": 0.95}
 

@@ -37,7 +37,6 @@ def test_demo_sends_as_many_coefficients_as_in_its_paper(row, k, published):
     row(compare(name, published, 12e-6 * num_sent(TopOfChunks(64, k), OLMO), "arXiv 2411.19870, table 1", 0.01))
 
 
-@pytest.mark.slow
 def test_a_message_of_sparse_loco(row):
     top, source = TopOfChunks(64, density=1 / 32, bits=2), "arXiv 2508.15706, table 1"
     density = 100 * num_sent(top, LLAMA) / sum(num * math.prod(shape) for shape, num in LLAMA.items())
@@ -49,7 +48,6 @@ def test_a_message_of_sparse_loco(row):
     )
 
 
-@pytest.mark.slow
 def test_des_loc_sends_half_of_what_local_adam_does(row):
     ours, local_adam = (
         sum(report.payload_nbytes for report in run(kind, {"period": 2, **more}, optimizer={"kind": "adam"}).reports)
@@ -58,7 +56,6 @@ def test_des_loc_sends_half_of_what_local_adam_does(row):
     row(compare("bytes of des_loc over those of Local Adam", 0.5, ours / local_adam, "arXiv 2505.22549"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "name", "bandwidth", "period"),
     [(0, "data parallel", 222.3, 1), (1, "diloco", 23.3, 100), (2, "streaming_diloco with 4 bits", 2.0, 100)],

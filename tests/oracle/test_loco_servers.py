@@ -10,8 +10,6 @@ import pytest
 import simpy
 from loco_runs import ROWS, STEPS, WORKERS, agreement, local_steps, run, start, vector
 
-pytestmark = pytest.mark.slow
-
 SPEEDS, LATENCY = [1.0, 0.613, 0.791, 0.283], 0.37
 SECONDS = ROWS / ROWS.mean() / SPEEDS
 UNLIKE = {

@@ -21,21 +21,18 @@ def low_rank(rows, columns, rank, seed=0):
     return (normals((rows, rank), seed) @ normals((rank, columns), seed + 1)).astype(np.float32)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("shape", "rank"), [((30, 20), 1), ((20, 30), 4), ((5, 6, 20), 2)])
 def test_a_matrix_of_low_rank_comes_through_in_one_step(rank, shape):
     matrix = low_rank(int(np.prod(shape[:-1])), shape[-1], rank).reshape(shape)
     np.testing.assert_allclose(Ends(power_sgd(rank=4), matrix).send(matrix), matrix, atol=1e-5 * np.max(np.abs(matrix)))
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("shape", [(7, 5), (5, 7), (1, 4)])
 def test_full_rank_is_lossless(shape):
     matrix = normals(shape)
     np.testing.assert_allclose(Ends(power_sgd(rank=min(shape)), matrix).send(matrix), matrix, atol=2e-6)
 
 
-@pytest.mark.slow
 def test_exact_bits():
     tree = {"bias": normals(20), "scalar": normals(()), "weight": normals((3, 3, 10, 20))}
     ends = Ends(power_sgd(rank=2), tree)
@@ -45,7 +42,6 @@ def test_exact_bits():
     np.testing.assert_array_equal(decoded["scalar"], tree["scalar"])
 
 
-@pytest.mark.slow
 def test_the_warm_start_finds_the_best_approximation():
     matrix = normals((40, 30))
     values = np.linalg.svd(matrix, compute_uv=False)
@@ -57,7 +53,6 @@ def test_the_warm_start_finds_the_best_approximation():
     assert all(error < np.linalg.norm(matrix) for error in errors)
 
 
-@pytest.mark.slow
 def test_zeros_leave_nothing_that_a_later_matrix_could_not_use():
     matrix = low_rank(12, 9, 3)
     ends = Ends(power_sgd(rank=3), matrix)
@@ -66,7 +61,6 @@ def test_zeros_leave_nothing_that_a_later_matrix_could_not_use():
     np.testing.assert_allclose(ends.send(matrix), matrix, atol=1e-5 * np.max(np.abs(matrix)))
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     "matrix",
     [
@@ -95,7 +89,6 @@ def add_up(codec, parts, states):
     return [codec.reduction.finish(*given, totals, num_ranks) for given in zip(parts, states, strict=True)]
 
 
-@pytest.mark.slow(but=6)
 @pytest.mark.parametrize("shape", [(20, 2), (2, 20), (4, 4), (1, 1), (3, 1, 2, 4), (5, 3), (6, 3), (30, 40)])
 @pytest.mark.parametrize("rank", [1, 2, 9])
 def test_no_message_is_larger_than_the_matrix(shape, rank):
@@ -109,7 +102,6 @@ def test_no_message_is_larger_than_the_matrix(shape, rank):
     assert wire.tensor_nbytes(payload) == wire.tensor_nbytes(rounds) == 4 * min(factors, update.size)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wrap", [lambda codec: codec, leafwise])
 def test_the_sum_of_low_rank_matrices_is_exact(wrap):
     codec = wrap(power_sgd(rank=4))
@@ -128,7 +120,6 @@ def naive_power_sgd(rank_parts, right, errors):
     return mean, right, [matrix - mean for matrix in compensated]
 
 
-@pytest.mark.slow
 def test_error_feedback_keeps_what_the_sum_has_lost_as_in_the_paper():
     codec = error_feedback(power_sgd(rank=2))
     num_ranks = 3
@@ -154,7 +145,6 @@ def test_sketches_are_linear():
     assert 8 * wire.tensor_nbytes(together) == 32 * 3 * 50
 
 
-@pytest.mark.slow
 def test_heavy_hitters_are_found():
     vector = 0.01 * normals(10_000)
     places = np.random.default_rng(1).choice(10_000, 20, replace=False)
@@ -193,7 +183,6 @@ def test_one_row_is_unbiased_and_its_variance_that_of_the_rest_over_the_columns(
     assert np.mean(found.var(axis=0) / expected) == pytest.approx(1, abs=0.05)
 
 
-@pytest.mark.slow
 def test_fetch_sgd_with_room_for_everything_is_sgd():
     codec = fetch_sgd(rows=5, columns=20_000, ratio=1, momentum=0.8)
     parts = [[normals(50, 10 * step + rank) for rank in range(3)] for step in range(6)]
@@ -214,7 +203,6 @@ def test_fetch_sgd_gathers_the_momentum_of_what_waits():
     np.testing.assert_allclose([each.max() for each in sent], [1.0, 1.0, 1.7], rtol=1e-5)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("size", "columns", "ratio"), [(200, 50, 0.1), (400, 80, 0.05)])
 def test_fetch_sgd_does_not_let_noise_grow_in_small_sketches(size, columns, ratio):
     codec, start = fetch_sgd(columns=columns, ratio=ratio), normals(size)
@@ -235,7 +223,6 @@ def test_fetch_sgd_keeps_what_is_not_large_enough_yet():
     assert [int(np.argmax(ends.send(vector))) for _ in range(4)] == [3, 50, 3, 50]
 
 
-@pytest.mark.slow
 def test_a_sum_of_vectors_of_a_tree_goes_the_same_way():
     codec = flat(fetch_sgd(rows=3, columns=100, ratio=0.1))
     tree = {"a": normals(30), "b": normals((3, 4))}
@@ -250,7 +237,6 @@ def train(tiny, codec, algorithm):
     return psgdsim.run(from_dict(scenario))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["ring", "tree"])
 def test_at_full_rank_an_all_reduce_trains_as_without_codec(tiny, algorithm):
     got = train(tiny, {"kind": "error_feedback", "codec": {"kind": "power_sgd", "rank": 4096}}, algorithm)
@@ -259,7 +245,6 @@ def test_at_full_rank_an_all_reduce_trains_as_without_codec(tiny, algorithm):
         np.testing.assert_allclose(got.params[name], value, atol=1e-5)
 
 
-@pytest.mark.slow
 def test_each_round_of_a_ring_sends_its_payload_and_no_more(tiny):
     shapes = {name: value.shape for name, value in train(tiny, {"kind": "identity"}, "ring").params.items()}
     matrices = [shape for shape in shapes.values() if len(shape) > 1]

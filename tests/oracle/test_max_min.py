@@ -109,7 +109,6 @@ def lexicographic(capacities, routes, penalties, bounds):
     return [fixed[i] for i in range(num)]
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("start", range(0, 120, 20))
 def test_random_topologies_against_linear_programs(start):
     for seed in range(start, start + 20):

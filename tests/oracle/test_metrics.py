@@ -33,7 +33,6 @@ def predictions(num_classes, digits=8):
     return (generator.normal(size=(300, num_classes)) + np.eye(num_classes)[targets]).round(digits), targets
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("num_classes", "ours", "theirs"),
     [(2, "auto", "binary"), (2, "macro", "macro"), (5, "auto", "macro"), (5, "weighted", "weighted")],
@@ -45,7 +44,6 @@ def test_f1_is_that_of_scikit_learn(sklearn, num_classes, ours, theirs):
         assert value(standard.f1(ours), outputs[some], targets[some]) == pytest.approx(expected, abs=1e-12)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shape", [(300,), (300, 1)])
 def test_one_score_per_sample_is_that_of_the_positive_class(sklearn, shape):
     outputs, targets = predictions(2, digits=0)
@@ -55,7 +53,6 @@ def test_one_score_per_sample_is_that_of_the_positive_class(sklearn, shape):
         assert value(standard.auc(), given, targets) == pytest.approx(sklearn.roc_auc_score(targets, scores))
 
 
-@pytest.mark.slow
 def test_auc_and_top_k_of_several_classes_are_those_of_scikit_learn(sklearn):
     outputs, targets = predictions(5)
     shares = np.exp(outputs) / np.exp(outputs).sum(1, keepdims=True)
@@ -75,7 +72,6 @@ def test_degenerate_predictions_get_no_credit():
     assert math.isnan(value(standard.f1(), -np.ones(2), np.zeros(2, int)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("max_rows", [None, 100])
 def test_an_evaluation_in_batches_equals_one_by_hand(sklearn, tiny, monkeypatch, max_rows):
     monkeypatch.setattr(evaluation, "EVALUATION_ROWS", 64)
@@ -96,7 +92,6 @@ def test_an_evaluation_in_batches_equals_one_by_hand(sklearn, tiny, monkeypatch,
         assert np.average(row["workers"][name], weights=row["workers"]["samples"]) == pytest.approx(row[name])
 
 
-@pytest.mark.slow
 def test_suboptimality_and_gradient_norm_of_a_quadratic(tiny, tmp_path):
     metrics = ["suboptimality", "gradient_norm", {"kind": "suboptimality", "optimum": -1.0, "name": "above"}]
     tiny |= {"model": {"kind": "quadratic", "dim": 4, "curvature": 2.0}, "data": {"kind": "none", "num_samples": 64}}
@@ -136,7 +131,6 @@ def test_test_samples_follow_their_group_or_else_the_range_of_their_target():
     assert [ids.tolist() for ids in deal_test_samples(grouped, shards, 0)] == [[0, 2], [1]]
 
 
-@pytest.mark.slow
 def test_gradient_descent_closes_the_gap_to_least_squares(tiny, tmp_path):
     tiny |= {"model": {"kind": "linear_regression"}, "data": {"kind": "synthetic_linear", "num_samples": 90}}
     tiny |= {"world_size": 1, "batch_size": 90, "max_steps": 60, "optimizer": {"kind": "sgd", "learning_rate": 0.5}}

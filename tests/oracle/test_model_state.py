@@ -42,7 +42,6 @@ WAYS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_a_shared_state_goes_past_the_optimizer(way, tiny, tmp_path, row):
     optimizer = {"kind": "adamw", "weight_decay": 0.5, "clip_norm": 0.01}
@@ -51,7 +50,6 @@ def test_a_shared_state_goes_past_the_optimizer(way, tiny, tmp_path, row):
     row(compare(f"running mean, {way}: largest difference", 0, off, SOURCE, 2e-6))
 
 
-@pytest.mark.slow
 def test_a_recomputed_state_is_not_sent_and_is_that_of_the_data(tiny):
     task = build(from_dict({**tiny, "model": {"kind": "centred_for_test", "state": "recomputed"}, "data": DATA})).task
     params, rows = task.init.function(0, None).params, task.dataset.train_inputs
@@ -93,7 +91,6 @@ def test_the_strategy_says_whether_a_state_is_sent_unless_the_model_does(state, 
     assert any("does not just average it" in line for line in remarks(experiment)) == is_warned
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "strategy",
     [
@@ -114,7 +111,6 @@ def test_where_all_rows_are_zero_an_averaged_state_decays_as_that_of_one_worker(
     assert params["state"].item() == pytest.approx(5 * 0.9**4, rel=1e-5)
 
 
-@pytest.mark.slow
 def test_a_comparison_of_averaged_and_local_states_says_so(tiny, tmp_path):
     tiny |= {"model": {"kind": "centred_for_test"}, "data": DATA}
     runs = [psgdsim.run({**tiny, "strategy": {"kind": kind}}, out=tmp_path / kind) for kind in ("ssgd", "asgd")]
@@ -129,7 +125,6 @@ def drawn(model, *shapes):
     return jax.tree.map(lambda leaf: generator.normal(0, 0.5, leaf.shape).astype(leaf.dtype), like)
 
 
-@pytest.mark.slow
 def test_a_resnet_with_the_statistics_of_a_batch_evaluates_it_as_in_training():
     model = plain(models.resnet(8, 2, norm="batch", state="shared"), (8, 8), 3)
     params, images = drawn(model, (8, 8), 3), np.random.default_rng(0).random((4, 8, 8), "float32")
@@ -139,7 +134,6 @@ def test_a_resnet_with_the_statistics_of_a_batch_evaluates_it_as_in_training():
     np.testing.assert_allclose(jax.jit(model.apply)(params | of_batch, images), outputs, atol=1e-3)
 
 
-@pytest.mark.slow
 def test_mixed_precision_is_bfloat16_arithmetic_on_float32_parameters():
     tokens, found = np.arange(8).reshape(2, 4), {}
     for dtype, kept in {"float32": "float32", "mixed": "float32", "bfloat16": "bfloat16"}.items():
@@ -160,7 +154,7 @@ MEANS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.extra
 def test_modules_of_libraries_may_have_their_flag_as_a_field():
     warnings.simplefilter("ignore", DeprecationWarning)
     linen = pytest.importorskip("flax.linen")
@@ -178,7 +172,7 @@ def test_modules_of_libraries_may_have_their_flag_as_a_field():
     assert set(model.stateful_apply(params, ones, jax.random.key(1))[0][0].tolist()) == {0.0, 2.0}
 
 
-@pytest.mark.slow
+@pytest.mark.extra
 @pytest.mark.parametrize("library", MEANS)
 def test_modules_of_libraries_have_their_state_and_their_dropout(library, tiny, tmp_path):
     warnings.simplefilter("ignore", DeprecationWarning)  # of what the library uses of jax

@@ -142,7 +142,6 @@ def test_mean_value_analysis_gives_the_published_numbers():
     assert both == pytest.approx([0.8333, 1.6438, 3.1817, 5.8039, 7.6176, 8.6155, 9.5652], abs=1e-4)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("workers", "stations"), [(1, 1), (8, 1), (32, 1), (2, 2), (16, 2)])
 def test_an_asynchronous_server_on_fair_links(workers, stations, row):
     expected = mean_value_analysis(workers, *[0.1] * stations)
@@ -150,7 +149,6 @@ def test_an_asynchronous_server_on_fair_links(workers, stations, row):
     row(compare(name, expected, throughput(workers, stations), "mean value analysis", 0.01))
 
 
-@pytest.mark.slow
 def test_the_distribution_of_compute_times_does_not_matter():
     assert throughput(8, 1, draw="exponential") == pytest.approx(6.6168, rel=0.01)
 
@@ -168,7 +166,6 @@ def first_come_first_served(workers, service):
     return 1 / (service + empty / workers)
 
 
-@pytest.mark.slow
 def test_first_come_first_served_is_told_apart():
     expected = first_come_first_served(8, 0.1)
     assert expected == pytest.approx(6.83, rel=0.005)
@@ -176,7 +173,6 @@ def test_first_come_first_served_is_told_apart():
     assert throughput(8, 1, model="fifo", draw="exponential") == pytest.approx(expected, rel=0.01)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("workers", [6, 12, 40])
 def test_throughput_saturates(workers):
     # X <= min(N / (Z + sum s), 1 / max s); the knee is at N* = (Z + sum s) / max s = 12.

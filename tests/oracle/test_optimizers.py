@@ -108,7 +108,6 @@ RULES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
 def test_a_run_ends_where_the_loop_does(rule, tiny, tmp_path, row):
     optimizer, source = RULES[rule]
@@ -120,7 +119,6 @@ def test_a_run_ends_where_the_loop_does(rule, tiny, tmp_path, row):
     row(compare(f"{rule.__name__}: largest difference", 0, distance(scenario, expected, tmp_path), source, 1e-5))
 
 
-@pytest.mark.slow
 def test_muon_inside_diloco(tiny, tmp_path, row):
     scenario = scenario_of(tiny, {"kind": "muon"}, strategy={"kind": "diloco", "period": 3})
     loops = [Loop(scenario, muon, [block]) for block in range(3)]
@@ -137,7 +135,6 @@ def test_muon_inside_diloco(tiny, tmp_path, row):
     row(compare("MuLoCo: largest difference", 0, distance(scenario, theta, tmp_path), "DiLoCo around Muon", 1e-5))
 
 
-@pytest.mark.slow
 def test_other_strategies_report_the_same_average(tiny, tmp_path):
     scenario = scenario_of(tiny, {**FREE, "base": "sgd"})
     expected = psgdsim.run(scenario, out=tmp_path / "ring").params

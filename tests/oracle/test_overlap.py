@@ -102,7 +102,6 @@ def sequential(experiment, delay):
 # --- parameters -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("num", [1, 2, 3, 4])
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 def test_it_trains_what_a_plain_loop_does(way, num):
@@ -110,7 +109,6 @@ def test_it_trains_what_a_plain_loop_does(way, num):
     assert_close(outcome.models[0], sequential(experiment, delay=int(way.get("double_buffer", False))))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 @pytest.mark.parametrize("way", [WAYS["buckets"], WAYS["a double buffer"]], ids=["buckets", "a double buffer"])
 def test_all_algorithms_train_the_same(way, algorithm):
@@ -118,13 +116,11 @@ def test_all_algorithms_train_the_same(way, algorithm):
     assert_close(outcome.models[0], sequential(experiment, delay=int(way.get("double_buffer", False))))
 
 
-@pytest.mark.slow
 def test_redundant_blocks_may_be_buffered():
     experiment, outcome = train(double_buffer=True, redundancy=2)
     assert_close(outcome.models[0], sequential(experiment, delay=1))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 def test_batched_execution_computes_the_same(way):
     _, exact = train(**way)
@@ -133,7 +129,6 @@ def test_batched_execution_computes_the_same(way):
     assert times(batched) == times(exact)
 
 
-@pytest.mark.slow
 def test_unequal_shares_are_weighted_by_rows():
     changes = {"batch_size": None, "global_batch_size": 31}
     for way in WAYS.values():
@@ -141,7 +136,6 @@ def test_unequal_shares_are_weighted_by_rows():
         assert_close(outcome.models[0], sequential(experiment, delay=int(way.get("double_buffer", False))))
 
 
-@pytest.mark.slow
 def test_a_codec_codes_each_bucket():
     _, plain = train()
     coded = {"codec": {"kind": "cast", "dtype": "bfloat16"}}
@@ -151,7 +145,6 @@ def test_a_codec_codes_each_bucket():
         np.testing.assert_allclose(a, b, atol=0.02)
 
 
-@pytest.mark.slow
 def test_staleness_is_one_update_from_the_third_step_on():
     _, outcome = train(double_buffer=True)
     assert all([row["staleness"] for row in report.rows] == [0, 0, 1, 1, 1] for report in outcome.reports)
@@ -190,7 +183,6 @@ def pipeline(num, buckets):
     return end
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bucket_size", BUCKETS)
 @pytest.mark.parametrize("num", [2, 4])
 def test_buckets_take_the_time_of_a_pipeline(num, bucket_size):
@@ -199,7 +191,6 @@ def test_buckets_take_the_time_of_a_pipeline(num, bucket_size):
     assert times(outcome) == pytest.approx([step * i for i in range(1, STEPS + 1)])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("megabit", [0.5, 8, 1000])
 def test_overlap_takes_no_longer_than_one_after_the_other(megabit):
     for bucket_size, buckets in BUCKETS.items():
@@ -212,7 +203,6 @@ def test_overlap_takes_no_longer_than_one_after_the_other(megabit):
             assert step == pytest.approx(COMPUTE + sums)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["exponential", "bernoulli_slowdown", "markov"])
 def test_a_gradient_in_parts_takes_the_time_of_a_whole_one(kind):
     """Its time is drawn once, whatever the law; nothing else takes time here."""
@@ -227,7 +217,6 @@ def test_a_gradient_in_parts_takes_the_time_of_a_whole_one(kind):
         assert times(train(bandwidth=None, latency="0 s", changes=changes, **way)[1]) == pytest.approx(expected)
 
 
-@pytest.mark.slow
 def test_what_is_kept_of_a_run_does_not_change_its_times():
     """With all events kept nothing is computed as a whole (see `sim.collectives`)."""
     for way in WAYS.values():
@@ -238,7 +227,6 @@ def test_what_is_kept_of_a_run_does_not_change_its_times():
 # --- bytes ------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=3)
 @pytest.mark.parametrize("bucket_size", BUCKETS)
 @pytest.mark.parametrize("num", [2, 4])
 def test_buckets_are_the_same_tensors_with_headers_of_their_own(bucket_size, num):
@@ -250,7 +238,6 @@ def test_buckets_are_the_same_tensors_with_headers_of_their_own(bucket_size, num
     assert sum(report.sent_nbytes for report in outcome.reports) == STEPS * (tensors + messages * header)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("way", [WAYS["micro-batches"], WAYS["a double buffer"]])
 def test_other_ways_send_what_plain_steps_send(way):
     _, plain = train()

@@ -41,7 +41,6 @@ def mean(gradients, rows=None):
     return jax.tree.map(lambda *leaves: np.average(np.stack(leaves), axis=0, weights=rows), *gradients)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("rows", [{"batch_size": 8}, {"batch_size": None, "global_batch_size": 25}])
 def test_synchronous_steps_are_those_of_all_reduce(tiny, rows, tmp_path):
     scenario = {**tiny, **rows, "max_steps": 10, "optimizer": {"kind": "adam", "learning_rate": 0.01}}
@@ -73,7 +72,6 @@ def test_one_worker_is_plain_sgd_bit_for_bit(tiny, sync, on_peer_loss, tmp_path)
     assert not result.steps["staleness"].any()
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("lost", [0, 3])
 @pytest.mark.parametrize("rows", [(2, 2, 2, 2), (3, 3, 2, 2)])
 def test_what_is_left_of_a_step_is_averaged_by_rows(rows, lost, tmp_path):
@@ -123,7 +121,6 @@ def test_asynchronous_updates_replayed_one_by_one_end_with_the_same_bits(tmp_pat
 # --- time -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("num", [4, 8])
 def test_the_throughput_is_that_of_two_stations_shared_fairly(num, tmp_path):
     scenario = {

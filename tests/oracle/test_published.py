@@ -69,7 +69,6 @@ def with_codec(kind, *, feedback=False, **parameters):
     return accuracy(world_size=8, max_steps=620, strategy={"kind": "parameter_server"}, codec=codec)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("codec", "most", "source"),
     [
@@ -84,14 +83,12 @@ def test_a_few_bits_train_as_well_as_32(codec, most, source, row):
     row(at_most(f"dense - {label(codec)} [points]", most, with_codec("identity") - with_codec(**codec), source))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("codec", "least"), [({"kind": "top_k", "ratio": 0.001}, 5.0), ({"kind": "scaled_sign"}, 2.0)])
 def test_without_error_feedback_they_do_not(codec, least, row):
     loss = with_codec("identity") - with_codec(**codec)
     row(at_least(f"dense - {label(codec)} alone [points]", least, loss, "arXiv 1901.09847"))
 
 
-@pytest.mark.slow
 def test_delay_compensation_trains_where_stale_gradients_do_not(row):
     """With 16 workers in turn, gradients are 15 updates old: at the edge where plain ASGD fails, DC-ASGD does not."""
     plain, compensated = (

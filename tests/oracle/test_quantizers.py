@@ -23,7 +23,6 @@ def test_qsgd_in_buckets_of_one_value_is_lossless():
     np.testing.assert_array_equal(decoded(codecs.qsgd(levels=3, bucket_size=1), vector), vector)
 
 
-@pytest.mark.slow
 def test_qsgd_by_hand():
     # A norm of 5: with 5 levels 3 and 4 are levels themselves; with one, 1 stands for 5.
     vector = vector_of(3, -4, 0)
@@ -36,7 +35,6 @@ def test_qsgd_by_hand():
     np.testing.assert_allclose(np.mean(many != 0, axis=0), [0.6, 0.8, 0], atol=0.03)
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("size", [100, 8192, 100_000])
 @pytest.mark.parametrize("coding", ["fixed", "elias"])
 def test_qsgd_as_it_is_loses_little_of_any_update(size, coding):
@@ -44,7 +42,6 @@ def test_qsgd_as_it_is_loses_little_of_any_update(size, coding):
     assert np.sum((decoded(codecs.qsgd(coding=coding), vector) - vector) ** 2) < 0.05 * np.sum(vector**2)
 
 
-@pytest.mark.slow
 def test_qsgd_sends_few_levels_above_0():
     vector = gaussian(1000)
     for levels in (1, 4, 16):
@@ -73,7 +70,6 @@ def test_elias_message_by_hand():
     assert packed["norms"] == pytest.approx([5.0, 2.0])
 
 
-@pytest.mark.slow
 def test_what_is_not_finite_makes_its_block_so():
     vector = np.ones(64, np.float32)
     blockwise = codecs.qsgd(bucket_size=32), codecs.block_quantize(4, 32), codecs.natural_dithering(bucket_size=32)
@@ -95,7 +91,6 @@ def test_blocks_keep_their_largest_value_exactly():
         assert np.max(np.abs(got[block] - vector[block])) <= abs(vector[place]) / 254 * (1 + 1e-5)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("packing", ["bits", "base3"])
 def test_terngrad_by_hand(packing):
     vector = vector_of(1, -0.5, 0.25, 0, -1)
@@ -137,7 +132,6 @@ def test_tqn_is_sgq_of_two_bits_and_one_round():
     assert jax.tree.map(lambda a: a.tobytes(), one) == jax.tree.map(lambda a: a.tobytes(), other)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("codec", "top"), [(codecs.tqn(), 1), (codecs.sgq(bits=3), 1 / math.tan(math.pi / 12))])
 def test_fitted_levels_have_the_mean_of_clipped_values(codec, top):
     vector = gaussian(50)
@@ -168,7 +162,6 @@ def test_sgq_by_hand():
 # --- what is damaged ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(but=3)
 @pytest.mark.parametrize("row", [row for row in QUANTIZERS if row.name != "cast"], ids=lambda row: row.label)
 def test_truncated_payloads_are_refused(row):
     codec, vector = row.make(), gaussian(100)
@@ -185,7 +178,6 @@ def test_truncated_payloads_are_refused(row):
     assert cut > 0
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize(
     "codec",
     [
@@ -201,7 +193,6 @@ def test_levels_above_the_highest_count_as_the_highest(codec):
     np.testing.assert_array_equal(got, np.broadcast_to(-payload["norms"], 100))
 
 
-@pytest.mark.slow
 def test_damaged_elias_codes_are_refused_or_read_as_other_levels():
     codec, vector = codecs.qsgd(levels=7, bucket_size=16, coding="elias"), gaussian(100)
     payload = coded(codec, vector)

@@ -47,7 +47,6 @@ def end(name, parameters, schedule, steps):
     return outcome, np.concatenate([np.ravel(model["weight"]) for model in outcome.models])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("schedule", SCHEDULES)
 @pytest.mark.parametrize("name", STILL)
 def test_the_model_stays_as_it_is(name, schedule):
@@ -57,7 +56,6 @@ def test_the_model_stays_as_it_is(name, schedule):
     np.testing.assert_array_equal(early, late)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("schedule", SCHEDULES)
 @pytest.mark.parametrize("name", MOVING)
 def test_the_model_stays_finite(name, schedule):
@@ -77,7 +75,6 @@ def sawtooth() -> LearningRateSchedule:
     return LearningRateSchedule(lambda step: (3 - (step - 1) % 4) / 3)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("period", [1, 2, 3, 4])
 def test_slow_momentum_outlives_a_rate_of_zero(period):
     _, weights = end("slow_mo", {"period": period, "slow_momentum": 0.5}, {"kind": "sawtooth_of_a_test"}, 60)

@@ -82,7 +82,6 @@ def interrupted(whole: Path, after: int) -> Path:
     return part
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CHANGES)
 def test_goes_on_bit_for_bit(name: str, tmp_path: Path) -> None:
     psgdsim.run({**SCENARIO, **CHANGES[name]}, out=tmp_path / "whole")
@@ -93,7 +92,6 @@ def test_goes_on_bit_for_bit(name: str, tmp_path: Path) -> None:
         assert (part / file).read_bytes() == (tmp_path / "whole" / file).read_bytes(), file
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["ring", "server", "downlink", "local"])
 def test_the_vectorized_engine_resumes_bit_for_bit(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
@@ -108,7 +106,6 @@ def test_the_vectorized_engine_resumes_bit_for_bit(name: str, tmp_path: Path, mo
         assert len({(folder / file).read_bytes() for folder in (tmp_path / "unsaved", part, twice)}) == 1, file
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("trace", ["full", "off"])
 def test_arrivals_first_resumes_bit_for_bit(trace: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
@@ -123,7 +120,6 @@ def test_arrivals_first_resumes_bit_for_bit(trace: str, tmp_path: Path, monkeypa
         assert len({(folder / file).read_bytes() for folder in (tmp_path / "unsaved", short, twice)}) == 1, file
 
 
-@pytest.mark.slow
 def test_a_vectorized_run_is_extended_or_computed_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
     scenario, short = {**SCENARIO, **CHANGES["server"], "codec_rate": None}, tmp_path / "short"
@@ -135,7 +131,6 @@ def test_a_vectorized_run_is_extended_or_computed_again(tmp_path: Path, monkeypa
     assert "computed from the start" in (short / "log.txt").read_text(encoding="utf-8")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "engine"), [("ring", "vectorized"), ("asynchronous", "arrivals first")])
 def test_saving_does_not_change_the_engine(name: str, engine: str, tmp_path: Path) -> None:
     steps = FEW_GRADIENTS // SCENARIO["world_size"] + 1
@@ -154,7 +149,6 @@ def test_saving_does_not_change_the_engine(name: str, engine: str, tmp_path: Pat
     assert "a new run would try a faster one" in (extended.folder / "log.txt").read_text(encoding="utf-8")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("unsaid", [{}, UNSAID], ids=["plain", "a value that is not in the state"])
 def test_goes_on_beyond_its_end(unsaid: dict[str, Any], tmp_path: Path) -> None:
     scenario = {**SCENARIO, **unsaid}
@@ -166,7 +160,6 @@ def test_goes_on_beyond_its_end(unsaid: dict[str, Any], tmp_path: Path) -> None:
     assert again.summary["time_s"] == longer.summary["time_s"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("end", [{"max_steps": 2}, {"max_time": "1.5 s"}])
 def test_a_round_that_the_end_has_cut_short_stays_so(end: dict[str, Any], tmp_path: Path) -> None:
     """Means after steps 2, 4 and 6, where the run ends each time, are those of a period of 2."""
@@ -178,7 +171,6 @@ def test_a_round_that_the_end_has_cut_short_stays_so(end: dict[str, Any], tmp_pa
     assert again.summary["params_sha256"] == whole.summary["params_sha256"]
 
 
-@pytest.mark.slow
 def test_steps_that_depend_on_the_end_are_refused(tmp_path: Path) -> None:
     strategy = {"kind": "async_diloco", "period": 9}  # a shorter run has a shorter period
     psgdsim.run({**SCENARIO, "max_steps": 2, "strategy": strategy}, out=tmp_path / "run")

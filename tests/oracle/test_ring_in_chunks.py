@@ -65,7 +65,6 @@ SCENARIO: dict[str, Any] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("execution", ["batched", "exact"])
 def test_time_alone_changes(execution: str, tmp_path: Any) -> None:
     plain, chunked = (

@@ -22,7 +22,6 @@ ERRORS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ERRORS)
 def test_errors_on_a_gaussian_vector(name, row):
     codec, expected, source = ERRORS[name]
@@ -32,7 +31,6 @@ def test_errors_on_a_gaussian_vector(name, row):
     row(compare(f"{name}: error of 8192 Gaussian values", expected, error, source, 0.01))
 
 
-@pytest.mark.slow
 def test_eden_is_its_formula(row):
     codec, vector = codecs.eden(2, 64), gaussian(100) ** 3
     payload = coded(codec, vector)

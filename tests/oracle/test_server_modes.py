@@ -31,7 +31,6 @@ def final(tmp_path, name, parameters, **changes):
     return psgdsim.run({**scenario, **strategy}, out=tmp_path / name)
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize(
     ("parameters", "limit"),
     [
@@ -53,7 +52,6 @@ def test_limits_end_with_the_same_bits_at_the_same_time(parameters, limit, tmp_p
     assert one.summary["staleness"]["mean"] == other.summary["staleness"]["mean"]
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("is_cached", [False, True])
 def test_no_staleness_takes_the_time_of_bsp(is_cached, tmp_path):
     parameters = {"sync": "ssp", "staleness_bound": 0, "cached_reads": is_cached}
@@ -61,7 +59,6 @@ def test_no_staleness_takes_the_time_of_bsp(is_cached, tmp_path):
     assert times[0] == times[1]
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize(
     ("parameters", "optimizer"),
     [
@@ -110,7 +107,6 @@ def test_a_gradient_counts_for_one_over_its_age(tmp_path):
 # --- delay compensation ---------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spec", "rule"),
     [({"kind": "constant", "lambda0": 0.5}, constant(0.5)), ({"kind": "adaptive", "lambda0": 0.5}, adaptive(0.5))],

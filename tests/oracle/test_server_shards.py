@@ -37,7 +37,6 @@ def train_all(tiny, tmp_path, **changes):
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("optimizer", OPTIMIZERS, ids=lambda optimizer: optimizer["kind"])
 @pytest.mark.parametrize("rows", [{"batch_size": 8}, {"batch_size": None, "global_batch_size": 25}], ids=str)
 def test_shards_are_one_server_bit_for_bit(optimizer, rows, tiny, tmp_path):
@@ -50,7 +49,6 @@ def test_shards_are_one_server_bit_for_bit(optimizer, rows, tiny, tmp_path):
         np.testing.assert_array_equal(*(each.steps["loss"][each.steps["rank"] < 3] for each in (run, one)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["adam", "adamw"])
 def test_shards_are_one_server_but_for_how_roots_are_rounded(kind, tiny, tmp_path):
     # Compiled for vectors of other lengths, the root and the quotient may be off in the last bit.
@@ -61,7 +59,6 @@ def test_shards_are_one_server_but_for_how_roots_are_rounded(kind, tiny, tmp_pat
             np.testing.assert_allclose(run.params[name], values, rtol=1e-5, atol=1e-7)
 
 
-@pytest.mark.slow
 def test_a_codec_that_rounds_each_value_by_itself_does_not_see_the_cuts(tiny, tmp_path):
     one, *many = train_all(tiny, tmp_path, codec={"kind": "cast", "dtype": "bfloat16"})
     for run in many:
@@ -69,7 +66,6 @@ def test_a_codec_that_rounds_each_value_by_itself_does_not_see_the_cuts(tiny, tm
             np.testing.assert_array_equal(run.params[name], values)
 
 
-@pytest.mark.slow
 def test_shards_shorten_their_gradients_by_themselves(run):
     # A bowl without noise: the gradient is w, of norm 2; each of two shards has half of its square.
     model = {"kind": "quadratic", "dim": 4}
@@ -95,7 +91,6 @@ def frame_time(result, num, servers):
     return sent[0] / STEPS / servers * 8 / BANDWIDTH
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("num", "servers"), [(4, 1), (4, 2), (8, 2), (8, 4), (4, 4), (4, 8), (2, 8)])
 def test_a_step_takes_as_long_as_the_busier_end_needs(num, servers, run):
     # 2 (alpha + N m / (s B)), and no less than 2 (alpha + m / B): with the headers, m / s is one frame.
@@ -104,7 +99,6 @@ def test_a_step_takes_as_long_as_the_busier_end_needs(num, servers, run):
     assert step_time(result) == pytest.approx(2 * (LATENCY + max(num, servers) * frame), rel=1e-9)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("num", [2, 4, 8])
 def test_a_server_beside_a_worker_has_one_message_less_on_its_link(num, run):
     # 2 (alpha + (N - 1) m / B): the worker beside it pushes and pulls over no link.
@@ -116,7 +110,6 @@ def test_a_server_beside_a_worker_has_one_message_less_on_its_link(num, run):
     assert step_time(result) == pytest.approx(expected, rel=1e-9)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("num", [2, 4, 8])
 def test_a_shard_beside_each_worker_takes_the_bandwidth_of_a_ring(num, run):
     # Each host's link carries the N - 1 parts of the others each way: (N - 1) / N m, twice.

@@ -32,7 +32,6 @@ def add_up(codec, parts, seed):
     return np.asarray(finish(parts[0], state, (largest, total), NUM)[0]), float(np.max(jax.tree.leaves(largest)))
 
 
-@pytest.mark.slow
 def test_the_sum_is_a_small_integer_times_the_largest_scale():
     parts = updates()
     total, scale = add_up(terngrad(clip=None), parts, 0)
@@ -42,7 +41,6 @@ def test_the_sum_is_a_small_integer_times_the_largest_scale():
     assert 0 < np.abs(counts).max() <= NUM
 
 
-@pytest.mark.slow
 def test_it_is_unbiased_with_the_variance_of_the_shared_scale():
     parts, draws = updates(), 4000
     totals = np.stack(jax.vmap(lambda seed: _sum_of(parts, seed))(np.arange(draws)))

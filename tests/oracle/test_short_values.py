@@ -56,7 +56,6 @@ def test_sums_of_16_bit_casts_decode_as_sums():
 # --- powers of two --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_natural_compression_by_hand():
     vector = vector_of(2.75, -2.75, 4, -0.125, 0, 3e38)
     many = np.asarray(decode_many(codecs.natural(), vector, 4000))
@@ -77,7 +76,6 @@ def test_natural_dithering_with_many_levels_is_natural_compression_of_shares():
     assert (np.abs(np.round(powers) - exact) < 1 + 1e-5).all()
 
 
-@pytest.mark.slow
 def test_natural_dithering_by_hand():
     # Of a largest magnitude 8, three levels: 2, 4, 8; 1 is 2 half the time, 3 is 2 or 4.
     many = np.asarray(decode_many(codecs.natural_dithering(levels=3, norm="max"), vector_of(8, 1, -3), 4000))
@@ -88,7 +86,6 @@ def test_natural_dithering_by_hand():
 # --- signs ----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_signs_walk_the_wrong_way_where_scaled_signs_with_feedback_are_sgd():
     """O29: gradients of 4 with probability 1/4, else -1, have the mean 1/4."""
     generator, rate = np.random.default_rng(29), 0.01
@@ -112,7 +109,6 @@ def test_signs_of_zeros_are_positive_and_sums_of_signs_are_votes():
     assert np.sign(sum(decoded(codecs.sign(), ballot) for ballot in ballots)).tolist() == [1, -1, 1]
 
 
-@pytest.mark.slow
 def test_zeros_take_the_positive_side_of_whatever_is_around_them():
     vector = vector_of(2, 0, -4, 0)
     assert decoded(codecs.scaled_sign(), vector).tolist() == [1.5, 1.5, -1.5, 1.5]

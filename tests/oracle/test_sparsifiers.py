@@ -39,7 +39,6 @@ def test_the_largest_of_a_number_that_is_known_late():
         assert find(vector, jnp.int32(count), 30).tolist() == naive_places(vector, count) + [100] * (30 - count)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("size", [1000, 70_000])
 def test_random_places_are_different_and_each_as_likely(size):
     count = size // 10
@@ -74,7 +73,6 @@ def test_top_k_is_never_worse_than_random_k():
         assert np.sum((best.send(vector) - vector) ** 2) < np.sum((random.send(vector) - vector) ** 2)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(("is_scaled", "factor"), [(False, 1 - 0.25), (True, 1 / 0.25 - 1)])
 def test_random_k_has_its_exact_second_moment(is_scaled, factor):
     vector = normals(100)
@@ -91,7 +89,6 @@ def test_random_k_has_its_exact_second_moment(is_scaled, factor):
     assert abs(z) < 5
 
 
-@pytest.mark.slow
 def test_shared_places_need_no_index_and_add_up():
     codec = random_k(ratio=0.1)
     parts = [normals(200, seed) for seed in range(3)]
@@ -108,7 +105,6 @@ def test_shared_places_need_no_index_and_add_up():
     assert len(set(seen)) == 3
 
 
-@pytest.mark.slow
 def test_seeds_share_no_places():
     vector = normals(1000)
     kept = [set(np.flatnonzero(Ends(random_k(ratio=0.1, seed=seed), vector).send(vector))) for seed in (0, 1)]

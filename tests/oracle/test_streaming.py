@@ -84,7 +84,6 @@ def plain_loop(period: int, fragments: int, delay: int, mixing: float) -> Any:  
     return structure.unflatten(shared)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("changes", [{}, {"delay": 0}, {"fragments": 3, "delay": 2, "mixing": 0.0}])
 def test_it_is_what_a_plain_loop_computes(changes: dict[str, Any], row: Any) -> None:
     settings = {**SETTINGS, **changes}

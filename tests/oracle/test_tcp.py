@@ -29,7 +29,6 @@ def test_a_sender_that_pauses_loses_a_round_trip_each_time() -> None:
     assert seconds(1e8, pause_every=1e7, mtu=9001) == pytest.approx(0.01 + 0.8 * 9015 / 8949 + 10 * 0.02)
 
 
-@pytest.mark.slow
 def test_a_round_takes_its_fixed_time_and_that_of_its_extra_bytes(tiny: dict[str, Any], tmp_path: Any) -> None:
     scenario = {**tiny, "world_size": 4, "max_steps": 2, "compute": {"kind": "constant", "time": "1 ms"}}
     scenario["topology"] = {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "0 s"}

@@ -89,14 +89,13 @@ SCENARIO: dict[str, Any] = {
     "max_steps": 150,
     "model": {"kind": "transformer", "width": 32, "depth": 1, "heads": 2},
     "data": {"kind": "text", "context": 32},
-    "evaluate": {"every": None},
+    "evaluate": {"every": None, "max_rows": 256},
     "optimizer": {"kind": "adamw", "learning_rate": 0.01},
     "strategy": {"kind": "all_reduce"},
     "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
 }
 
 
-@pytest.mark.slow
 def test_learns_a_text(tmp_path: Path) -> None:
     final = psgdsim.run(SCENARIO, out=tmp_path / "run").summary["final"]
     assert final["test_loss"] < 1.8  # nat per byte; a guess by how often each byte comes has 3

@@ -7,7 +7,6 @@ import pytest
 from psgdsim.cli.verify import SUBJECTS, run_checks
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subject", SUBJECTS)
 def test_every_check_is_right(subject, row):
     checks = list(run_checks([subject], num_schedules=5))

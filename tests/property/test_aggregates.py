@@ -143,7 +143,6 @@ MODELS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("model", MODELS)
 @settings(max_examples=100)
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 5), num_hosts=st.integers(2, 7), fewest=st.sampled_from([1, 4]))

@@ -10,7 +10,6 @@ from codec_table import ROWS, CodecRow, check_row
 from psgdsim import codecs
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.label)
 def test_what_the_table_promises(row):
     checks = list(check_row(row))
@@ -23,7 +22,6 @@ def test_a_row_of_a_codec_that_packs_says_how_small():
         assert (row.make().pack is None) == (row.packed_bits is None), row.label
 
 
-@pytest.mark.slow
 def test_packed_messages_that_are_larger_than_promised_are_found():
     (row,) = (row for row in ROWS if row.label == "top_k, the shortest indices")
     assert row.packed_bits is not None
@@ -35,7 +33,6 @@ def test_packed_messages_that_are_larger_than_promised_are_found():
 TERNARY = CodecRow("terngrad", lambda: codecs.terngrad(clip=None), lambda d: 32 + 8 * -(-2 * d // 8))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "wrong"),
     [

@@ -17,7 +17,6 @@ def test_every_registered_codec_has_a_row():
     assert {part.name for part in codecs if part.module.startswith("psgdsim.")} == {row.name for row in ROWS}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("row", [row for row in ROWS if row in QUANTIZERS], ids=lambda row: row.label)
 def test_contract(row):
     check_codec(row.make(), keeps_zero=row.keeps_zero)
@@ -52,7 +51,6 @@ def test_top_k_contracts_with_equality_for_constant_magnitude():
     np.testing.assert_array_equal(payload["indices"], np.arange(50))  # ties go to the lowest index
 
 
-@pytest.mark.slow
 def test_top_k_keeps_the_largest():
     update = normals(1000)
     codec = top_k(ratio=0.01)
@@ -60,7 +58,6 @@ def test_top_k_keeps_the_largest():
     assert set(np.asarray(payload["indices"]).tolist()) == set(np.argsort(-np.abs(update))[:10].tolist())
 
 
-@pytest.mark.slow
 def test_error_feedback_conserves():
     codec = error_feedback(top_k(ratio=0.1))
     state = codec.init(normals(100))

@@ -51,7 +51,6 @@ ALL_REDUCES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ALL_REDUCES)
 @given(ranks=GROUPS, size=SIZES)
 @settings(max_examples=12)
@@ -61,7 +60,6 @@ def test_all_reduce_gives_everyone_the_sum(name, ranks, size):
         np.testing.assert_array_equal(np.asarray(results[rank].array), total(ranks, size))
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("group_size", [1, 2, 3, 6])
 @given(ranks=st.permutations(range(6)), size=SIZES)
 @settings(max_examples=5)
@@ -71,7 +69,6 @@ def test_hierarchical_all_reduce_gives_everyone_the_sum(group_size, ranks, size)
         np.testing.assert_array_equal(np.asarray(results[rank].array), total(ranks, size))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("collective", [collectives.ring_reduce_scatter, collectives.halving_reduce_scatter])
 @given(ranks=GROUPS, size=SIZES)
 @settings(max_examples=15)
@@ -82,7 +79,6 @@ def test_reduce_scatter_leaves_each_its_part(collective, ranks, size):
         np.testing.assert_array_equal(np.asarray(results[rank].array), part)
 
 
-@pytest.mark.slow
 @given(ranks=GROUPS, size=SIZES)
 @settings(max_examples=15)
 def test_ring_all_gather_keeps_the_order_of_the_ranks(ranks, size):
@@ -92,7 +88,6 @@ def test_ring_all_gather_keeps_the_order_of_the_ranks(ranks, size):
             np.testing.assert_array_equal(np.asarray(gathered.array), vector(src, size))
 
 
-@pytest.mark.slow
 @given(ranks=GROUPS, size=SIZES, data=st.data())
 @settings(max_examples=20)
 def test_reduce_leaves_the_sum_with_the_root_alone(ranks, size, data):
@@ -102,7 +97,6 @@ def test_reduce_leaves_the_sum_with_the_root_alone(ranks, size, data):
     assert set(results.values()) == {None}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("collective", [collectives.broadcast, collectives.scatter_broadcast])
 @given(ranks=GROUPS, size=SIZES, data=st.data())
 @settings(max_examples=15)
@@ -113,7 +107,6 @@ def test_broadcast_gives_everyone_the_vector_of_the_root(collective, ranks, size
         np.testing.assert_array_equal(np.asarray(results[rank].array), vector(root, size))
 
 
-@pytest.mark.slow
 @given(num=st.integers(1, 40), nbytes=st.integers(0, 200))
 @settings(max_examples=25)
 def test_a_ring_sends_the_least_for_any_length(num, nbytes):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import random
+import shutil
 import signal
 from pathlib import Path
 from typing import Any
@@ -35,9 +36,9 @@ class Case:
         print(json.dumps(self.scenario))  # shown if a law fails
         self.plain = self.run("plain")
 
-    def run(self, name: str, progress: Any = None, **changes: Any) -> psgdsim.RunResult:
+    def run(self, name: str, progress: Any = None, stage: Any = None, **changes: Any) -> psgdsim.RunResult:
         scenario = self.scenario | {"execution": "exact"} | changes
-        return psgdsim.run(scenario, out=self.folder / name, progress=progress, check=False)
+        return psgdsim.run(scenario, out=self.folder / name, progress=progress, stage=stage, check=False)
 
     @property
     def is_excused(self) -> bool:
@@ -61,11 +62,17 @@ def _assert_same(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
 
 
 def _check_recording(case: Case) -> None:
-    """Trace levels, evaluations and checkpoints change nothing."""
+    """Trace levels, evaluations and checkpoints change nothing, nor does a kill just before the results are written."""
+
+    def copy_as_killed(stage: str) -> None:
+        if stage == "saving":
+            shutil.copytree(case.folder / "recorded", case.folder / "killed")
+
     changes: dict[str, Any] = {"trace": "off" if case.scenario["trace"] in (None, "full") else "full"}
     if not {"target", "target_accuracy"} & case.scenario.keys():
         changes["evaluate"] = case.scenario.get("evaluate", {}) | {"every": "1 step"}
-    _assert_same(case.run("recorded", checkpoint={"every": "2 steps"}, **changes), case.plain)
+    _assert_same(case.run("recorded", stage=copy_as_killed, checkpoint={"every": "2 steps"}, **changes), case.plain)
+    _assert_same(psgdsim.resume(case.folder / "killed"), case.plain)
 
 
 def _check_engines(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,7 +149,6 @@ def _check_tools(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     assert psgdsim.load_run(run.folder).summary == run.summary
 
 
-@pytest.mark.slow
 def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     case = Case(combination, tmp_path)

@@ -30,7 +30,6 @@ def omega_groups(n):
     return [*omega_groups(n.bit_length() - 1), n] if n > 1 else []
 
 
-@pytest.mark.slow
 @given(values=numbers, ahead=st.lists(st.booleans(), max_size=9))
 def test_elias_codes_round_trip_at_the_length_of_the_codes_one_by_one(values, ahead):
     lengths = entropy.omega_lengths(values)
@@ -45,7 +44,6 @@ def test_elias_codes_round_trip_at_the_length_of_the_codes_one_by_one(values, ah
     reader.finish()
 
 
-@pytest.mark.slow(but=8)
 @pytest.mark.parametrize("largest", [40, entropy.TABLE_SIZE + 1, 2**48 - 1])
 @pytest.mark.parametrize("count", [CHUNK - 1, CHUNK, 2 * CHUNK + 3])
 def test_many_numbers_are_coded_as_few_are(largest, count):
@@ -117,7 +115,6 @@ places = st.integers(1, 300).flatmap(
 )
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("coding", CODINGS)
 @given(given_places=places)
 def test_indices_round_trip(coding, given_places):
@@ -126,7 +123,6 @@ def test_indices_round_trip(coding, given_places):
     assert unpack_indices(data, len(indices), size, coding).tolist() == indices
 
 
-@pytest.mark.slow
 @given(given_places=places)
 def test_auto_takes_the_shortest(given_places):
     size, indices = given_places
@@ -136,7 +132,6 @@ def test_auto_takes_the_shortest(given_places):
     assert lengths["bitmap"] == 1 + (size + 7) // 8
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("coding", CODINGS)
 @settings(max_examples=300)
 @given(data=st.binary(max_size=30), count=st.integers(0, 20))

@@ -20,8 +20,6 @@ from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
 from psgdsim.testing import check_strategy, search_faults
 from psgdsim.testing.faults import churn_scenario
 
-pytestmark = pytest.mark.slow
-
 NUM_SCRIPTS = int(os.environ.get("PSGDSIM_FAULT_SCRIPTS", "24"))
 
 

@@ -8,8 +8,6 @@ from psgdsim.testing import check_strategy
 from psgdsim.testing.hand_over import _run, flaw_of_hand_over
 from psgdsim.testing.schedules import RandomSchedules
 
-pytestmark = pytest.mark.slow
-
 REMEMBERING = {"codec": {"kind": "error_feedback", "codec": {"kind": "random_k", "ratio": 0.5}}}
 
 

@@ -93,7 +93,6 @@ def naive(topology, flows, tcp):
     return np.array(ends)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tcp", ["none", TCP], ids=["plain", "tcp"])
 @pytest.mark.parametrize("few", [fluid.FEW, 3, 1, 10**9])
 @settings(max_examples=60)
@@ -108,7 +107,6 @@ def test_engine_agrees_with_a_naive_loop(tcp, few, seed, num, num_hosts, spread)
     assert got == pytest.approx(naive(topology, flows, tcp), rel=1e-9, abs=1e-12)
 
 
-@pytest.mark.slow
 def test_queues_form_and_end_in_what_is_tested_here(monkeypatch):
     nums = Counter()
     for name in ("_try_queue", "_dissolve"):
@@ -157,7 +155,6 @@ def naive_with_changes(topology, flows, changes):
     return np.array(ends)
 
 
-@pytest.mark.slow
 @settings(max_examples=80)
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 60), few=st.sampled_from([3, 16]))
 def test_links_that_change_and_messages_that_are_given_up(seed, num, few):
@@ -211,7 +208,6 @@ def run_network(topology, flows, model):
     return np.array(ends), network, series
 
 
-@pytest.mark.slow
 @settings(max_examples=60)
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 90), tcp=st.sampled_from(["none", "lv08"]))
 def test_a_run_takes_as_long_as_the_flows_that_are_known_beforehand(seed, num, tcp):
@@ -221,7 +217,6 @@ def test_a_run_takes_as_long_as_the_flows_that_are_known_beforehand(seed, num, t
     assert ends == pytest.approx(simulate_flows(topology, flows, tcp), rel=1e-12)
 
 
-@pytest.mark.slow
 @settings(max_examples=80)
 @given(
     seed=st.integers(0, 10**6),
@@ -266,7 +261,6 @@ class Watched(FluidLinks):
             assert all(fastest & set(route) for route in routes), "a flow has no link that stops it"
 
 
-@pytest.mark.slow
 @settings(max_examples=80)
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 90), few=st.sampled_from([3, 16]))
 def test_every_flow_is_stopped_by_a_full_link_on_which_none_is_faster(seed, num, few):
@@ -275,7 +269,6 @@ def test_every_flow_is_stopped_by_a_full_link_on_which_none_is_faster(seed, num,
         assert len(simulate_flows(topology, traffic(topology, num, seed, 0.3))) == num
 
 
-@pytest.mark.slow
 @settings(max_examples=60)
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 50))
 def test_the_series_adds_up_to_what_links_carried(seed, num):
@@ -325,7 +318,6 @@ print(hashlib.sha256(ends.tobytes()).hexdigest())
 """
 
 
-@pytest.mark.slow
 def test_times_do_not_depend_on_the_process():
     hashes = {
         subprocess.run(

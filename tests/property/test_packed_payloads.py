@@ -47,7 +47,6 @@ def shapes(tree):
     return jax.tree.map(lambda leaf: (leaf.shape, str(leaf.dtype)), tree)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", PACKED)
 def test_comes_back_as_it_was(packed, name):
     payload, sent = packed[name]
@@ -61,7 +60,6 @@ def vectors_of(sent):
     return [i for i, leaf in enumerate(jax.tree.leaves(sent)) if leaf.ndim == 1 and leaf.size]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", PACKED)
 def test_what_is_cut_short_or_too_long_is_refused(packed, name):
     _, sent = packed[name]
@@ -77,7 +75,6 @@ def test_what_is_cut_short_or_too_long_is_refused(packed, name):
                 PACKED[name].unpack(damaged, LIKE)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", PACKED)
 @settings(max_examples=60)
 @given(data=st.data())
@@ -105,7 +102,6 @@ HOSTILE = {
 }
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("name", PACKED)
 @settings(max_examples=100)
 @given(data=st.data())

@@ -14,7 +14,6 @@ from psgdsim.codecs import noise, packing
 SIZES = (0, 1, 4, 5, 8, 37, 64)
 
 
-@pytest.mark.slow
 @settings(max_examples=40)
 @given(st.integers(1, 16), st.sampled_from(SIZES), st.integers(0, 2**32 - 1))
 def test_codes_are_bit_strings(bits, size, seed):
@@ -31,7 +30,6 @@ def test_codes_are_bit_strings(bits, size, seed):
     np.testing.assert_array_equal(jax.jit(packing.unpack_codes, static_argnums=(1, 2))(data, bits, size), codes)
 
 
-@pytest.mark.slow
 @settings(max_examples=20)
 @given(st.sampled_from(SIZES), st.integers(0, 2**32 - 1))
 def test_five_digits_of_base_3_are_a_byte(size, seed):
@@ -79,7 +77,6 @@ def largest_correlation(one, other):
     return np.max(np.abs(bits[0].T @ bits[1])) / np.sqrt(len(one))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 2, 2**31])
 def test_random_bits_are_even_and_neighbours_are_unlike(seed):
     words = np.asarray(DRAW(jax.random.key(seed)))
@@ -90,7 +87,6 @@ def test_random_bits_are_even_and_neighbours_are_unlike(seed):
     assert len(np.unique(words)) > NUM - 10
 
 
-@pytest.mark.slow
 def test_streams_of_near_keys_are_unlike():
     base = jax.random.key(7)
     keys = [base, jax.random.key(8), *(jax.random.fold_in(base, i) for i in range(3))]

@@ -6,7 +6,6 @@ import copy
 import math
 from typing import Any
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -56,7 +55,6 @@ def is_valid_or_one_error(document: dict[str, Any]) -> bool:
     return loads(dump(scenario)) == scenario
 
 
-@pytest.mark.slow
 @given(st.sampled_from(PATHS), VALUES)
 def test_one_value_replaced_by_anything(path: tuple[str | int, ...], value: Any) -> None:
     document = parse(BASE, "base").data
@@ -67,13 +65,11 @@ def test_one_value_replaced_by_anything(path: tuple[str | int, ...], value: Any)
     assert is_valid_or_one_error(document)
 
 
-@pytest.mark.slow
 @given(st.dictionaries(st.text(max_size=8) | st.sampled_from(sorted(Scenario.model_fields)), VALUES, max_size=6))
 def test_any_mapping(document: dict[str, Any]) -> None:
     assert is_valid_or_one_error(document)
 
 
-@pytest.mark.slow
 @given(st.text(max_size=200) | st.text(alphabet="ab:{}[]&*!'\"#-\n |>%,?", max_size=60))
 def test_any_text(text: str) -> None:
     try:
@@ -82,7 +78,6 @@ def test_any_text(text: str) -> None:
         assert str(error).startswith("text:")  # noqa: PT017
 
 
-@pytest.mark.slow
 @given(st.integers(0, len(BASE) - 1), st.text(alphabet="ab1:{}[]&*!'\"#-\n |>%,?\t\x00é", min_size=1, max_size=3))
 def test_a_scenario_with_a_typing_error(position: int, insertion: str) -> None:
     try:
@@ -91,7 +86,6 @@ def test_a_scenario_with_a_typing_error(position: int, insertion: str) -> None:
         assert str(error).startswith("typed.yaml:")  # noqa: PT017
 
 
-@pytest.mark.slow
 @given(st.lists(st.text(alphabet="abkin.=[]{}:1 -\n", max_size=20), max_size=3))
 def test_any_override(assignments: list[str]) -> None:
     try:
@@ -100,7 +94,6 @@ def test_any_override(assignments: list[str]) -> None:
         assert str(error)  # noqa: PT017
 
 
-@pytest.mark.slow
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers(-(10**30), 10**30) | st.floats(allow_nan=False) | st.text(max_size=30),
@@ -116,7 +109,6 @@ def test_what_the_writer_writes_is_what_the_reader_reads(value: Any) -> None:
     assert type(read) is type(value)
 
 
-@pytest.mark.slow
 @given(st.floats(1.2e-38, 3.4e38), st.floats(0, 1e6), st.integers(0, 2**63 - 1))
 def test_numbers_survive_a_round_trip(rate: float, latency: float, seed: int) -> None:
     document = copy.deepcopy(parse(BASE, "base").data)

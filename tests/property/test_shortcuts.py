@@ -113,7 +113,6 @@ def series(outcome):
     return list(columns), np.array(list(columns.values()))
 
 
-@pytest.mark.slow
 @settings(max_examples=40)
 @given(
     num=st.integers(3, 12), length=st.sampled_from([1, 2, 7, 100, 2000]), seed=st.integers(0, 10**6),
@@ -144,7 +143,6 @@ def test_a_ring_computed_as_a_whole_is_that_of_its_messages(num, length, seed, n
     assert same[..., 0].sum(axis=0).tolist() == [link.nbytes for link in quick.links]
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("dtype", ["float32", "bfloat16", "float16", "int32"])
 @pytest.mark.parametrize("num", [3, 8])
 def test_sums_have_the_bits_that_messages_bring(num, dtype):
@@ -154,7 +152,6 @@ def test_sums_have_the_bits_that_messages_bring(num, dtype):
     assert {vector.tobytes() for vector, _ in (*slow, *quick)} == {slow[0][0].tobytes()}
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("dtype", ["float32", "bfloat16"])
 def test_batched_execution_sums_the_same_but_for_rounding(dtype):
     program, topology = sums(8, 1000, 7, dtype, num_sums=1), star(8, 7)

@@ -8,7 +8,6 @@ from codec_table import QUANTIZERS, ROWS
 from psgdsim.testing import check_codec
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("row", [row for row in ROWS if row not in QUANTIZERS], ids=lambda row: row.label)
 def test_contract(row):
     check_codec(row.make(), keeps_zero=row.keeps_zero)

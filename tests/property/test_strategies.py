@@ -17,7 +17,6 @@ VARIANTS = list(built_in_variants())
 RUN = WatchedSimulation.run
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS, ids=lambda variant: variant.label)
 def test_built_in_strategies_keep_the_laws(variant):
     # `psgdsim verify strategies --schedules 10000` runs many more schedules.
@@ -85,12 +84,10 @@ def broken(flaw: str = "none") -> Strategy:
 KEPT = {"num_schedules": 60, "alone": "broken_of_a_test", "is_symmetric": True}
 
 
-@pytest.mark.slow
 def test_the_strategy_without_a_flaw_keeps_the_laws():
     check_strategy("broken_of_a_test", **KEPT)
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize(
     ("flaw", "law"),
     [
@@ -128,7 +125,6 @@ def test_a_signal_ends_it_and_is_no_failure(monkeypatch):
         list(RandomSchedules.of("all_reduce").failures(range(3)))
 
 
-@pytest.mark.slow
 @pytest.mark.real
 def test_the_twin_of_a_strategy_in_lock_step_is_the_same():
     check_strategy("all_reduce", world_size=2, num_schedules=1, has_twin=True)

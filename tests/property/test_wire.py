@@ -76,7 +76,6 @@ def assert_same(one, two):
         assert one == two
 
 
-@pytest.mark.slow
 @given(payloads)
 def test_a_payload_comes_back_bit_for_bit_at_its_foretold_size(payload):
     frame = wire.pack(payload, src=3, tag="t")
@@ -97,7 +96,6 @@ def test_tensor_bytes_are_those_of_the_arrays(payload):
     assert wire.tensor_nbytes(payload) == count(payload)
 
 
-@pytest.mark.slow
 @given(payloads, st.data())
 def test_every_truncation_is_refused(payload, data):
     frame = wire.pack(payload, tag="t")
@@ -106,7 +104,6 @@ def test_every_truncation_is_refused(payload, data):
         wire.unpack_frame(frame[:cut])
 
 
-@pytest.mark.slow
 @given(payloads, st.data())
 def test_every_flipped_bit_is_refused(payload, data):
     frame = bytearray(wire.pack(payload, tag="t", group=2))

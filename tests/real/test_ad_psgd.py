@@ -35,7 +35,6 @@ def last_of(result, column):
     return result.steps[column][rows]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["sim", "real"])
 def test_averaging_keeps_the_sum_and_brings_the_ranks_together(mode, tmp_path):
     ring = {"kind": "all_reduce", "algorithm": "ring"}
@@ -51,7 +50,6 @@ def test_averaging_keeps_the_sum_and_brings_the_ranks_together(mode, tmp_path):
     assert result.summary["bytes"]["payload_total"] == 2 * 20 * 2 * 4
 
 
-@pytest.mark.slow
 def test_ranks_choose_the_same_partners_in_both_modes(tmp_path):
     compute = {"kind": "fixed_slow_set", "time": "10 ms", "delay": "50 ms", "ranks": [1]}
     scenario = {**APART, "strategy": {"kind": "ad_psgd", "graph": "complete"}, "compute": compute}

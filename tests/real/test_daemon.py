@@ -15,7 +15,7 @@ from patience import PATIENT
 
 import psgdsim
 
-pytestmark = [pytest.mark.real, pytest.mark.slow]
+pytestmark = pytest.mark.real
 
 
 def test_a_staying_worker_takes_part_in_run_after_run(tiny: dict[str, Any], tmp_path: Path) -> None:

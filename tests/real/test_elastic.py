@@ -8,7 +8,7 @@ from churn import scenario, spec, views
 import psgdsim
 from psgdsim.real.launchers import namespaces
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 EMULATED = {"emulate": "user", "heartbeat_timeout": "60 s"}
 FEEDBACK = {"kind": "error_feedback", "codec": {"kind": "top_k", "k": 2}}

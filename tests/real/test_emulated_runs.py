@@ -12,7 +12,7 @@ from psgdsim.cli.app import app
 from psgdsim.real.launchers import namespaces
 from psgdsim.report.fidelity.calibration import calibrate
 
-pytestmark = [pytest.mark.real, pytest.mark.slow]
+pytestmark = pytest.mark.real
 
 SMALL = {
     "world_size": 2,

@@ -7,7 +7,6 @@ from fault_table import Cell, try_out
 
 
 @pytest.mark.real
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "cell",

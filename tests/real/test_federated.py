@@ -8,7 +8,7 @@ from patience import PATIENT
 
 import psgdsim
 
-pytestmark = [pytest.mark.real, pytest.mark.slow]
+pytestmark = pytest.mark.real
 
 YOGI = {"server_optimizer": {"kind": "fed_yogi", "learning_rate": 0.1}}
 RINGMASTER = {"kind": "parameter_server", "sync": "ringmaster", "delay_threshold": 1, "interrupt": True}

@@ -124,7 +124,6 @@ def test_a_signal_reaches_the_fork_it_is_sent_to(programs):
             os.kill(child.pid, 0)
 
 
-@pytest.mark.slow
 def test_forks_end_with_their_template(programs):
     code = """
 import time
@@ -152,7 +151,6 @@ time.sleep(3600)
         assert run(programs("next", "print('next')"))[1] == ["[0] next"]
 
 
-@pytest.mark.slow
 def test_a_template_that_is_kept_serves_one_run_after_the_other(programs, monkeypatch, tmp_path):
     command = programs("origin", "import os; print(os.getppid())")
 

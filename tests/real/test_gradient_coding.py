@@ -13,7 +13,6 @@ pytestmark = pytest.mark.real
 CODED = {**SMALL, "world_size": 4, "execution": "exact"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "stragglers"), [("fractional_repetition", 1), ("fractional_repetition", 3), ("cyclic_repetition", 2)]
 )
@@ -40,7 +39,6 @@ def test_both_modes_end_with_the_same_parameters(code, stragglers, tmp_path):
     assert 20 * (4 - stragglers) * size <= real.summary["bytes"]["payload_total"] - 19 * 4 * size <= 20 * 4 * size
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("code", [{}, {"code": "stochastic", "copies": 2}, {"code": "bernoulli", "copies": 2}], ids=str)
 def test_a_run_without_stragglers_sends_the_same_bytes_in_both_modes(code, tmp_path):
     strategy = {"kind": "gradient_coding", "stragglers": 0, **code}

@@ -25,7 +25,6 @@ def train(tiny, tmp_path, name, mode="sim", **changes):
     return psgdsim.run(scenario, mode=mode, out=folder)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("execution", ["exact", "batched"])
 @pytest.mark.parametrize("name", STRATEGIES)
 def test_a_run_ends_as_one_of_as_many_steps(name, execution, tiny, tmp_path):
@@ -52,7 +51,6 @@ def test_an_evaluation_that_may_end_the_run_ends_no_round(tiny, tmp_path):
     assert losses[-1] < losses[0]
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.parametrize("every", [None, "2 steps"])
 def test_real_processes_agree_on_the_last_step(every, tiny, tmp_path):

@@ -8,7 +8,7 @@ from patience import PATIENT
 
 import psgdsim
 
-pytestmark = [pytest.mark.real, pytest.mark.slow]
+pytestmark = pytest.mark.real
 
 ADAM = {"kind": "adam", "learning_rate": 0.01}
 TWINS = {

@@ -8,7 +8,6 @@ import psgdsim
 
 
 @pytest.mark.real
-@pytest.mark.slow
 def test_replicas_drift_for_one_period_only_and_send_the_bytes_of_a_simulation(tiny, tmp_path):
     tiny |= {"world_size": 4, "max_steps": 7, "model": {"kind": "quadratic", "dim": 8}, "data": {"kind": "none"}}
     tiny |= {"batch_size": 1, "plugins": ["rounding_otherwise"], "real": {"adopt_every": 2, **PATIENT["real"]}}

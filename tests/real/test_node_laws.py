@@ -31,7 +31,6 @@ def loss_scenario(law, plugin, **changes):
     return scenario(law, strategy=strategy, plugins=[plugin], max_steps=3, **changes)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("law", LAWS)
 def test_the_simulator_obeys(law, tmp_path):
     assert psgdsim.run(scenario(law), mode="sim", out=tmp_path / "run").summary["status"] == "completed"
@@ -46,7 +45,6 @@ def test_the_simulator_says_when_time_is_over(tmp_path):
     assert result.summary["steps"] == 5  # of 10 ms: in the fourth, all had asked before time was over
 
 
-@pytest.mark.slow
 @pytest.mark.real
 def test_real_mode_says_when_time_is_over(tmp_path):
     law = "time_ends_a_run_with_the_step_of_which_it_is_said"
@@ -54,7 +52,6 @@ def test_real_mode_says_when_time_is_over(tmp_path):
     assert result.summary["ended_by"] == "max_time"
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.parametrize("multicast", ["unicast", "native"])
 def test_real_mode_obeys_them_all(multicast, tmp_path):
@@ -76,7 +73,6 @@ def test_the_simulator_obeys_the_laws_of_losses(law, tmp_path):
     assert list(result.steps["rank"][result.steps["step"] == 3]) == [0, 2]
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.parametrize("law", LOSS_LAWS)
 def test_real_mode_obeys_the_laws_of_losses(law, tmp_path):

@@ -13,7 +13,7 @@ from psgdsim.cli.app import app
 from psgdsim.real import record_format
 from psgdsim.runs.replay import Divergence
 
-pytestmark = [pytest.mark.slow, pytest.mark.real]
+pytestmark = pytest.mark.real
 
 BASE = {**SMALL, "world_size": 2, "plugins": ["unruly"]}
 

@@ -19,6 +19,8 @@ from psgdsim.base.errors import RankFailed
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.resume import restart
 
+pytestmark = pytest.mark.real
+
 SCENARIO: dict[str, Any] = {
     "name": "killed",
     "world_size": 2,
@@ -67,14 +69,13 @@ def pausing(dies: bool = False) -> Strategy:
 """
 
 
-@pytest.mark.slow
 def test_a_killed_run_goes_on_bit_for_bit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "pausing_strategy.py").write_text(PAUSING)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.syspath_prepend(str(tmp_path))
     scenario = {**SCENARIO, "strategy": {"kind": "pausing"}, "plugins": ["pausing_strategy"]}
     scenario["checkpoint"] = {"every": "25 steps"}
-    whole = psgdsim.run(SCENARIO, mode="real", out=tmp_path / "whole")
+    whole = psgdsim.run(SCENARIO, out=tmp_path / "whole", overrides="execution=exact")
 
     file, part = tmp_path / "scenario.yaml", tmp_path / "part"
     file.write_text(psgdsim.scenario.dump(psgdsim.scenario.from_dict(scenario)))
@@ -96,7 +97,6 @@ def test_a_killed_run_goes_on_bit_for_bit(tmp_path: Path, monkeypatch: pytest.Mo
     assert again.evals["test_loss"].tolist() == whole.evals["test_loss"].tolist()
 
 
-@pytest.mark.slow
 def test_a_run_that_loses_a_rank_starts_again_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "pausing_strategy.py").write_text(PAUSING)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
@@ -113,7 +113,6 @@ def test_a_run_that_loses_a_rank_starts_again_by_itself(tmp_path: Path, monkeypa
     assert again.summary["params_sha256"] == whole.summary["params_sha256"]
 
 
-@pytest.mark.slow
 def test_a_run_is_saved_when_it_is_time(tmp_path: Path) -> None:
     endless = {**SCENARIO, "max_steps": 10**9, "checkpoint": {"every": "200 ms", "keep": 9}}
     file, out = tmp_path / "scenario.json", tmp_path / "run"
@@ -128,7 +127,6 @@ def test_a_run_is_saved_when_it_is_time(tmp_path: Path) -> None:
         process.terminate()
 
 
-@pytest.mark.slow
 def test_the_model_of_an_asynchronous_server_goes_on(tmp_path: Path) -> None:
     strategy = {"kind": "parameter_server", "sync": "async"}
     scenario = {**SCENARIO, "strategy": strategy, "max_steps": 20, "codec": IDENTITY}
@@ -143,7 +141,6 @@ def test_the_model_of_an_asynchronous_server_goes_on(tmp_path: Path) -> None:
     assert again.evals["train_loss"][1] < before
 
 
-@pytest.mark.slow
 def test_a_checkpoint_of_ranks_that_run_freely_has_the_evaluations_before_it(tmp_path: Path) -> None:
     scenario = {**SCENARIO, "strategy": {"kind": "parameter_server", "sync": "async"}, "codec": IDENTITY}
     changes = ["max_steps=20", "evaluate.every=5 steps", "checkpoint={every: 10 steps, keep: 2}"]
@@ -158,8 +155,6 @@ def test_a_strategy_that_cannot_be_saved_says_so_at_once(tmp_path: Path) -> None
         psgdsim.run({**SCENARIO, "strategy": strategy, "plugins": ["handing_over"]}, mode="real", out=tmp_path / "run")
 
 
-@pytest.mark.slow
-@pytest.mark.real
 def test_shares_that_were_under_way_are_sent_again(tmp_path: Path) -> None:
     scenario = {**SCENARIO, "strategy": {"kind": "sgp", "tau": 2}, "codec": IDENTITY, "max_steps": 8}
     psgdsim.run(scenario, mode="real", out=tmp_path / "run", overrides="max_steps=4")

@@ -67,7 +67,6 @@ def _nothing_is_left(template):
     assert descendants(os.getpid()) <= before  # what earlier tests have started may end meanwhile
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("multicast", "way"), [("unicast", "forked"), ("relay", "forked"), ("relay", "alone")])
 def test_a_run_to_its_end(multicast, way):
     outcome = start("exchange", 3, multicast, way)
@@ -97,7 +96,6 @@ def test_a_run_to_its_end(multicast, way):
     assert len({report.digest for report in outcome.reports}) == 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "message"),
     [
@@ -122,13 +120,11 @@ def test_a_rank_that_fails_is_named_with_its_cause_and_ends_the_run(program, mes
         assert any(line.startswith("[rank 1] ") and "walrus" in line for line in log)
 
 
-@pytest.mark.slow
 def test_a_rank_that_was_started_by_itself_and_dies_is_named_too():
     outcome = start("dies", way="alone")
     assert re.match(r"rank 1: training.*: its process was killed by signal 9 \(SIGKILL\)", str(outcome.error))
 
 
-@pytest.mark.slow
 def test_a_frozen_rank_is_lost_by_its_silence():
     outcome = start("freezes", heartbeat_timeout=6.0)
     assert str(outcome.error).startswith("rank 1: training")
@@ -136,7 +132,6 @@ def test_a_frozen_rank_is_lost_by_its_silence():
     assert outcome.time > 4  # until it was given up, not until the last step
 
 
-@pytest.mark.slow
 def test_a_deadlock_says_who_waits_for_what():
     outcome = start("strands")
     assert isinstance(outcome.error, Deadlock)
@@ -144,7 +139,6 @@ def test_a_deadlock_says_who_waits_for_what():
     assert "rank 1 (step 3) waits for recv(tag='never sent') from rank 0" in str(outcome.error)
 
 
-@pytest.mark.slow
 def test_a_job_that_still_sleeps_is_no_deadlock(monkeypatch):
     monkeypatch.setattr(stall, "STALL_SECONDS", 0.6)
     outcome = start("ponders")
@@ -152,14 +146,12 @@ def test_a_job_that_still_sleeps_is_no_deadlock(monkeypatch):
     assert [len(report.rows) for report in outcome.reports] == [6, 6]
 
 
-@pytest.mark.slow
 def test_ranks_that_do_not_end_the_same_steps_are_told():
     outcome = start("leaves")
     assert isinstance(outcome.error, StrategyError)
     assert str(outcome.error) == ("the ranks do not end the same steps: rank 0 at the end of step 2, rank 1 has ended")
 
 
-@pytest.mark.slow
 def test_a_target_that_one_reaches_ends_all_that_run_freely():
     outcome = start("roams", 3)
     assert outcome.error is None
@@ -171,7 +163,6 @@ def test_a_target_that_one_reaches_ends_all_that_run_freely():
     np.testing.assert_array_equal(outcome.models[0]["w"], PROGRAMS["PAYLOAD"] * 2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_in_a_loop", [False, True])
 @pytest.mark.parametrize(("signum", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_a_signal_ends_the_run_in_order(signum, code, is_in_a_loop):
@@ -191,7 +182,6 @@ def test_a_signal_ends_the_run_in_order(signum, code, is_in_a_loop):
     assert signal.getsignal(signum) is handler
 
 
-@pytest.mark.slow
 def test_a_signal_ends_a_run_whose_processes_are_not_started_yet(monkeypatch):
     async def never_started(launcher, *_):
         os.kill(os.getpid(), signal.SIGTERM)
@@ -202,7 +192,6 @@ def test_a_signal_ends_a_run_whose_processes_are_not_started_yet(monkeypatch):
     assert isinstance(outcome.error, Interrupted)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("way", "num_processes"), [("forked", 3), ("alone", 2)])
 def test_workers_end_when_the_coordinator_is_killed(way, num_processes):
     code = (
@@ -239,7 +228,6 @@ def test_an_open_address_needs_a_token(monkeypatch):
         start("exchange", processes="manual", host="0.0.0.0")
 
 
-@pytest.mark.slow
 def test_workers_join_by_hand_and_those_without_the_token_do_not(monkeypatch):
     monkeypatch.setenv("PSGDSIM_TOKEN", "canary-token")
     processes, log, addresses, said = [], [], [], []
@@ -280,7 +268,6 @@ def test_workers_join_by_hand_and_those_without_the_token_do_not(monkeypatch):
     assert "canary-token" not in "".join([*log, *(text for *texts, _ in results for text in texts)])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("host", "callers"),
     [("0.0.0.0", ["127.0.0.1", "127.0.0.1"]), pytest.param("::", ["127.0.0.1", "[::1]"], marks=needs_ipv6)],

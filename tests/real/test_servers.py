@@ -33,7 +33,6 @@ def log_of(result):
     return (result.folder / "log.txt").read_text(encoding="utf-8")
 
 
-@pytest.mark.slow
 def test_an_asynchronous_run_counts_its_updates(tmp_path):
     result = run(tmp_path, "async")
     assert list(rows_of(result, 3)["version"]) == list(range(3, 61, 3))
@@ -54,7 +53,6 @@ def test_an_asynchronous_run_counts_its_updates(tmp_path):
     assert len(result.summary["bytes"]["sent"]) == 4
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sync", "parameters"),
     [
@@ -85,7 +83,6 @@ def test_each_gradient_that_is_used_has_a_row(sync, parameters, on_peer_loss, tm
     assert result.evals["train_loss"][-1] < result.evals["train_loss"][0]
 
 
-@pytest.mark.slow
 def test_shards_make_every_step_together(tmp_path):
     codec = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.5}}
     result = run(tmp_path, parameters={"servers": 2}, codec=codec)
@@ -97,7 +94,6 @@ def test_shards_make_every_step_together(tmp_path):
     assert len(set(sent[:3])) == 1
 
 
-@pytest.mark.slow
 def test_models_beyond_what_is_kept_are_evaluated_at_once(tmp_path):
     steps = barriers.MAX_SNAPSHOTS + 6
     result = run(tmp_path, "async", max_steps=steps, evaluate={"every": "1 step"})
@@ -107,7 +103,6 @@ def test_models_beyond_what_is_kept_are_evaluated_at_once(tmp_path):
     assert losses[-1] < losses[0]
 
 
-@pytest.mark.slow
 def test_a_target_ends_an_asynchronous_run(tmp_path):
     result = run(tmp_path, "async", max_steps=400, target_accuracy=0.7)
     accuracies = result.evals["test_accuracy"]
@@ -116,7 +111,6 @@ def test_a_target_ends_an_asynchronous_run(tmp_path):
     assert result.summary["ended_by"] == "target_accuracy"
 
 
-@pytest.mark.slow
 def test_time_ends_an_asynchronous_run(tmp_path):
     result = run(tmp_path, "async", max_steps=10**9, max_time="300 ms", evaluate={"every": None})
     times = rows_of(result, 3)["time"]
@@ -126,7 +120,6 @@ def test_time_ends_an_asynchronous_run(tmp_path):
     assert result.summary["ended_by"] == "max_time"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sync", ["bsp", "async"])
 @pytest.mark.parametrize(("stop", "timeout"), [("SIGKILL", HEARTBEAT_TIMEOUT), ("SIGSTOP", "10 s")])
 def test_the_run_goes_on_without_a_worker_that_is_lost(sync, stop, timeout, tmp_path):
@@ -145,7 +138,6 @@ def test_the_run_goes_on_without_a_worker_that_is_lost(sync, stop, timeout, tmp_
     assert list(result.evals["step"]) == [5, 10, 15, 20]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("quorum", "clients"), [(0.5, [3, 2, 2, 2]), (0.9, [3, 0, 2, 2])])
 def test_rounds_go_on_without_a_client_that_is_lost(quorum, clients, tmp_path):
     strategy = {"kind": "dying_fedavg", "quorum": quorum}
@@ -161,7 +153,6 @@ def test_rounds_go_on_without_a_client_that_is_lost(quorum, clients, tmp_path):
     assert losses[3] < losses[2] < losses[0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("parameters", [{}, {"trigger": "server"}, {"which": "laq"}], ids=str)
 def test_steps_go_on_without_the_gradient_of_a_worker_that_is_lost(parameters, tmp_path):
     result = run(tmp_path, strategy={"kind": "dying_lazy", **parameters})
@@ -174,7 +165,6 @@ def test_steps_go_on_without_the_gradient_of_a_worker_that_is_lost(parameters, t
     assert losses[-1] < losses[0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sync", "on_peer_loss"), [("bsp", "fail"), ("async", "fail"), ("bsp", "wait")])
 def test_a_run_that_cannot_do_without_ends_with_the_worker(sync, on_peer_loss, tmp_path):
     result = run(tmp_path, sync, on_peer_loss, kind="dying_parameter_server", check=False)
@@ -182,30 +172,31 @@ def test_a_run_that_cannot_do_without_ends_with_the_worker(sync, on_peer_loss, t
     assert re.match(r"rank 1: training.*: its process was killed by signal 9 \(SIGKILL\)", str(result.error))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("multicast", ["unicast", "relay"])
 @pytest.mark.parametrize(("sync", "on_peer_loss"), [("bsp", "wait"), ("bsp", "drop"), ("async", "drop")])
 def test_a_worker_that_is_lost_is_started_again_and_takes_its_rank(sync, on_peer_loss, multicast, tmp_path):
+    endless = {"max_steps": 10**8, "max_time": "200 s", "evaluate": {"every": None}}
+    until_its_return = {"kind": "ending_on_return", "parameters": {"sign": str(tmp_path / "is back")}, **endless}
     result = run(
         tmp_path,
         sync,
         on_peer_loss,
-        kind="dying_parameter_server",
+        world_size=2,
         real={"heartbeat_timeout": HEARTBEAT_TIMEOUT, "restarts": 1},
         topology={**SMALL["topology"], "multicast": multicast},
-        **({} if on_peer_loss == "wait" else {"max_steps": 10**6, "max_time": "15 s", "evaluate": {"every": None}}),
+        **({"kind": "dying_parameter_server"} if on_peer_loss == "wait" else until_its_return),
     )
     assert result.summary["status"] == "completed"
     assert "rank 1 is lost, and started again; restarts left: 0" in log_of(result)
     rows = rows_of(result, 1)
     again = rows["step"][rows["incarnation"] == 2]
+    assert len(again) >= 3
     assert list(again) == list(range(1, len(again) + 1))
     if on_peer_loss == "wait":  # for its gradient, in every step but the first, which the first process has done
         assert len(again) in (18, 19, 20)
         assert result.evals["train_loss"][-1] < result.evals["train_loss"][0]
 
 
-@pytest.mark.slow
 def test_a_run_ends_with_one_of_its_shards(tmp_path):
     parameters = {"who": "server", "servers": 2}
     result = run(tmp_path, kind="dying_parameter_server", parameters=parameters, check=False)
@@ -213,14 +204,12 @@ def test_a_run_ends_with_one_of_its_shards(tmp_path):
     assert re.match(r"rank 4 \(server\): training.*: its process was killed by signal 9", str(result.error))
 
 
-@pytest.mark.slow
 def test_a_run_ends_with_its_server(tmp_path):
     result = run(tmp_path, "async", "drop", kind="dying_parameter_server", parameters={"who": "server"}, check=False)
     assert isinstance(result.error, RankFailed)
     assert re.match(r"rank 3 \(server\): training.*: its process was killed by signal 9", str(result.error))
 
 
-@pytest.mark.slow
 def test_the_next_worker_that_joins_by_hand_takes_the_rank_that_was_lost(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1] / "support"))
     addresses, processes = [], []

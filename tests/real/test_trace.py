@@ -13,7 +13,6 @@ from psgdsim.report.explain import explain
 pytestmark = pytest.mark.real
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("level", "num_rows"), [("full", 4), ("steps", 4), ("off", 1)])
 def test_workers_keep_what_the_scenario_says(tiny, tmp_path, level, num_rows):
     run = psgdsim.run({**tiny, **PATIENT, "world_size": 2, "trace": level}, mode="real", out=tmp_path / "run")

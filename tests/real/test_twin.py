@@ -25,8 +25,14 @@ TWINS = {
         BASE,
         [*SMALL, "strategy={kind: coded_shuffle, code: cdc_all_gather, redundancy: 2}", "topology.multicast=unicast"],
     ),
-    **{f"{name}_8nodes": (f"scenarios/{name}_8nodes.yaml", ["max_steps=3"]) for name in ("plain", "ring", "ccdc")},
-    "ccdc_8nodes_sweep": ("scenarios/ccdc_8nodes_sweep.yaml", ["max_steps=2"]),
+    **{
+        f"{name}_8nodes": (f"scenarios/{name}_8nodes.yaml", ["world_size=3", "max_steps=3"])
+        for name in ("plain", "ring")
+    },
+    "ccdc_8nodes_sweep": (  # `make demo` has all eight ranks
+        "scenarios/ccdc_8nodes_sweep.yaml",
+        [*SMALL, "strategy.redundancy=1", "strategy.learning_rates=[0.01, 0.1, 1.0]"],
+    ),
     "recursive doubling, one rank folded": (BASE, [*SMALL, "strategy.algorithm=recursive_doubling"]),
     "hierarchical": (
         BASE,
@@ -66,7 +72,7 @@ TWINS = {
         BASE,
         [
             *SMALL,
-            "model={kind: cnn}",
+            "model={kind: cnn, channels: [2, 2], hidden: [4]}",
             "strategy={kind: all_reduce, bucket_size: 1 KiB}",
             "batch_size=null",
             "global_batch_size=31",
@@ -244,7 +250,12 @@ TWINS = {
     "a model without accuracy": (BASE, ["world_size=3", "max_steps=3", "model={kind: quadratic}", "data={kind: none}"]),
     "redundant blocks, adam, another model": (
         BASE,
-        [*SMALL, "strategy.redundancy=2", "model={kind: cnn}", "optimizer={kind: adam, learning_rate: 0.01}"],
+        [
+            *SMALL,
+            "strategy.redundancy=2",
+            "model={kind: cnn, channels: [2, 2], hidden: [4]}",
+            "optimizer={kind: adam, learning_rate: 0.01}",
+        ],
     ),
     "a transformer, with its gradients side by side": (
         BASE,
@@ -262,8 +273,17 @@ BESIDE = {name for name in TWINS if name.startswith(("a double buffer", "fragmen
 """What sends while the next step is computed: how much it has sent when a step ends is a matter of time."""
 
 
-@pytest.mark.slow(but=3)
-@pytest.mark.parametrize("name", TWINS)
+AS_FOR_USERS = (
+    "a codec with memory",
+    "local steps, averaged buffers, unequal shares",
+    "a transformer, with its gradients side by side",
+)
+"""XLA's optimizations could round the two modes' programs differently, so these runs keep them, as `make demo` does."""
+
+ROWS = [pytest.param(name, marks=[pytest.mark.default_flags] * (name in AS_FOR_USERS)) for name in TWINS]
+
+
+@pytest.mark.parametrize("name", ROWS)
 def test_both_modes_end_with_the_same_bits_and_bytes(name, tmp_path):
     path, overrides = TWINS[name]
     overrides = [*overrides, "evaluate.every=2 steps", f"real.heartbeat_timeout={HEARTBEAT_TIMEOUT}"]

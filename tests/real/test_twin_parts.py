@@ -30,7 +30,6 @@ TWINS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.parametrize("name", TWINS)
 def test_both_modes_end_with_the_same_bits_and_bytes(name, tmp_path):

@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import os
 import signal
+from pathlib import Path
 from typing import Literal
 
 from psgdsim.real.net.mesh import TRAINING
@@ -59,6 +60,40 @@ def returning_quickly():
         await node.sleep(0.5 * (node.incarnation > 1))
 
     return dataclasses.replace(strategy, worker=worker)
+
+
+@register_strategy("ending_on_return")
+def ending_on_return(sync: Literal["bsp", "async"], on_peer_loss: Literal["drop"], sign: str):
+    """Kill rank 1, and end the run when its next process has made three steps.
+
+    Args:
+        sync: as in `parameter_server`.
+        on_peer_loss: likewise.
+        sign: the file by which that process tells the server.
+    """
+    strategy = dying_parameter_server(sync, on_peer_loss)
+
+    async def worker(node, task):
+        record = node.record
+
+        def record_and_tell(**values):
+            record(**values)
+            if node.incarnation > 1 and node.log.step > 3:
+                Path(sign).touch()
+
+        node.record = record_and_tell
+        await strategy.worker(node, task)
+
+    async def server(node, task):
+        checkpoint = node.checkpoint
+
+        async def until_the_return(*args):
+            return await checkpoint(*args) and not Path(sign).exists()
+
+        node.checkpoint = until_the_return
+        await strategy.server(node, task)
+
+    return dataclasses.replace(strategy, worker=worker, server=server)
 
 
 @register_strategy("dying_fedavg")

@@ -17,6 +17,7 @@ BASE = {
     "world_size": 4,
     "model": {"kind": "quadratic", "dim": 4, "noise": 0.5},
     "data": {"kind": "none"},
+    "evaluate": {"max_rows": 1024},  # the noise of all samples takes longer than the run
     "batch_size": 2,
     "optimizer": {"kind": "sgd", "learning_rate": 0.1},
     "strategy": {"kind": "all_reduce", "algorithm": "ring"},

@@ -24,14 +24,12 @@ def _python(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.slow
 def test_imports_go_only_downwards() -> None:
     ended = _python("from importlinter.cli import lint_imports_command; lint_imports_command()")
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert " 0 broken" in ended.stdout
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("module", ["psgdsim", "psgdsim.cli", "psgdsim.scenario"])
 def test_import_is_light(module: str) -> None:
     ended = _python(f"import sys, {module}; print(*sorted(set({HEAVY!r}) & set(sys.modules)))")
@@ -45,7 +43,6 @@ def test_help_needs_nothing_of_what_it_describes(module: str) -> None:
     assert (ended.stdout, ended.stderr) == ("False\n", "")
 
 
-@pytest.mark.slow
 def test_validating_and_listing_are_light() -> None:
     code = """
 from psgdsim.scenario import json_schema, load
@@ -67,7 +64,6 @@ def _imported(folder: Path) -> Iterator[str]:
                 yield node.module
 
 
-@pytest.mark.slow
 def test_what_is_imported_is_declared() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = project["optional-dependencies"]
@@ -99,7 +95,6 @@ def test_public_names() -> None:
         psgdsim.load_runs()
 
 
-@pytest.mark.slow
 def test_all_public_names_can_be_imported_and_run_is_the_function_however_much_is_imported() -> None:
     code = "import psgdsim.runs.run, psgdsim.runs.results\nfrom psgdsim import *\nprint(run is psgdsim.runs.run.run)"
     assert _python(code).stdout == "True\n"

@@ -70,7 +70,6 @@ def test_a_public_module_only_reexports(name: str) -> None:
     assert {alias.asname or alias.name for statement in imports for alias in statement.names} == set(module.__all__)
 
 
-@pytest.mark.slow
 def test_public_modules_are_attributes_of_the_package_and_do_not_import_jax() -> None:
     modules = ", ".join(f"psgdsim.{name}" for name in REEXPORTING if "." not in name)
     code = f"import sys, psgdsim; {modules}; print('jax' in sys.modules)"

@@ -82,7 +82,6 @@ def test_what_is_not_contiguous_comes_back(file):
         np.testing.assert_array_equal(got, expected)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("part", list(optimizers), ids=lambda part: part.name)
 def test_an_optimizer_goes_on_as_if_nothing_had_been(file, part):
     transform = part.factory(learning_rate=0.1).transform()
@@ -178,7 +177,6 @@ def test_another_tree_is_refused(file, changes, why):
         load(file, SAVED | changes)
 
 
-@pytest.mark.slow
 def test_every_single_flipped_bit_and_every_truncation_is_found(file):
     save(file, SAVED, {"step": "7"})
     data = bytearray(file.read_bytes())
@@ -229,7 +227,6 @@ def test_what_is_forged_is_refused(file, data, why):
         load(file, {"weight": np.zeros(2**10, np.float32)})
 
 
-@pytest.mark.slow
 def test_a_file_that_is_far_too_large_is_not_read(file):
     with file.open("wb") as sparse:
         sparse.truncate(2**40)

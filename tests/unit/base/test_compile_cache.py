@@ -8,8 +8,6 @@ import sys
 import zlib
 from itertools import cycle
 
-import pytest
-
 from psgdsim.base.xla.compile_cache import remove_damaged, shrink
 
 RUN = """
@@ -32,7 +30,6 @@ def run_with(folder):
     return done.stderr
 
 
-@pytest.mark.slow
 def test_damaged_files_are_replaced_without_a_word(tmp_path):
     run_with(tmp_path)
     (folder,) = tmp_path.glob("jaxlib-*")

@@ -19,7 +19,6 @@ print(jax.config.jax_compilation_cache_dir)
 CHOICES = ("PSGDSIM_CACHE_DIR", "JAX_COMPILATION_CACHE_DIR", "XDG_CACHE_HOME", "HOME")
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [
@@ -41,7 +40,6 @@ def test_the_cache_is_where_the_user_says(settings, expected, tmp_path, monkeypa
     assert str(own_cache()) == expected.format(tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [

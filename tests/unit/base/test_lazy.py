@@ -50,7 +50,6 @@ def test_a_patch_of_the_module_is_seen_and_undone(proxy):
     assert proxy.VALUE == 1
 
 
-@pytest.mark.slow
 def test_no_function_imports_what_is_lazy():
     found = []
     for file in Path(lazy.__file__).parents[1].rglob("*.py"):

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 
-import pytest
-
 from psgdsim.base.processes import start_module
 
 CHILD = """
@@ -19,7 +17,6 @@ print(ascii(sys.stdin.buffer.read()), sys.argv[1], os.environ["GIVEN"], os.envir
 """
 
 
-@pytest.mark.slow
 def test_a_child_gets_the_search_path_and_replies_without_noise(tmp_path, monkeypatch):
     (tmp_path / "only_here.py").write_text(CHILD, encoding="utf-8")
     monkeypatch.syspath_prepend(tmp_path)

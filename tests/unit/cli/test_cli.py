@@ -70,7 +70,6 @@ main(sys.argv[1:])
 """
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("arguments", [["--help"], ["run", "--help"], ["list"], ["schema"], ["check", "FILE"]])
 def test_light_commands_import_nothing_heavy(arguments: list[str], good: Path) -> None:
     given = [str(good) if argument == "FILE" else argument for argument in arguments]
@@ -409,7 +408,6 @@ def test_a_file_says_what_a_run_does(tmp_path: Path, monkeypatch: pytest.MonkeyP
             assert appears(" s left  rank 3 lost  rank 5 silent for 4 s\n")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("closed", ["0<&-", "1>&-", "2>&-", "0<&- 1>&- 2>&-"])
 def test_a_run_needs_no_standard_streams_and_no_home(closed: str, good: Path, tmp_path: Path) -> None:
     command = f'unset HOME; exec "$0" -m psgdsim run "$1" --out "$2" {closed}'
@@ -435,7 +433,6 @@ def test_progress_on_a_terminal(capsys: pytest.CaptureFixture[str], monkeypatch:
 # --- to begin with --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_scenarios_that_come_along(call: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     code, out, _ = call("list", "scenarios")

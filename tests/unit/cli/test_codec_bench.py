@@ -64,7 +64,6 @@ def test_what_is_no_codec_is_refused(spec, message):
         read_codec(spec)
 
 
-@pytest.mark.slow
 def test_the_command(tmp_path, capsys):
     table, picture = tmp_path / "codecs.json", tmp_path / "codecs.png"
     specs = "{kind: qsgd, levels: 50, bucket_size: null, norm: l2, coding: elias}", "sign"

@@ -53,7 +53,6 @@ def test_a_run_in_a_thread_of_a_larger_program_names_no_process() -> None:
         assert executor.submit(pid.this_process).result() is None
 
 
-@pytest.mark.slow
 def test_a_run_is_watched_and_stopped_from_outside(
     tiny: dict[str, Any], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -80,7 +79,6 @@ def test_a_run_is_watched_and_stopped_from_outside(
         call("stop", str(folder))
 
 
-@pytest.mark.slow
 def test_a_sweep_is_stopped_from_outside(
     tiny: dict[str, Any], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

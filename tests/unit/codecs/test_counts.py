@@ -20,6 +20,5 @@ def test_k_values_are_sent_or_all(make):
         make(0.5, k=10)
 
 
-@pytest.mark.slow
 def test_packed_indices_agree_with_k():
     check_codec(top_k(k=3, index_coding="auto"))

@@ -16,7 +16,6 @@ from psgdsim.core import wire
 UPDATE = [np.float32([0.3]), np.float32([2, -2, 0, 2])]
 
 
-@pytest.mark.slow
 def test_no_codec_enlarges_a_single_number():
     for row in (row for row in ROWS if row.label == row.name):
         assert wire.tensor_nbytes(payload_shapes(codecs.unless_larger(row.make()), UPDATE[0])) <= 4, row.label

@@ -49,14 +49,12 @@ def assert_same(one, other):
         np.testing.assert_allclose(a, b, rtol=1e-4, atol=1e-6)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("model", MODELS.values(), ids=MODELS)
 def test_stage_by_stage_it_is_the_same_gradient(model, tiny):
     task = task_of(model, tiny)
     assert_same(stage_by_stage(task), whole(task))
 
 
-@pytest.mark.slow
 def test_a_model_without_stages_is_one(tiny):
     tiny["data"] = {"kind": "none"}
     task = task_of({"kind": "quadratic", "dim": 3, "noise": 0.5}, tiny)
@@ -64,7 +62,6 @@ def test_a_model_without_stages_is_one(tiny):
     assert_same(stage_by_stage(task), whole(task))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sizes", [(24,), (8, 16), (23, 1), (9, 8, 7)])
 def test_rows_after_rows_it_is_the_same_gradient(sizes, tiny):
     task = task_of(MODELS["mlp"], tiny)
@@ -101,7 +98,6 @@ def test_micro_batches_share_the_time_by_rows(tiny):
     assert (backward.first_rows.continues, backward.more_rows.continues) == (False, True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["mlp", "cnn"])
 def test_going_back_computes_no_product_again(name, tiny):
     """Together the kernels make as many operations as the whole gradient, as XLA counts them once it has optimized."""

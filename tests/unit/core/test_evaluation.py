@@ -10,7 +10,6 @@ from psgdsim.report import plot_accuracy
 from psgdsim.scenario.experiment import build
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("most", [7, 10**6])
 def test_max_rows_takes_a_fixed_sample(most, tiny):
     task = build(scenario.from_dict(tiny, [f"evaluate.max_rows={most}"])).task
@@ -20,7 +19,6 @@ def test_max_rows_takes_a_fixed_sample(most, tiny):
     assert task.evaluate(params)["test_loss"] == pytest.approx(float(losses[sample].mean()))
 
 
-@pytest.mark.slow
 def test_plot_accuracy_takes_runs_that_have_none(tiny, tmp_path):
     run = psgdsim.run(tiny | {"model": {"kind": "quadratic"}, "data": {"kind": "none"}}, out=tmp_path)
     assert plot_accuracy({"run": run}, ax=Figure().subplots()).get_ylabel() == "test accuracy"

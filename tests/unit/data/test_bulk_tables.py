@@ -59,7 +59,6 @@ def forbid(monkeypatch, *places):
         monkeypatch.setattr(module, name, lambda *_: pytest.fail("it is parsed"))
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("name", [*REGULAR, *IRREGULAR])
 def test_pyarrow_gives_the_same_table(name, tmp_path, monkeypatch):
     (path := tmp_path / name).write_bytes((REGULAR | IRREGULAR)[name].encode())

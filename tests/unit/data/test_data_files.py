@@ -102,7 +102,6 @@ def test_a_folder_in_place_of_a_file_is_an_error(tmp_path):
         read_bounded(tmp_path / "f", 10)
 
 
-@pytest.mark.slow
 def test_a_gzip_bomb_is_not_unpacked(tmp_path):
     """100 MB of zeros pack into 100 kB; reading stops just after the limit."""
     (tmp_path / "f.gz").write_bytes(gzip.compress(bytes(100_000_000)))

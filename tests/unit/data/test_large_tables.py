@@ -68,7 +68,6 @@ def test_rows_in_pieces_are_those_that_numpy_makes_of_the_whole(form, stream, tm
     assert list(read_texts(file, "colour")) == list(colour)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet", "npz"])
 def test_memory_does_not_grow_with_the_cells(form, tmp_path, monkeypatch):
     monkeypatch.setattr(cells, "PIECE_NBYTES", 2**15)

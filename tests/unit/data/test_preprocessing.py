@@ -39,7 +39,6 @@ def test_each_channel_is_standardised_by_the_training_images(colours, stream):
     np.testing.assert_allclose(data.test_inputs[:], (plain.test_inputs - mean) / spread, atol=1e-4)
 
 
-@pytest.mark.slow
 def test_augmentation_gives_every_crop_of_the_padded_image_and_its_mirror(colours):
     plain, data = images(colours).load(0), images(colours, standardize=True, crop=1, flip=True).load(0)
     mean, spread = plain.train_inputs.mean(axis=(0, 1, 2)), plain.train_inputs.std(axis=(0, 1, 2))

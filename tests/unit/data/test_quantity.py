@@ -33,7 +33,6 @@ def test_no_block_is_empty(rows):
         assert sizes(0.1, rows=rows, seed=seed)[0] >= 1
 
 
-@pytest.mark.slow
 def test_the_shares_are_those_of_a_dirichlet_distribution():
     # Of K = 10 shares each has the variance (K - 1) / (K^2 (K alpha + 1)): 0.00818 for alpha = 1; 400 draws, 5%.
     shares = np.concatenate([(np.array(sizes(1.0, rows=10_010, seed=seed)) - 1) / 10_000 for seed in range(400)])
@@ -54,7 +53,6 @@ def test_rows_are_shared_in_proportion(sizes, more):
     assert share_rows(sum(sizes), sizes) == tuple(sizes)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("execution", ["exact", "batched"])
 @pytest.mark.parametrize(
     "strategy",

@@ -15,8 +15,6 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.calibration import TaskOnThisMachine
 from psgdsim.scenario.experiment import build
 
-pytestmark = pytest.mark.slow
-
 
 def drawn(*shape):
     return np.random.default_rng(3).standard_normal(shape, np.float32)

@@ -37,7 +37,6 @@ def shapes_of(model, inputs, outputs):
     return jax.eval_shape(lambda key: model.init(key, inputs, outputs), KEY)
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("model", ALL.values(), ids=ALL)
 def test_init_is_glorot_float32_and_decided_by_the_key(model):
     params = model.init(KEY, (8, 8), 10)
@@ -59,7 +58,6 @@ def test_glorot_weights_have_the_variance_of_equation_16():
     assert float(weight.mean()) == pytest.approx(0, abs=0.002)
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("model", CLASSIFIERS.values(), ids=CLASSIFIERS)
 def test_uniform_logits_lose_log_of_the_number_of_classes(model):
     params = jax.tree.map(jnp.zeros_like, model.init(KEY, (8, 8), 10))
@@ -69,7 +67,6 @@ def test_uniform_logits_lose_log_of_the_number_of_classes(model):
     assert model.is_correct(outputs, targets).tolist() == [True] + [False] * 5  # a tie goes to class 0
 
 
-@pytest.mark.slow(but=3)
 @pytest.mark.parametrize("model", CLASSIFIERS.values(), ids=CLASSIFIERS)
 def test_gradient_agrees_with_finite_differences(model):
     inputs, targets = jax.random.normal(KEY, (4, 8, 8)), jnp.array([0, 2, 1, 2])
@@ -93,7 +90,6 @@ STAGED = {
 }
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize("model", STAGED.values(), ids=STAGED)
 def test_stages_compose_the_model_and_share_no_parameter(model):
     params = model.init(KEY, (8, 8), 10)
@@ -128,7 +124,6 @@ def test_cross_entropy_of_huge_logits_stays_finite():
     np.testing.assert_allclose(loss, [0, 2e4])
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize(
     ("name", "function"),
     [
@@ -157,7 +152,6 @@ def test_mlp_keeps_its_layers_in_order_beyond_ten():
     assert weights == list(zip((1, *widths), (*widths, 14), strict=True))
 
 
-@pytest.mark.slow
 def test_cnn_convolves_pools_and_takes_images_with_or_without_channels():
     model = cnn(channels=(1, 1), kernel_size=3, hidden=(), activation="relu")
     params = model.init(KEY, (9, 8), 1)
@@ -177,7 +171,6 @@ def test_cnn_of_colour_images_has_one_input_per_channel():
     assert shapes == [(8,), (5, 5, 3, 8), (16,), (5, 5, 8, 16), (128,), (784, 128), (10,), (128, 10)]
 
 
-@pytest.mark.slow
 def test_linear_regression_loss_and_gradient():
     model = linear_regression()
     params = {"bias": jnp.array([1.0]), "weight": jnp.array([[2.0], [-1.0]])}
@@ -223,7 +216,6 @@ def test_quadratic_noise_is_standard_normal_and_decided_by_the_id():
     np.testing.assert_allclose(again, noise[::-1][:7], atol=1e-5)
 
 
-@pytest.mark.slow
 def test_quadratic_batch_gradient_is_the_mean_of_its_samples():
     model = quadratic(dim=3, noise=0.5)
     params, ids = model.init(KEY, (), 1), jnp.array([4, 9, 2, 7], jnp.int32)
@@ -232,7 +224,6 @@ def test_quadratic_batch_gradient_is_the_mean_of_its_samples():
     np.testing.assert_allclose(batch, each.mean(axis=0), rtol=1e-5)
 
 
-@pytest.mark.slow
 def test_quadratic_noise_in_parts_is_the_same(monkeypatch):
     model, ids, params = quadratic(dim=5, noise=2.0), jnp.arange(11), {"weight": jnp.linspace(-1, 1, 5)}
 
@@ -255,7 +246,6 @@ def test_quadratic_noise_needs_no_memory_for_rows_times_parameters():
     assert needed < 4 * dim * rows / 10
 
 
-@pytest.mark.slow
 def test_an_evaluation_of_too_many_numbers_takes_the_expected_loss(monkeypatch):
     model = quadratic(dim=3, curvature=2.0, noise=5.0)
     evaluator = Evaluator(model, none(num_samples=10).load(0))

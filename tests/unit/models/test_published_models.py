@@ -26,7 +26,6 @@ def shapes_of(model, inputs, outputs=10):
     return jax.eval_shape(lambda key: model.init(key, inputs, outputs), KEY)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("loss", LOSSES)
 def test_a_binary_model_is_its_formula(loss):
     model = binary_linear(loss, l2=0.2, nonconvex=0.3)
@@ -62,7 +61,6 @@ def test_images_that_valid_convolutions_use_up_are_refused():
         shapes_of(cnn(padding="valid"), (15, 28))
 
 
-@pytest.mark.slow
 def test_pytorchs_initialization_is_uniform_within_the_inverse_root_of_the_fan_in():
     [layer] = mlp((), initialization="pytorch").init(KEY, (16,), 2000)["layers"]
     for array in layer.values():
@@ -70,7 +68,6 @@ def test_pytorchs_initialization_is_uniform_within_the_inverse_root_of_the_fan_i
         assert float(array.std()) == pytest.approx(1 / 4 / math.sqrt(3), rel=0.03)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("dropout", [(0.3, 0.0), (0.0, 0.3)])
 def test_dropout_of_a_cnn_keeps_the_mean_where_it_is_linear(dropout):
     model, generator = cnn((2, 2), 3, (3,), dropout=dropout), np.random.default_rng(0)
@@ -81,7 +78,6 @@ def test_dropout_of_a_cnn_keeps_the_mean_where_it_is_linear(dropout):
     assert noisy.std(axis=0).min() > 0.1 * plain.min()
 
 
-@pytest.mark.slow
 def test_a_binary_model_trains_in_buckets_as_without():
     settings = {"model": {"kind": "binary_linear", "l2": 0.1}, "data": {**SCENARIO["data"], "num_classes": 2}}
     plain, buckets = (trained({"kind": "all_reduce", "bucket_size": size}, **settings) for size in (None, "1 KiB"))

@@ -9,8 +9,6 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 
-import pytest
-
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control.messages import Heartbeat
 from psgdsim.real.coordinator.members import Signalled
@@ -60,7 +58,6 @@ def test_an_interrupt_is_an_event_at_any_time():
     assert run._membership.events.empty()
 
 
-@pytest.mark.slow
 def test_what_a_coordinator_builds_starts_no_backend_of_jax():
     script = Path(__file__).parents[2] / "support" / "backends.py"
     ended = subprocess.run([sys.executable, script], capture_output=True, text=True, check=False)

@@ -35,7 +35,6 @@ def test_cores_that_a_launcher_has_dealt_out_are_not_divided_again(monkeypatch, 
     assert chosen == expected
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="the system cannot keep a thread to some cores")
 def test_all_threads_of_a_process_keep_to_its_share():
     script = (

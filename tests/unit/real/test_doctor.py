@@ -174,7 +174,6 @@ print(repr(facts.what_is_missing(sys.argv[1])))
 """
 
 
-@pytest.mark.slow
 def test_data_that_takes_long_to_read_is_there(tiny: dict[str, Any]) -> None:
     text = json.dumps({**tiny, "data": {"kind": "endless"}})
     assert subprocess.check_output([sys.executable, "-c", ENDLESS, text], text=True, timeout=120) == "''\n"

@@ -47,7 +47,6 @@ async def as_the_doctor():
     await (await examination._log_in(examination.patients[0])).close()
 
 
-@pytest.mark.slow
 @pytest.mark.real
 @pytest.mark.parametrize("log_in", [as_a_run, as_the_doctor])
 def test_a_dropped_login_is_tried_again(home, log_in):

@@ -105,7 +105,6 @@ def test_who_is_cut_off_from_the_server_is_lost_unless_the_server_is(is_gone):
     no_waiting.run(main())
 
 
-@pytest.mark.slow
 def test_the_loss_of_another_rank_ends_the_run():
     async def main():
         group = quiet_group.group(1, num_servers=1)

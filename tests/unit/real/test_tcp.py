@@ -289,7 +289,6 @@ def test_something_else_that_listens_is_told_apart():
     asyncio.run(main())
 
 
-@pytest.mark.slow(but=2)
 def test_more_than_may_be_pending_get_in_at_their_first_attempt(protection, monkeypatch):
     monkeypatch.setattr(tcp, "MAX_PENDING", 2)
     monkeypatch.setattr(tcp, "_RETRY_INTERVAL", 0.001)

@@ -13,8 +13,6 @@ from psgdsim.report.plots.dispatch import plot
 from psgdsim.runs.tracking.points import points
 from psgdsim.sweeps import load_sweep
 
-pytestmark = pytest.mark.slow
-
 SCENARIO = {
     "name": "scored",
     "world_size": 3,

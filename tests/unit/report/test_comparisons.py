@@ -15,7 +15,6 @@ from psgdsim.report.plots.dispatch import plot
 from psgdsim.report.series import speedup_curves
 
 
-@pytest.mark.slow
 def test_a_margin_is_that_of_students_t():
     values = [2.1, 1.9, 2.4, 2.0]
     # 95 % of Student's t with 3 degrees of freedom lie within 3.18245 (any table of it).
@@ -27,7 +26,6 @@ def test_a_margin_is_that_of_students_t():
     assert interval([0.1 + 0.2, 0.3]).margin == 0  # they differ by rounding alone
 
 
-@pytest.mark.slow
 def test_a_difference_is_chance_or_not():
     assert chance([1.0, 1.1, 0.9], [1.0, 1.1, 0.9]) == pytest.approx(1.0)
     assert chance([1.0, 1.1, 0.9], [2.0, 2.1, 1.9]) < 0.001
@@ -36,7 +34,6 @@ def test_a_difference_is_chance_or_not():
     assert math.isnan(chance([1.0, math.inf], [2.0, 3.0]))
 
 
-@pytest.mark.slow
 def test_runs_are_told_apart_by_their_scenarios(tiny, tmp_path):
     changes = {"a": {}, "b": {"seed": 9}, "c": {"optimizer": {"kind": "sgd", "learning_rate": 0.2}}}
     changes["d"] = {"optimizer": {"kind": "momentum", "learning_rate": 0.2}}
@@ -54,7 +51,6 @@ def test_runs_are_told_apart_by_their_scenarios(tiny, tmp_path):
     ]
 
 
-@pytest.mark.slow
 def test_both_modes_are_rows_of_their_own(tiny, tmp_path):
     for name in "ab":
         psgdsim.run(tiny, out=tmp_path / name)
@@ -64,7 +60,6 @@ def test_both_modes_are_rows_of_their_own(tiny, tmp_path):
     assert [group.settings for group in found] == [{"mode": "sim"}, {"mode": "real"}]
 
 
-@pytest.mark.slow
 def test_a_name_stands_for_the_settings_that_it_is_for(tiny, tmp_path):
     settings = [{"name": "slow", "optimizer.learning_rate": 0.01}, {"name": "fast", "optimizer.learning_rate": 0.1}]
     sweep = {"settings": settings, "grid": {"max_steps": "2,3"}}
@@ -91,7 +86,6 @@ def swept(tmp_path_factory):
     return folder
 
 
-@pytest.mark.slow
 def test_the_best_is_first_and_seeds_are_one_row(swept):
     found = psgdsim.compare(swept)
     assert found.by == "test accuracy"
@@ -105,7 +99,6 @@ def test_the_best_is_first_and_seeds_are_one_row(swept):
     assert by_size["2"] == pytest.approx(2 * one / two, rel=0.2)
 
 
-@pytest.mark.slow
 def test_runs_that_never_reach_the_target_count_as_such(swept):
     found = psgdsim.compare(swept, target=0.6)
     times = [row.measures[found.by] for row in found.rows]
@@ -114,7 +107,6 @@ def test_runs_that_never_reach_the_target_count_as_such(swept):
     assert found.rows[0].measures["steps to 0.6"].mean in {10, 15, 20, 25, 30}
 
 
-@pytest.mark.slow
 def test_each_at_its_own_best_value(swept):
     found = psgdsim.compare(swept, best_of="optimizer.learning_rate")
     assert [row.settings["optimizer.learning_rate"] for row in found.rows] == ["0.3", "0.3"]
@@ -148,7 +140,6 @@ def test_speed_up_has_a_curve_for_each_setting_and_a_margin_over_seeds(swept):
         plot(next(swept.glob("world_size=2*")), kind="speedup")
 
 
-@pytest.mark.slow(but=1)
 @pytest.mark.parametrize("kind", ["accuracy", "bytes", "breakdown"])
 def test_pictures_have_a_curve_or_bars_for_each_setting(swept, kind):
     axes = plot(swept, kind=kind)
@@ -191,7 +182,6 @@ def test_parts_of_the_time_add_up(swept):
     assert [sum(bar.get_width() for bar in bars[row::4]) for row in range(4)] == pytest.approx([100] * 4)
 
 
-@pytest.mark.slow
 def test_ages_of_gradients(tiny, tmp_path):
     changes = {"world_size": 3, "strategy": {"kind": "parameter_server", "sync": "async"}, "max_steps": 30}
     run = psgdsim.run({**tiny, **changes, "compute": {"kind": "constant", "time": "1 ms"}}, out=tmp_path / "run")
@@ -217,7 +207,6 @@ def test_pictures_that_cannot_be(swept):
         plot(swept, kind="staleness")
 
 
-@pytest.mark.slow
 def test_runs_without_an_accuracy_are_told_by_their_loss(tiny, tmp_path):
     scenario = {**tiny, "model": {"kind": "linear_regression"}, "data": {"kind": "synthetic_linear"}}
     slow, quick = (
@@ -236,7 +225,6 @@ def test_runs_without_an_accuracy_are_told_by_their_loss(tiny, tmp_path):
         psgdsim.compare(*folders, target=0.5)
 
 
-@pytest.mark.slow
 def test_bytes_are_those_of_all_ranks_also_without_their_rows(tiny, tmp_path):
     scenario = {**tiny, "evaluate": {"every": "2 steps"}}
     folders = [psgdsim.run({**scenario, "trace": trace}, out=tmp_path / trace).folder for trace in ("off", "steps")]

@@ -25,8 +25,6 @@ from psgdsim.report.plots.dispatch import plot
 from psgdsim.runs.results import EVAL_COLUMNS
 from psgdsim.runs.sweeps.table import Record
 
-pytestmark = pytest.mark.slow
-
 RATE, BANDWIDTH = "optimizer.learning_rate", "topology.bandwidth"
 
 

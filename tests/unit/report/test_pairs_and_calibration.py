@@ -32,7 +32,6 @@ def test_distances_by_hand():
     assert staleness_distance(fast, slow) == 0.5
 
 
-@pytest.mark.slow
 def test_the_tables_say_by_how_much_runs_differ(tiny, tmp_path, monkeypatch):
     tiny["topology"] = {"kind": "star", "bandwidth": None, "latency": "0 s"}
     simulated, *real = (
@@ -57,7 +56,6 @@ def test_the_suite_has_every_strategy_and_size_on_every_network():
     assert len({(cell.workers, cell.network, cell.has_stragglers) for cell in cells}) == 3 * (2 + 2 + 1)
 
 
-@pytest.mark.slow
 def test_a_fit_finds_the_machines_that_made_a_run(tiny, tmp_path):
     tiny["strategy"] = {"kind": "coded_shuffle", "code": "ccdc", "redundancy": 2}  # two batches in a step
     machines = ["compute={kind: constant, time: 3 ms}", "codec_rate=5 MB/s", "hosts.kinds=[{count: 1, speed: 0.5}]"]
@@ -66,7 +64,6 @@ def test_a_fit_finds_the_machines_that_made_a_run(tiny, tmp_path):
     assert [batch.median, codec_rate.median, *speeds] == pytest.approx([3e-3, 5e6, 0.5, 1, 1])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("execution", ["exact", "batched"])
 @pytest.mark.parametrize(("sync", "models_read"), [("bsp", 3 + 2), ("async", 2)])
 def test_a_server_takes_the_time_of_what_it_reads_and_a_fit_finds_its_rate(

@@ -177,7 +177,6 @@ def test_accuracy_picture_is_the_evaluations(
     assert _texts(axes).keys() == {"ring"}
 
 
-@pytest.mark.slow
 def test_accuracy_picture_shows_the_best_of_several_models(tiny: dict[str, Any], tmp_path: Path) -> None:
     strategy = {"kind": "coded_shuffle", "redundancy": 1, "learning_rates": [0.3, 0.01, 1e-6]}
     result = _run(tiny, tmp_path / "run", strategy=strategy)
@@ -307,7 +306,6 @@ STRATEGIES = [
 ]
 
 
-@pytest.mark.slow(but=3)
 @pytest.mark.parametrize("strategy", STRATEGIES, ids=lambda strategy: "-".join(map(str, strategy.values())))
 def test_slices_of_any_strategy_nest(strategy: dict[str, Any], tiny: dict[str, Any], tmp_path: Path) -> None:
     topology = {**tiny["topology"], "bandwidth": "3 Gbit/s"}
@@ -317,7 +315,6 @@ def test_slices_of_any_strategy_nest(strategy: dict[str, Any], tiny: dict[str, A
     assert _overlapping(rows, int) == _overlapping(rows, round) == []
 
 
-@pytest.mark.slow
 @pytest.mark.real
 def test_slices_of_a_real_run_nest(tiny: dict[str, Any], tmp_path: Path) -> None:
     result = psgdsim.run({**tiny, "strategy": {"kind": "parameter_server"}}, mode="real", out=tmp_path / "run")

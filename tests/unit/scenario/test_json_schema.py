@@ -21,19 +21,16 @@ def validator() -> jsonschema.Draft202012Validator:
     return jsonschema.Draft202012Validator(schema)
 
 
-@pytest.mark.slow
 def test_accepts_what_loads(validator: jsonschema.Draft202012Validator, tiny: dict[str, Any]) -> None:
     assert list(validator.iter_errors(tiny)) == []
 
 
-@pytest.mark.slow
 def test_accepts_a_dump(validator: jsonschema.Draft202012Validator, tiny: dict[str, Any]) -> None:
     tiny["codec"] = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
     tiny["strategy"] = {"kind": "all_reduce", "algorithm": "broadcast"}
     assert list(validator.iter_errors(parse(dump(from_dict(tiny)), "x").data)) == []
 
 
-@pytest.mark.slow
 def test_accepts_a_codec_per_layer_without_its_kind(
     validator: jsonschema.Draft202012Validator, tiny: dict[str, Any]
 ) -> None:
@@ -43,7 +40,6 @@ def test_accepts_a_codec_per_layer_without_its_kind(
     assert list(validator.iter_errors(tiny)) != []
 
 
-@pytest.mark.slow(but=2)
 @pytest.mark.parametrize(
     "change",
     [
@@ -86,7 +82,6 @@ def test_no_marks_are_left() -> None:
     assert "x-psgdsim" not in repr(json_schema())
 
 
-@pytest.mark.slow
 def test_every_parameter_has_help() -> None:
     """Holds the built-in parts to their docstrings."""
     for row in catalogue():

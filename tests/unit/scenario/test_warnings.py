@@ -90,7 +90,6 @@ DIVERGING = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["all_reduce", "parameter_server", "local_sgd", "d_psgd", "easgd"])
 def test_a_model_without_numbers_is_said(kind, tiny, tmp_path):
     run = psgdsim.run({**tiny, **DIVERGING, "strategy": {"kind": kind}}, out=tmp_path / "run")
@@ -114,7 +113,6 @@ def uncoded() -> Strategy:
     return Strategy(worker, is_replicated=False)
 
 
-@pytest.mark.slow(but=4)
 @pytest.mark.parametrize(
     ("strategy", "changes", "expected"),
     [
@@ -159,7 +157,6 @@ def test_names_of_a_network_that_are_almost_alike_are_said(other, is_said, tiny,
     assert (f"'core' and {other!r} are two places" in lines) == is_said
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "is_said"),
     [

@@ -81,7 +81,6 @@ def test_text_beyond_the_limit() -> None:
         parse(" " * (MAX_NBYTES + 1), "x")
 
 
-@pytest.mark.slow
 def test_many_values_beyond_the_limit() -> None:
     with pytest.raises(ScenarioError, match="expected at most 100000 values; got more"):
         parse("a: [" + "1," * 100_000 + "]", "x")

@@ -13,7 +13,6 @@ from psgdsim.core.collectives.base import offsets
 from psgdsim.sim.network.ring_model import SUM
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("num", "length"), [(5, 3), (7, 101)])
 def test_each_chunk_is_summed_from_its_own_rank_on(num, length):
     vectors = np.random.default_rng(0).normal(size=(num, length)).astype(np.float32)

@@ -207,7 +207,6 @@ def global_steps(ranks: Ranks, task: Task) -> list[Any]:
     return [ranks.read(each) for each in late] + [numbers(jax.tree.leaves(state))]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", [local_steps, global_steps])
 @pytest.mark.parametrize("most", [1, 1 << 30], ids=["in chunks", "at once"])
 def test_all_ranks_at_once_have_the_numbers_of_each(

@@ -174,7 +174,6 @@ def test_equal_routes_are_picked_by_a_fixed_hash():
     assert [pick(1000, 5, 3), pick(1000, 3, 5), pick(1000, 5, 3, 1)] == [612, 128, 416]
 
 
-@pytest.mark.slow
 def test_routes_do_not_depend_on_the_hash_seed():
     code = (
         "from psgdsim.topologies import fat_tree; t = fat_tree(6, 1e9, 0.0).build(54);"
@@ -401,6 +400,7 @@ QUADRATIC = {
     "world_size": 4,
     "model": {"kind": "quadratic", "dim": 50, "noise": 1.0},
     "data": {"kind": "none"},
+    "evaluate": {"max_rows": 1024},  # the noise of all samples takes longer than the run
     "batch_size": 1,
     "optimizer": {"kind": "sgd", "learning_rate": 0.1},
     "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
@@ -415,7 +415,6 @@ def model_on_a_star(tmp_path_factory):
     return result.summary["params_sha256"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("multicast", ["native", "relay", "unicast"])
 @pytest.mark.parametrize(
     "topology",

@@ -221,7 +221,6 @@ def test_a_mistake_in_a_file_is_shown_at_the_key_in_the_scenario(tmp_path):
     assert re.match(rf"{file}:\d+:\d+: topology\.file: {path}:1: bandwidth: expected", str(error.value))
 
 
-@pytest.mark.slow
 def test_networkx_is_imported_only_where_a_file_is_read(tmp_path):
     path = write(tmp_path / "n.graphml", as_graphml(LINKS))
     code = (

@@ -131,7 +131,6 @@ def test_a_file_that_is_too_large_is_not_read(name, tmp_path):
         custom(file=str(tmp_path / name))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "text", "message"),
     [
@@ -149,7 +148,6 @@ def test_a_file_of_too_many_things_is_refused_before_they_are_built(name, text, 
         custom(file=write(tmp_path / name, text))
 
 
-@pytest.mark.slow
 def test_defaults_do_not_multiply(tmp_path):
     keys = "".join(
         f'<key id="k{i}" for="edge" attr.name="q{i}" attr.type="string"><default>1</default></key>' for i in range(2000)

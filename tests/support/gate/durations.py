@@ -1,0 +1,142 @@
+"""`tests/durations.json`: how long each test took in the last `.ci/run all`, and digests of what has been tested."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import hashlib
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).parents[3]
+FILE = ROOT / "tests" / "durations.json"
+INPUTS = ("pyproject.toml", "README.md", "docs/*.md", "notebooks/*.ipynb", "scenarios/**/*.yaml")
+"""A test counts as changed if one of these files has changed and its path is among the test's parameters."""
+
+
+@dataclass(frozen=True)
+class Durations:
+    """The content of the file.
+
+    Attributes:
+        date: of the run, in ISO format.
+        machine: its CPU and number of cores.
+        inputs: the digest of each of `INPUTS`, by path.
+        tests: by test function, the digest of its source and the duration of each row [s].
+    """
+
+    date: str = ""
+    machine: str = ""
+    inputs: dict[str, str] = field(default_factory=dict)
+    tests: dict[str, tuple[str, dict[str, float]]] = field(default_factory=dict)
+
+    @classmethod
+    def read(cls, file: Path = FILE) -> Durations:
+        return cls(**json.loads(file.read_bytes())) if file.exists() else cls()
+
+    @classmethod
+    def measured(cls, seconds: Mapping[str, float], faulty: Iterable[str], date: str, machine: str) -> Durations:
+        """Return the record of a run of the present tree; the functions of faulty tests will count as changed."""
+        unproven = {split(test)[0] for test in faulty}
+        tests: dict[str, tuple[str, dict[str, float]]] = {}
+        for test in sorted(seconds):
+            function, row = split(test)
+            digest = "faulty" if function in unproven else source_digest(function)
+            tests.setdefault(function, (digest, {}))[1][row] = float(f"{round(seconds[test], 3):.2g}")
+        return cls(date, machine, input_digests(), tests)
+
+    def write(self, file: Path = FILE) -> None:
+        """Write one line per test function, so that a diff can be read."""
+
+        def text(value: Any) -> str:
+            if not isinstance(value, dict):
+                return json.dumps(value)
+            return "{\n" + ",\n".join(f"{json.dumps(key)}: {text(each)}" for key, each in value.items()) + "\n}"
+
+        file.write_text(text(vars(self)) + "\n", encoding="utf-8")
+
+    def seconds(self, test: str) -> float | None:
+        """Return a test's duration; for a new row, the mean of its function's; None for a new function."""
+        function, row = split(test)
+        if function not in self.tests:
+            return None
+        rows = self.tests[function][1]
+        return rows[row] if row in rows else sum(rows.values()) / len(rows)
+
+    def is_changed(self, test: str) -> bool:
+        """Return whether a test is new, or its source differs from the one that was measured."""
+        function, row = split(test)
+        digest, rows = self.tests.get(function, ("", {}))
+        return row not in rows or digest != source_digest(function)
+
+    def changed_inputs(self) -> set[str]:
+        return {path for path, digest in input_digests().items() if self.inputs.get(path) != digest}
+
+
+def split(test: str) -> tuple[str, str]:
+    """Return the function and the row of a test's id: `file::name` and what stands in brackets."""
+    function, _, row = test.partition("[")
+    return function, row[:-1]
+
+
+def without_group(test: str) -> str:
+    """Return a test's id without the name of its group, which pytest-xdist appends."""
+    return re.sub(r"@[\w.]+$", "", test)
+
+
+def input_digests() -> dict[str, str]:
+    paths = sorted(path for pattern in INPUTS for path in ROOT.glob(pattern))
+    return {path.relative_to(ROOT).as_posix(): _digest(path.read_text(encoding="utf-8")) for path in paths}
+
+
+def source_digest(function: str) -> str:
+    file, name, *_ = function.split("::")
+    return _digests_of(file).get(name, "")
+
+
+@functools.cache
+def _digests_of(file: str) -> dict[str, str]:
+    return digests_in((ROOT / file).read_text(encoding="utf-8"))
+
+
+def digests_in(source: str) -> dict[str, str]:
+    """Return a digest for each name that a module defines, of its statements and of all in the module that they use."""
+    lines = source.splitlines()
+    texts: dict[str, str] = {}
+    uses: dict[str, set[str]] = {}
+    for statement in ast.parse(source).body:
+        first = min(node.lineno for node in [statement, *getattr(statement, "decorator_list", [])])
+        for name in _defined_by(statement):
+            texts[name] = texts.get(name, "") + "\n".join(lines[first - 1 : statement.end_lineno])
+            uses.setdefault(name, set()).update(_used_by(statement))
+
+    def digest(name: str) -> str:
+        needed = [name]
+        for each in needed:
+            needed += sorted((uses[each] & texts.keys()) - set(needed))
+        return _digest("\n".join(texts[each] for each in needed))
+
+    return {name: digest(name) for name in texts}
+
+
+def _defined_by(statement: ast.stmt) -> set[str]:
+    if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+        return {statement.name}
+    targets = getattr(statement, "targets", [statement.target] if hasattr(statement, "target") else [])
+    return {name for target in targets for name in _used_by(target)}
+
+
+def _used_by(node: ast.AST) -> Iterator[str]:
+    for each in ast.walk(node):
+        if isinstance(each, ast.Name):
+            yield each.id
+        elif isinstance(each, ast.arg):  # a fixture
+            yield each.arg
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:8]

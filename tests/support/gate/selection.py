@@ -1,0 +1,76 @@
+"""The choice of tests, as pure functions of their recorded durations and a seed."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import NamedTuple
+
+from gate.durations import split
+
+QUICK_SECONDS = 50.0
+"""The recorded time of all tests in `make test` together."""
+
+LONG_SECONDS = 5.0
+"""A test that takes longer needs a reason in `long_tests.txt`."""
+
+UNKNOWN_SECONDS = 1.0
+"""The time planned for a test that was never measured."""
+
+
+class Candidate(NamedTuple):
+    """A test: its id, its recorded duration [s], and its kinds."""
+
+    id: str
+    seconds: float
+    is_quick: bool = False
+    is_real: bool = False
+    is_changed: bool = False
+
+
+def quick_limit(durations: Iterable[float], budget: float = QUICK_SECONDS) -> float:
+    """Return the duration that quick tests are shorter than: the longest with which they fit into the budget [s]."""
+    ordered = sorted(durations)
+    return next((each for each, total in zip(ordered, accumulate(ordered), strict=True) if total > budget), budget)
+
+
+def is_named(test: str, name: str) -> bool:
+    """Return whether a name is a test's id, its function or its file."""
+    return test == name or test.startswith((f"{name}[", f"{name}::"))
+
+
+def choose(tests: Sequence[Candidate], always: Iterable[str], seed: str, budget: float) -> dict[str, str]:
+    """Return the slow tests that the gate runs, each with the reason.
+
+    Args:
+        tests: all tests, also the quick ones.
+        always: names (see `is_named`), of each of which one test must run.
+        seed: decides among the rows of a function, and among the other tests.
+        budget: the other tests fill the chosen ones up to this time [s].
+
+    Raises:
+        LookupError: a name matches no test.
+    """
+    drawn = sorted(tests, key=lambda test: hashlib.sha256(f"{seed} {test.id}".encode()).digest())
+    short_first = sorted(drawn, key=lambda test: test.seconds > LONG_SECONDS)
+    chosen = {
+        test: "quick" if test.is_quick else "new or changed" for test in drawn if test.is_quick or test.is_changed
+    }
+    for name in always:
+        named = [test for test in short_first if is_named(test.id, name)]
+        if not named:
+            raise LookupError(f"no test is called {name}")
+        if not any(test in chosen for test in named):
+            chosen[named[0]] = "always"
+    covered = {split(test.id)[0] for test in chosen}
+    for test in short_first:
+        if not test.is_real and (function := split(test.id)[0]) not in covered:
+            covered.add(function)
+            chosen[test] = "one row per function"
+    left = budget - sum(test.seconds for test in chosen if not test.is_quick)
+    for test in drawn:
+        if test not in chosen and test.seconds <= left:
+            left -= test.seconds
+            chosen[test] = "rotating"
+    return {test.id: reason for test, reason in chosen.items() if not test.is_quick}

@@ -1,0 +1,142 @@
+"""The gate's own logic: what it selects, what it calls changed, and when it forgives a failure."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+
+import pytest
+from gate import results
+from gate.durations import Durations, digests_in, source_digest
+from gate.selection import Candidate, choose, quick_limit
+
+TESTS = [
+    Candidate("a.py::quick[1]", 0.01, is_quick=True),
+    Candidate("a.py::quick[2]", 1.0),
+    *(Candidate(f"a.py::table[{row}]", seconds) for row, seconds in enumerate([1.0, 1.0, 9.0])),
+    *(Candidate(f"b.py::twin[{row}]", 2.0, is_real=True) for row in range(3)),
+    Candidate("b.py::edited", 3.0, is_real=True, is_changed=True),
+    Candidate("c.py::slurm", 4.0, is_real=True),
+]
+SEEDS = [str(seed) for seed in range(40)]
+
+
+def test_without_a_budget_only_the_required_tests_are_chosen():
+    found = {tuple(sorted(choose(TESTS, ["b.py::twin[2]", "c.py"], seed, 0).items())) for seed in SEEDS}
+    required = [("b.py::edited", "new or changed"), ("b.py::twin[2]", "always"), ("c.py::slurm", "always")]
+    assert found == {((f"a.py::table[{row}]", "one row per function"), *required) for row in (0, 1)}
+
+
+def test_the_other_tests_take_turns_within_the_budget():
+    seconds = {test.id: test.seconds for test in TESTS if not test.is_quick}
+    choices = [choose(TESTS, [], seed, 14) for seed in SEEDS]
+    assert max(sum(map(seconds.get, chosen)) for chosen in choices) == 14
+    assert set().union(*choices) == seconds.keys()
+    assert choose(TESTS[::-1], [], SEEDS[0], 14) == choices[0]
+
+
+def test_a_listed_name_must_match_a_test():
+    with pytest.raises(LookupError, match=r"no test is called b\.py::twi$"):
+        choose(TESTS, ["b.py::twi"], "0", 0)
+
+
+def test_quick_tests_are_the_shortest_that_fit():
+    assert quick_limit([4.0, 1.0, 2.0, 1.0], budget=4.0) == 4.0
+    assert quick_limit([4.0, 1.0, 2.0, 1.0], budget=3.0) == 2.0
+
+
+MODULE = """
+ROWS = [1]
+OTHER = 2
+def helper(): return 3
+@pytest.fixture
+def made(): return helper()
+@pytest.mark.parametrize("row", ROWS)
+def test_a(row, made): assert row
+def test_b(): assert OTHER
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "changed"),
+    [
+        ("[1]", "[0]", "a"),
+        ("return 3", "return 4", "a"),
+        ('"row"', "'row'", "a"),
+        ("= 2", "= 5", "b"),
+        ("\n", "\n\n", "a"),
+    ],
+)
+def test_a_test_changes_with_what_it_uses_in_its_file(old, new, changed):
+    before, after = digests_in(MODULE), digests_in(MODULE.replace(old, new))
+    assert [name for name in "ab" if before[f"test_{name}"] != after[f"test_{name}"]] == [changed]
+
+
+def test_a_record_knows_new_rows_and_faulty_tests(tmp_path):
+    one, other = (f"tests/unit/test_gate.py::{name}" for name in ("test_a_listed_name_must_match_a_test", "report"))
+    Durations.measured({f"{one}[a]": 1.04, f"{one}[b]": 3.0, other: 0.5}, [other], "", "").write(tmp_path / "file")
+    found = Durations.read(tmp_path / "file")
+    assert found.tests[one] == [source_digest(one), {"a": 1.0, "b": 3.0}]
+    assert [found.is_changed(test) for test in (f"{one}[a]", f"{one}[c]", other)] == [False, True, True]
+    assert [found.seconds(test) for test in (f"{one}[c]", other, "new.py::test")] == [2.0, 0.5, None]
+    assert found.changed_inputs() == set()
+
+
+def report(file, tests, exit_code=1):
+    tests = {name: {"outcome": outcome, "text": f"{name} broke", "seconds": 0} for name, outcome in tests.items()}
+    file.write_text(json.dumps({"python": sys.executable, "exit_code": exit_code, "tests": tests}))
+
+
+def failed(*names):
+    return {f"a.py::{name}": "failed" for name in names}
+
+
+@pytest.fixture
+def outcomes(tmp_path, monkeypatch):
+    """The outcomes of the second tries, other than passed."""
+    found = {}
+
+    def run(command, check):
+        report(tmp_path / "again", {command[-1]: found.get(command[-1], "passed")})
+
+    monkeypatch.setattr(subprocess, "run", run)
+    return found
+
+
+def test_three_flaky_tests_pass_the_gate_and_a_fourth_does_not(outcomes, tmp_path, capsys):
+    for stage, names in {"test": "ab", "lowest": "c", "newest": "d"}.items():
+        report(tmp_path / f"{stage}.json", failed(*names))
+    assert [results.retry(tmp_path, stage) for stage in ("test", "lowest", "newest")] == [0, 0, 1]
+    results.summary(tmp_path)
+    said = capsys.readouterr().out
+    assert said.count("FLAKY") == 3
+    assert "FLAKY in stage lowest: a.py::c\nIt passed alone. Find the cause; its first failure:\na.py::c broke" in said
+
+
+@pytest.mark.parametrize(
+    ("tests", "exit_code", "second"),
+    [
+        (failed("a"), 1, "failed"),
+        (failed("a"), 1, "skipped"),
+        (failed("a"), 2, "passed"),
+        ({"a.py": "failed"}, 1, "passed"),
+        ({}, 1, "passed"),
+    ],
+    ids=["fails again", "skips", "interrupted", "not collected", "no test failed"],
+)
+def test_nothing_else_is_forgiven(tests, exit_code, second, outcomes, tmp_path):
+    outcomes["a.py::a"] = second
+    report(tmp_path / "test.json", tests, exit_code)
+    assert results.retry(tmp_path, "test") == 1
+
+
+@pytest.mark.parametrize(("seconds", "is_printed", "exit_code"), [(4, False, 0), (6, True, 0), (16, True, 1)])
+def test_a_new_long_test_needs_a_reason(seconds, is_printed, exit_code, tmp_path, monkeypatch, capsys):
+    (tmp_path / "list").write_text("a.py::listed* | a reason\n")
+    monkeypatch.setattr(results, "LONG", tmp_path / "list")
+    tests = {"tests/a.py::listed_one[1]": {"seconds": 99}, "tests/a.py::new": {"seconds": seconds}}
+    (tmp_path / "slow.json").write_text(json.dumps({"tests": tests}))
+    assert results.long(tmp_path) == exit_code
+    said = capsys.readouterr().out
+    assert ("a.py::new" in said, "listed_one" in said) == (is_printed, False)
