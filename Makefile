@@ -49,7 +49,7 @@ demo: $(VENV)/core.stamp  ## run the main scenario in the simulator, then for re
 	@echo "The timelines open in https://ui.perfetto.dev: $(RUNS)/demo/sim/trace.json, $(RUNS)/demo/real/trace.json"
 
 test: $(VENV)/dev.stamp  ## run the quick tests
-	$(PYTEST) -m "not slow"
+	$(PYTEST) -m "not slow" --ignore=tests/external
 
 test-slow: $(VENV)/dev.stamp  ## run all other tests
 	$(PYTEST) -m slow
