@@ -88,7 +88,7 @@ def set_fields(modules: Iterable[Any], key: Key) -> None:
 def review(
     call: Callable[..., Any], survey: Survey, params: Params, state: Any, inputs: Array, key: Key
 ) -> tuple[Reviewed, Any]:
-    """Trace a training step; return the call with what the user should know, and the shape of the outputs."""
+    """Trace training and evaluation; return the call with its notes and warnings, and the shape of the outputs."""
     unchanged: list[str] = []
 
     def step(params: Params, state: Any, inputs: Array, key: Key) -> Any:
@@ -103,7 +103,7 @@ def review(
     notes = [
         f"`{name}` is taken for a training flag: {value} in training, else {not value}" for name, value in known.items()
     ]
-    warnings = list(_unknown_flags(survey, has_flag=bool(known)))
+    warnings = [*(() if known else _unknown_flags(survey)), *_training_in_evaluation(call, params, state, inputs)]
     if unchanged:
         arrays = unchanged[0] + f" and {len(unchanged) - 1} more" * (len(unchanged) > 1)
         warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
@@ -112,13 +112,26 @@ def review(
     return Reviewed(call, notes, warnings), outputs
 
 
-def _unknown_flags(survey: Survey, *, has_flag: bool) -> Iterator[str]:
+def _unknown_flags(survey: Survey) -> Iterator[str]:
     """Warn of the booleans that may be training flags; most fields, such as `use_bias`, only choose an architecture."""
     fields = {name: value for name, value in survey.fields.items() if not name.startswith(("use_", "has_"))}
-    values = {**({} if has_flag else fields), **survey.arguments}
+    values = {**fields, **survey.arguments}
     kept = [f"{name}={value}" for name, value in values.items() if isinstance(value, bool) and name not in IN_TRAINING]
     if kept:
         yield f"training and evaluation both use {', '.join(kept)}; if that is a training flag, call it `train`"
+
+
+def _training_in_evaluation(call: Callable[..., Any], params: Params, state: Any, inputs: Array) -> Iterator[str]:
+    """Warn if an evaluation computes state from its samples, or outputs from random numbers."""
+    from jax.interpreters.partial_eval import dce_jaxpr
+
+    trace = jax.make_jaxpr(lambda inputs, params, state: call(params, state, inputs, None))
+    traced = trace(inputs, params, state).jaxpr
+    is_state = [number > 0 for number in range(len(traced.outvars))]
+    if dce_jaxpr(traced, is_state)[1][0]:
+        yield f"evaluation updates the state too, as batch normalisation does in training mode; {_ADVICE}"
+    if _is_random(dce_jaxpr(traced, [not each for each in is_state])[0]):
+        yield f"evaluation draws random numbers, with a fixed key; if that is dropout, {_ADVICE}"
 
 
 def _has_dropout(layer: Any) -> bool:

@@ -68,7 +68,8 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
 def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
     """Wrap a `flax.nnx` module as a model; its `train()` or `eval()` is called, and its streams get new keys.
 
-    Training flags are set as in `from_flax`, and also among the attributes of the modules inside it.
+    Training flags are set as in `from_flax`, and also among the attributes of the modules inside it. A module without
+    streams of its own gets `rngs` if its call takes that.
 
     Args:
         make: `(input_shape, num_outputs, rngs) -> module`.
@@ -87,12 +88,13 @@ def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateK
         keys, counts = jax.eval_shape(lambda: (keys, counts))
 
         def call(params: Params, state: Any, inputs: Array, key: Key) -> Any:
-            fresh = iter(jax.random.split(jax.random.key(0) if key is None else key, len(jax.tree.leaves(keys))))
+            fresh = iter(jax.random.split(_or_fixed(key), len(jax.tree.leaves(keys))))
             drawn = jax.tree.map(lambda like: jax.random.split(next(fresh), like.shape), keys)
             module = nnx.merge(graph, params, drawn, jax.tree.map(jax.numpy.zeros_like, counts), state)
             (module.eval if key is None else module.train)()
             set_fields(_nnx_modules(module), key)
-            return module(inputs, **flags(arguments, key)), nnx.split(module, *kinds)[-1]
+            streams = {"rngs": nnx.Rngs(_or_fixed(key))} if "rngs" in arguments and not jax.tree.leaves(keys) else {}
+            return module(inputs, **flags(arguments, key), **streams), nnx.split(module, *kinds)[-1]
 
         return params, others, call, Survey(arguments, own_fields(inner), inner)
 
@@ -153,12 +155,17 @@ def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: S
         pure, arguments = haiku.transform_with_state(forward), defaults(forward)
 
         def call(params: Params, state: Any, inputs: Array, key: Key) -> Any:
-            return pure.apply(params, state, key, inputs, num_outputs, **flags(arguments, key))
+            return pure.apply(params, state, _or_fixed(key), inputs, num_outputs, **flags(arguments, key))
 
         params, first = pure.init(key, inputs, num_outputs, **flags(arguments, key))
         return params, first, call, Survey(arguments, {})
 
     return _model(start, predict, state)
+
+
+def _or_fixed(key: Key) -> Key:
+    """Return the key, or a fixed one in evaluation, where modules often draw keys that they do not use."""
+    return jax.random.key(0) if key is None else key
 
 
 def _in_mode(module: Any, key: Key) -> Any:

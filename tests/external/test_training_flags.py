@@ -150,3 +150,55 @@ def test_a_run_reports_the_warnings(tiny, tmp_path):
     keys = {"model": {"kind": "unknown_flag_for_test"}, "world_size": 1, "max_steps": 0}
     remarks = psgdsim.run(tiny | keys, out=tmp_path / "run").summary["remarks"]
     assert sum(line.startswith("model: training ") for line in remarks) == 3
+
+
+class NnxWithoutStreams(nnx.Module):
+    def __init__(self, rngs):
+        self.layer, self.dropout = nnx.Linear(3, 3, rngs=rngs), nnx.Dropout(0.5)
+
+    def __call__(self, rows, rngs=None):
+        return self.dropout(1 + 0 * self.layer(rows), rngs=rngs)
+
+
+def haiku_dropout(rows, outputs, is_training, test_local_stats=False):
+    return hk.dropout(hk.next_rng_key(), 0.5 * is_training, 1 + 0 * hk.Linear(outputs)(rows))
+
+
+@pytest.mark.parametrize(
+    "model",
+    [models.from_nnx(lambda _, __, rngs: NnxWithoutStreams(rngs)), models.from_haiku(haiku_dropout)],
+    ids=["nnx", "haiku"],
+)
+def test_a_call_gets_the_keys_that_it_asks_for(model):
+    model, rows = plain(model, (3,), 3), jnp.ones((16, 3))
+    params = model.init(jax.random.key(0), (3,), 3)
+    assert set(model.noisy_apply(params, rows, jax.random.key(1)).ravel().tolist()) == {0.0, 2.0}
+    assert set(model.apply(params, rows).ravel().tolist()) == {1.0}
+    assert model.warnings == ()
+
+
+class LinenNorm(nn.Module):
+    @nn.compact
+    def __call__(self, rows, train):
+        return nn.BatchNorm(use_running_average=not train)(rows)
+
+
+class LinenRematerialized(nn.Module):
+    @nn.compact
+    def __call__(self, rows, train):
+        return nn.remat(LinenNorm, static_argnums=(2,))()(rows, train)
+
+
+@pytest.mark.parametrize(
+    ("model", "expected"),
+    [
+        (models.from_flax(lambda _: nn.Sequential([nn.BatchNorm(False)])), ["evaluation updates the state"]),
+        (models.from_haiku(lambda rows, outputs: haiku_dropout(rows, outputs, True)), ["evaluation draws random"]),
+        (models.from_flax(lambda _: LinenRematerialized()), []),
+    ],
+    ids=["batch normalisation", "dropout", "neither"],
+)
+def test_a_module_that_always_trains_is_named(model, expected):
+    warnings = plain(model, (3,), 3).warnings
+    assert len(warnings) == len(expected)
+    assert all(map(str.startswith, warnings, expected))
