@@ -81,5 +81,6 @@ def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> 
     except OSError as error:
         raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
     if is_taken:
-        raise PsgdsimError(f"{folder}: not empty; a run never overwrites: choose another --out or remove it")
+        advice = "; `psgdsim resume` completes its run if that was killed" * (folder / "live").exists()
+        raise PsgdsimError(f"{folder}: not empty; a run never overwrites: choose another --out or remove it{advice}")
     return folder

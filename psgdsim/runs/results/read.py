@@ -181,7 +181,8 @@ def load_run(folder: str | os.PathLike[str]) -> RunResult:
                 continue
             summary["status"] = "killed"
         return RunResult(path, summary if name == "summary.json" else _PartOfSummary(summary))
-    hint = "; name one of its runs; psgdsim.sweeps.load_sweep opens a sweep" if (path / "sweep.csv").exists() else ""
+    of_sweep = "; name one of its runs, or repeat the sweep to continue it; psgdsim.sweeps.load_sweep opens a sweep"
+    hint = of_sweep if (path / "sweep.csv").exists() else ""
     if any((place / backup.SCENARIO).exists() for place in (path, path / backup.BEFORE)):
         hint = "; if a run was killed as it started, `psgdsim resume` continues it"
     raise PsgdsimError(damage or f"{path}: no run here: expected a folder with summary.json{hint}")

@@ -285,8 +285,9 @@ def _run_missing(
     for record in kept.values():
         table.add(record)
     table.write()
+    choose = sharing.next_job if hosts is None else partial(next_job, hosts)
     try:
-        run_all(missing, mode, folder, workers, done, sharing.next_job if hosts is None else partial(next_job, hosts))
+        run_all(missing, mode, folder, workers, done, choose, table.write_if_due)
     finally:
         table.write()
         shutil.rmtree(folder / RUNNING, ignore_errors=True)

@@ -69,16 +69,22 @@ class Table:
         self._folder, self._keys = folder, list(keys)
         self._rows: dict[str, dict[str, Any] | None] = dict.fromkeys(names)
         self._due = math.inf  # the sweep triggers the first write
+        self._is_behind = False
 
     def add(self, record: Record) -> None:
         """Add a run; writes are throttled so that they do not slow down thousands of short runs."""
         self._rows[record.folder.name] = row_of(record)
-        if time.monotonic() >= self._due:
+        self._is_behind = True
+        self.write_if_due()
+
+    def write_if_due(self) -> None:
+        """Write the table if it lacks a run, unless it has just been written."""
+        if self._is_behind and time.monotonic() >= self._due:
             self.write()
 
     def write(self) -> None:
         """Write the table as CSV and Parquet."""
-        started = time.monotonic()
+        started, self._is_behind = time.monotonic(), False
         columns, rows = [*self._keys, *RESULTS], [row for row in self._rows.values() if row is not None]
         text = table_text(columns, rows)
         write_text(self._folder / TABLE, text)

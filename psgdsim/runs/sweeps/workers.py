@@ -10,14 +10,17 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
-from queue import SimpleQueue
-from typing import IO, Protocol
+from queue import Empty, SimpleQueue
+from typing import IO, Final, Protocol
 
 from psgdsim.base.processes import start_module
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.worker import MODULE, Reply, Request
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
+
+IDLE_PERIOD: Final = 0.25
+"""The interval between two calls of `on_idle` in `run_all` [s]."""
 
 
 class Worker(Protocol):
@@ -104,6 +107,7 @@ def run_all(
     workers: Sequence[Worker],
     done: Callable[[Job, str | None, float], None],
     choose: Callable[[Iterable[Job], Iterable[Job]], Job | None] = first_job,
+    on_idle: Callable[[], None] = lambda: None,
 ) -> None:
     """Run jobs on several workers at the same time.
 
@@ -114,6 +118,7 @@ def run_all(
         workers: the workers that run them.
         done: called with each finished job, its error or None, and its duration [s]; never called concurrently.
         choose: given the waiting and the running jobs, returns the next job to start, or None to wait until one ends.
+        on_idle: called every `IDLE_PERIOD` in which no job ends.
     """
     free, waiting, running = list(workers), {job.name: job for job in jobs}, dict[str, Job]()
     ended: SimpleQueue[tuple[Worker, Job, str | None, float]] = SimpleQueue()
@@ -127,6 +132,12 @@ def run_all(
             error = f"{type(unexpected).__name__}: {unexpected}"
         ended.put((worker, job, error, time.monotonic() - started))
 
+    def next_ended() -> tuple[Worker, Job, str | None, float]:
+        while True:
+            with suppress(Empty):
+                return ended.get(timeout=IDLE_PERIOD)
+            on_idle()
+
     with ThreadPoolExecutor(len(workers)) as threads:
         try:
             while waiting or running:
@@ -135,7 +146,7 @@ def run_all(
                     running[job.name] = job
                     # The most recently used worker already has a process.
                     calls[job.name] = threads.submit(run, free.pop(), job)
-                worker, job, error, seconds = ended.get()
+                worker, job, error, seconds = next_ended()
                 free.append(worker)
                 done(running.pop(job.name), error, seconds)
         except BaseException:

@@ -12,6 +12,7 @@ from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.runs.sweeps.groups import next_job
 from psgdsim.runs.sweeps.plan import plan
+from psgdsim.runs.sweeps.table import Record, Table
 from psgdsim.runs.sweeps.workers import run_all
 from psgdsim.scenario.hosts import Host, Hosts
 
@@ -81,3 +82,26 @@ def test_hosts_are_for_real_runs_that_are_started_here(tiny):
         psgdsim.sweep(tiny, hosts="hosts")
     with pytest.raises(ScenarioError, match="expected either --hosts or --executor slurm"):
         psgdsim.sweep(tiny, hosts="hosts", mode="real", executor="slurm")
+
+
+def test_the_table_gets_a_short_run_while_a_long_one_is_running(tiny, tmp_path, monkeypatch):
+    jobs, is_written = planned(tiny, "12")[0], threading.Event()
+    table = Table(tmp_path, [job.name for job in jobs], [])
+    now = [0.0]
+    monkeypatch.setattr("psgdsim.runs.sweeps.table.time", SimpleNamespace(monotonic=lambda: now[0]))
+    table.write()
+
+    def on_idle():
+        now[0] += 10
+        table.write_if_due()
+        if jobs[0].name in (tmp_path / "sweep.csv").read_text():
+            is_written.set()
+
+    def run(job, *_):
+        return None if job is jobs[0] or is_written.wait(60) else "the table was never written"
+
+    def done(job, error, _):
+        assert error is None
+        table.add(Record(tmp_path / job.name, job.key, {}, None))
+
+    run_all(jobs, "real", tmp_path, [SimpleNamespace(run=run, stop=is_written.set)], done, on_idle=on_idle)
