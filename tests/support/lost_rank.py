@@ -17,4 +17,5 @@ async def _wait_and_die(node):
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-node_laws.wait_to_be_lost = _wait_and_die
+if "PSGDSIM_RANK" in os.environ:  # the coordinator imports plugins too, and is the process of later tests
+    node_laws.wait_to_be_lost = _wait_and_die
