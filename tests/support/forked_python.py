@@ -50,7 +50,7 @@ def _serving() -> Iterator[str]:
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.bind(address := f"{folder}/socket")
         listener.listen()
-        command = [sys.executable, "-P", __file__, str(listener.fileno())]
+        command = [sys.executable, __file__, str(listener.fileno())]
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         with subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=[listener.fileno()], env=environment):
             listener.close()
@@ -95,7 +95,7 @@ def _become(request: dict[str, Any], streams: list[int]) -> None:
     os.chdir(request["folder"])
     os.environ.clear()
     os.environ.update(request["environment"])
-    sys.path.insert(0, request["folder"])
+    sys.path[0] = "" if request["arguments"][0] == "-c" else request["folder"]
     if backend := os.environ.get("MPLBACKEND"):
         sys.modules["matplotlib"].rcParams["backend"] = backend
 

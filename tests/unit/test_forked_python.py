@@ -12,6 +12,7 @@ import pytest
 PROGRAMS = {
     "streams and arguments": "import sys; print(input(), sys.argv, __name__); sys.exit('bad')",
     "folder and environment": "import os, here; print(os.getcwd(), os.environ['GIVEN'], 'HOME' in os.environ)",
+    "flags and search path": "import sys; print(sys.flags, sys.path[0])",
     "exit handlers": "import atexit; atexit.register(print, 'last'); raise SystemExit(7)",
     "a missing import": "import psgdsim; print(hasattr(psgdsim, 'cli'))",
 }
