@@ -22,18 +22,18 @@ TESTS = [
 SEEDS = [str(seed) for seed in range(40)]
 
 
-def test_without_a_budget_only_the_required_tests_are_chosen():
+def test_without_a_slice_only_the_required_tests_are_chosen():
     found = {tuple(sorted(choose(TESTS, ["b.py::twin[2]", "c.py"], seed, 0).items())) for seed in SEEDS}
     required = [("b.py::edited", "new or changed"), ("b.py::twin[2]", "always"), ("c.py::slurm", "always")]
     assert found == {((f"a.py::table[{row}]", "one row per function"), *required) for row in (0, 1)}
 
 
-def test_the_other_tests_take_turns_within_the_budget():
+def test_the_other_tests_take_turns_within_their_share():
     seconds = {test.id: test.seconds for test in TESTS if not test.is_quick}
-    choices = [choose(TESTS, [], seed, 14) for seed in SEEDS]
-    assert max(sum(map(seconds.get, chosen)) for chosen in choices) == 14
+    choices = [choose(TESTS, [], seed, 0.5) for seed in SEEDS]
+    assert max(sum(map(seconds.get, chosen)) for chosen in choices) == 4 + 10  # required, and half of 21
     assert set().union(*choices) == seconds.keys()
-    assert choose(TESTS[::-1], [], SEEDS[0], 14) == choices[0]
+    assert choose(TESTS[::-1], [], SEEDS[0], 0.5) == choices[0]
 
 
 def test_a_listed_name_must_match_a_test():

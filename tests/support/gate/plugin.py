@@ -28,7 +28,6 @@ def lines_of(file: Path) -> list[str]:
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("gate")
     group.addoption("--gate-seed", metavar="SEED", help="run the slow tests that the gate chooses with this seed")
-    group.addoption("--gate-budget", type=float, default=0.0, metavar="SECONDS", help="add others up to this time")
     group.addoption("--gate-limit", type=float, metavar="SECONDS", help="leave out longer tests, unless real or named")
     group.addoption("--gate-report", type=Path, metavar="FILE", help="write each test's outcome and duration as JSON")
 
@@ -89,7 +88,7 @@ def _select(config: pytest.Config, items: list[pytest.Item], durations: Duration
         return Candidate(item.nodeid, _seconds(item, durations), not _has(item, "slow"), _has(item, "real"), is_changed)
 
     try:
-        reasons = choose([*map(candidate, items)], lines_of(ALWAYS), seed, config.getoption("gate_budget"))
+        reasons = choose([*map(candidate, items)], lines_of(ALWAYS), seed)
     except LookupError as error:
         raise pytest.UsageError(f"{ALWAYS.relative_to(ROOT)}: {error}") from None
     _keep(config, items, lambda item: item.nodeid in reasons)

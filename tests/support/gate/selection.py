@@ -15,6 +15,9 @@ QUICK_SECONDS = 50.0
 LONG_SECONDS = 5.0
 """A test that takes longer needs a reason in `long_tests.txt`."""
 
+SLICE = 0.06
+"""The share, by recorded time, of the remaining tests that the gate runs in turns."""
+
 UNKNOWN_SECONDS = 1.0
 """The time planned for a test that was never measured."""
 
@@ -40,14 +43,14 @@ def is_named(test: str, name: str) -> bool:
     return test == name or test.startswith((f"{name}[", f"{name}::"))
 
 
-def choose(tests: Sequence[Candidate], always: Iterable[str], seed: str, budget: float) -> dict[str, str]:
+def choose(tests: Sequence[Candidate], always: Iterable[str], seed: str, share: float = SLICE) -> dict[str, str]:
     """Return the slow tests that the gate runs, each with the reason.
 
     Args:
         tests: all tests, also the quick ones.
         always: names (see `is_named`), of each of which one test must run.
         seed: decides among the rows of a function, and among the other tests.
-        budget: the other tests fill the chosen ones up to this time [s].
+        share: the share of the other tests to add, by their time.
 
     Raises:
         LookupError: a name matches no test.
@@ -68,7 +71,7 @@ def choose(tests: Sequence[Candidate], always: Iterable[str], seed: str, budget:
         if not test.is_real and (function := split(test.id)[0]) not in covered:
             covered.add(function)
             chosen[test] = "one row per function"
-    left = budget - sum(test.seconds for test in chosen if not test.is_quick)
+    left = share * sum(test.seconds for test in drawn if test not in chosen)
     for test in drawn:
         if test not in chosen and test.seconds <= left:
             left -= test.seconds
