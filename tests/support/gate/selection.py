@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from gate.durations import split
 
-QUICK_SECONDS = 50.0
+QUICK_SECONDS = 40.0
 """The recorded time of all tests in `make test` together."""
 
 LONG_SECONDS = 5.0
