@@ -126,5 +126,6 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", without_group(pyfuncitem.nodeid)]
     options = {"cwd": pyfuncitem.config.rootpath, "env": compiler_flags.users_environment(), "text": True}
     ended = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, **options)
-    assert "\n1 passed in " in ended.stdout, ended.stdout
+    assert ended.returncode == 0, ended.stdout
+    assert "1 passed" in ended.stdout, ended.stdout
     return True

@@ -47,12 +47,12 @@ def test_a_run_that_fails_is_a_row(tiny, tmp_path):
     assert len(done.runs) == 1
 
 
-def test_a_sweep_that_is_killed_goes_on(tiny, tmp_path):
+def test_a_sweep_that_is_killed_goes_on(tiny, tmp_path, bin_folder):
     from psgdsim import scenario
 
     file = tmp_path / "case.yaml"
     file.write_text(scenario.dump(scenario.from_dict(tiny)))
-    command = [sys.executable, "-m", "psgdsim", "sweep", str(file), "--set", "seed=1..6", "--jobs", "1", "--out", "s"]
+    command = [bin_folder / "psgdsim", "sweep", str(file), "--set", "seed=1..6", "--jobs", "1", "--out", "s"]
     first = subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True, start_new_session=True)
     assert first.stderr is not None
     assert first.stderr.readline().startswith("1/6  seed=1  completed")

@@ -113,11 +113,11 @@ def test_a_run_that_loses_a_rank_starts_again_by_itself(tmp_path: Path, monkeypa
     assert again.summary["params_sha256"] == whole.summary["params_sha256"]
 
 
-def test_a_run_is_saved_when_it_is_time(tmp_path: Path) -> None:
+def test_a_run_is_saved_when_it_is_time(tmp_path: Path, bin_folder: Path) -> None:
     endless = {**SCENARIO, "max_steps": 10**9, "checkpoint": {"every": "200 ms", "keep": 9}}
     file, out = tmp_path / "scenario.json", tmp_path / "run"
     file.write_text(json.dumps(endless))
-    command = [sys.executable, "-m", "psgdsim", "run", str(file), "--mode", "real", "--out", str(out)]
+    command = [bin_folder / "psgdsim", "run", str(file), "--mode", "real", "--out", str(out)]
     with subprocess.Popen(command) as process:
         end = time.monotonic() + 200
         while len(run_checkpoints.saved_steps(out)) < 3:

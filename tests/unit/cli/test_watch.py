@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -54,11 +53,11 @@ def test_a_run_in_a_thread_of_a_larger_program_names_no_process() -> None:
 
 
 def test_a_run_is_watched_and_stopped_from_outside(
-    tiny: dict[str, Any], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tiny: dict[str, Any], tmp_path: Path, bin_folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder = tmp_path / "long"
     (tmp_path / "long.json").write_text(json.dumps({**tiny, **LONG}))
-    command = [sys.executable, "-m", "psgdsim", "run", str(tmp_path / "long.json"), "--out", str(folder)]
+    command = [bin_folder / "psgdsim", "run", str(tmp_path / "long.json"), "--out", str(folder)]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as running:
         while running.poll() is None:
             if (folder / "live" / "status.json").exists() and psgdsim.load_run(folder).summary["steps"]:
@@ -80,11 +79,11 @@ def test_a_run_is_watched_and_stopped_from_outside(
 
 
 def test_a_sweep_is_stopped_from_outside(
-    tiny: dict[str, Any], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tiny: dict[str, Any], tmp_path: Path, bin_folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "many.json").write_text(json.dumps({**tiny, "world_size": 1, "trace": "off"}))
     flags = ["--set", "max_steps=1,100000000", "--jobs", "1", "--out", str(tmp_path / "sweep")]
-    command = [sys.executable, "-m", "psgdsim", "sweep", str(tmp_path / "many.json"), *flags]
+    command = [bin_folder / "psgdsim", "sweep", str(tmp_path / "many.json"), *flags]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as running:
         assert running.stdout is not None
         assert running.stdout.readline().startswith("1/2  max_steps=1  completed")
