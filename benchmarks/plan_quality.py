@@ -20,7 +20,7 @@ from statistics import fmean
 
 import psgdsim
 from psgdsim import scenario
-from psgdsim.report.plan.clock import Clocks
+from psgdsim.planning.clock import Clocks
 
 BANDWIDTHS = ["1 Mbit/s", "10 Mbit/s", "1 Gbit/s"]
 TEN_TIMES_SLOWER = [

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from psgdsim.data.base import register_dataset as register_dataset
     from psgdsim.data.base import register_partition as register_partition
     from psgdsim.models.base import register_model as register_model
-    from psgdsim.report.plan import plan as plan
+    from psgdsim.planning import plan as plan
     from psgdsim.runs.export import save_model as save_model
     from psgdsim.runs.replay import replay as replay
     from psgdsim.runs.results import RunResult as RunResult
@@ -59,7 +59,7 @@ else:
         "RunResult": "runs.results",
         "compare": "comparisons",
         "load_run": "runs.results",
-        "plan": "report.plan",
+        "plan": "planning",
         "register_aggregation": "strategies.common.aggregation",
         "register_attack": "strategies.common.attacks",
         "register_client_selection": "strategies.federated.selection",

@@ -42,7 +42,7 @@ def plan(
     Tunes a shortlist of methods, or the scenario's own sweep. Without a target, it is what all-reduce reaches.
     """
     from psgdsim.base.errors import PsgdsimError
-    from psgdsim.report.plan import plan as make_plan
+    from psgdsim.planning import plan as make_plan
     from psgdsim.scenario.sweep import read_assignments
 
     found = make_plan(

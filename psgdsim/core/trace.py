@@ -6,6 +6,7 @@ its clock.
 
 from __future__ import annotations
 
+import operator
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -13,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
 
-from psgdsim.base.errors import ProgramError
+from psgdsim.core.columns import ACTIVITIES, Activity, Step, as_columns, row_of
 from psgdsim.core.run_checkpoints import RunState
 
 if TYPE_CHECKING:
@@ -21,22 +22,6 @@ if TYPE_CHECKING:
     from psgdsim.core.metrics.base import Best
     from psgdsim.core.node import Kernel
     from psgdsim.core.views.history import History
-
-Activity = Literal["compute", "encode", "transfer", "wait"]
-
-ACTIVITIES: tuple[Activity, ...] = ("compute", "encode", "transfer", "wait")
-"""In order of precedence: computing while sending counts as compute; waiting for bytes in flight counts as transfer."""
-
-_COLUMNS = tuple(f"{activity}_s" for activity in ACTIVITIES)
-
-RESERVED = frozenset({"rank", "step", "time", "bytes", *_COLUMNS})
-"""Columns of a step's row that a program cannot record."""
-
-RECORDED = "recorded_"
-"""The prefix of the column for a recorded value whose name psgdsim uses too."""
-
-RENAMED = frozenset({"samples", "incarnation", "time_s"})
-"""Names that a program may record, under `RECORDED`; data frames and trackers call the column `time` `time_s`."""
 
 _COUNTS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "num_replaced", "samples")
 
@@ -80,22 +65,6 @@ class Moment(NamedTuple):
     sent_nbytes: int
     seconds: list[float]
     samples: int = 0
-
-
-def as_columns(rank: int, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values that a rank's program records, by their columns in a step's row.
-
-    Raises:
-        ProgramError: a name is reserved, or a value is not a number.
-    """
-    for name, value in values.items():
-        if name in RESERVED:
-            raise ProgramError(f"rank {rank} records {name!r}, which is filled in for every step; rename it")
-        is_plain = isinstance(value, bool | int | float)
-        if not (is_plain or (hasattr(value, "dtype") and name != "staleness")):
-            expected = "a plain number" if name == "staleness" else "a number or a value"
-            raise ProgramError(f"rank {rank} records {name}={value!r}; expected {expected}")
-    return {RECORDED + name if name in RENAMED else name: value for name, value in values.items()}
 
 
 @dataclass
@@ -228,10 +197,9 @@ class RankLog:
     def close_step(self, step: int, moment: Moment | None = None) -> dict[str, Any]:
         """End the current step, now or at an earlier `moment` within it, and return its row."""
         end = moment or self.moment()
-        row = {"rank": self.rank, "step": step, "time": end.time, "bytes": end.sent_nbytes, "staleness": 0}
-        for column, now, before in zip(_COLUMNS, end.seconds, self._at_step_start, strict=True):
-            row[column] = now - before
-        row["samples"], self._samples_in_rows = end.samples - self._samples_in_rows, end.samples
+        seconds = list(map(operator.sub, end.seconds, self._at_step_start))
+        samples, self._samples_in_rows = end.samples - self._samples_in_rows, end.samples
+        row = row_of(Step(self.rank, step, end.time, end.sent_nbytes, seconds, samples))
         row.update(self._values)
         self.staleness[row["staleness"]] += 1
         if not self.keeps_rows and self.rows and self.rows[-1]["step"] < step:

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.lazy import np
+from psgdsim.core.columns import ACTIVITIES, Activity
 from psgdsim.core.metrics.workers import SUFFIXES
-from psgdsim.core.trace import ACTIVITIES, Activity
 from psgdsim.report.compare.groups import SIZE, Group, Run, groups
 from psgdsim.report.compare.statistics import Interval, fastest, interval, speedup
 from psgdsim.report.metrics import Quantity, metric_over

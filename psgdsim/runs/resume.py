@@ -30,14 +30,10 @@ from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
 from psgdsim.scenario.sweep import as_yaml
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
-
-STOP_RULES: Final = frozenset({"epochs", "max_steps", "max_time", "target", "target_accuracy"})
-
-CHANGEABLE: Final = STOP_RULES | {"checkpoint", "real"}
-"""The scenario keys that may change on resume: the stop rules, checkpointing and the settings of real mode."""
 
 LOSSES: Final = Path(run_checkpoints.FOLDER, "resumed.json")
 """The file in which a real run records the work lost to each interruption; a simulation loses nothing."""

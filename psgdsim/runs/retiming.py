@@ -17,12 +17,10 @@ from psgdsim.runs.results.identity import settings_of
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
+from psgdsim.scenario.schema import TIME_KEYS
 
 if TYPE_CHECKING:
     from psgdsim.sim.values.shapes import Shapes
-
-TIME_KEYS: Final = frozenset({"topology", "hosts", "network", "changes", "compute", "codec_rate", "server_rate"})
-"""The keys of a scenario that affect only the clock, unless the clock affects the values."""
 
 _WORDS: Final = {"": None, "True": True, "False": False}
 

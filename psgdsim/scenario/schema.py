@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, ClassVar, Final, Literal
 
 from pydantic import (
     BaseModel,
@@ -28,6 +28,7 @@ from psgdsim.core.trace import Level
 from psgdsim.models.sized import Dtype, Layers, Parameters
 from psgdsim.scenario.changes import Change
 from psgdsim.scenario.checks import broken_rules, misfits
+from psgdsim.scenario.declarations import declared, key
 from psgdsim.scenario.families import FAMILIES
 from psgdsim.scenario.faults import Fault
 from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, blame, custom, read_spec
@@ -40,6 +41,7 @@ MAX_WORLD_SIZE = 100_000
 MAX_SEED = 2**63 - 1
 MAX_EVENTS = 10_000
 
+_EVENTS = Field(strict=False, max_length=MAX_EVENTS)
 _INTERVAL = re.compile(r"\s*([1-9][0-9]{0,11})\s+(epoch|step)s?\s*")
 
 
@@ -264,89 +266,127 @@ class RealMode(_Section):
 class Scenario(_Section):
     """The complete description of one experiment, the same in both modes."""
 
-    name: Annotated[str, BeforeValidator(_read_name), _NAME_SCHEMA] = Field(description="name of the run's folder")
-    seed: Annotated[int, Field(ge=0, le=MAX_SEED)] = Field(0, description="determines all random numbers")
-    world_size: Annotated[int, Field(ge=1, le=MAX_WORLD_SIZE)] = Field(description="number of workers")
-    model: Annotated[PartSpec, SpecOf(FAMILIES["models"])] = Field(description="the model")
-    data: Annotated[DataSpec, SpecOf(FAMILIES["datasets"])] = Field(
-        description="the data set, and how its samples are divided among the workers"
+    name: Annotated[str, BeforeValidator(_read_name), _NAME_SCHEMA] = key("nothing", "name of the run's folder")
+    seed: Annotated[int, Field(ge=0, le=MAX_SEED)] = key(
+        "values", "determines all random numbers", default=0, is_planned=True
     )
-    batch_size: Annotated[int, Field(ge=1)] | None = Field(default=None, description="samples per worker and step")
-    global_batch_size: Annotated[int, Field(ge=1)] | None = Field(
+    world_size: Annotated[int, Field(ge=1, le=MAX_WORLD_SIZE)] = key(
+        "values", "number of workers", is_condition=True, sets_batch_time=True
+    )
+    model: Annotated[PartSpec, SpecOf(FAMILIES["models"])] = key("values", "the model", sets_batch_time=True)
+    data: Annotated[DataSpec, SpecOf(FAMILIES["datasets"])] = key(
+        "values", "the data set, and how its samples are divided among the workers", sets_batch_time=True
+    )
+    batch_size: Annotated[int, Field(ge=1)] | None = key(
+        "values", "samples per worker and step", default=None, sets_batch_time=True
+    )
+    global_batch_size: Annotated[int, Field(ge=1)] | None = key(
+        "values",
+        "samples per step of all workers together, divided evenly; instead of batch_size",
         default=None,
-        description="samples per step of all workers together, divided evenly; instead of batch_size",
+        sets_batch_time=True,
     )
-    optimizer: Annotated[PartSpec, SpecOf(FAMILIES["optimizers"])] = Field(
-        description="how gradients update the parameters"
+    optimizer: Annotated[PartSpec, SpecOf(FAMILIES["optimizers"])] = key(
+        "values", "how gradients update the parameters"
     )
-    strategy: Annotated[PartSpec, SpecOf(FAMILIES["strategies"])] = Field(description="how the workers train together")
-    codec: Annotated[PartSpec, SpecOf(FAMILIES["codecs"])] = Field(
+    strategy: Annotated[PartSpec, SpecOf(FAMILIES["strategies"])] = key(
+        "values", "how the workers train together", is_planned=True
+    )
+    codec: Annotated[PartSpec, SpecOf(FAMILIES["codecs"])] = key(
+        "values",
+        "how updates are compressed for the network",
         default=read_spec(FAMILIES["codecs"], {"kind": "identity"}),
-        description="how updates are compressed for the network",
+        is_planned=True,
     )
-    topology: Annotated[PartSpec, SpecOf(FAMILIES["topologies"])] = Field(description="the network")
-    hosts: Hosts = Field(default=Hosts(), description="machines, and the ranks on each")
-    network: NetworkModel = Field(default=NetworkModel(), description="how messages share links in a simulation")
-    changes: Annotated[tuple[Annotated[PartSpec, SpecOf(FAMILIES["changes"])], ...], Strict(strict=False)] = Field(
-        default=(), max_length=MAX_EVENTS, description="changes of the network over time, in a simulation"
+    topology: Annotated[PartSpec, SpecOf(FAMILIES["topologies"])] = key("clock", "the network")
+    hosts: Hosts = key("clock", "machines, and the ranks on each", default=Hosts())
+    network: NetworkModel = key("clock", "how messages share links in a simulation", default=NetworkModel())
+    changes: Annotated[tuple[Annotated[PartSpec, SpecOf(FAMILIES["changes"])], ...], _EVENTS] = key(
+        "clock", "changes of the network over time, in a simulation", default=()
     )
-    faults: Annotated[tuple[Annotated[PartSpec, SpecOf(FAMILIES["faults"])], ...], Strict(strict=False)] = Field(
+    faults: Annotated[tuple[Annotated[PartSpec, SpecOf(FAMILIES["faults"])], ...], _EVENTS] = key(
+        "values",
+        "stragglers, crashes and partitions, in a simulation; byzantine workers",
         default=(),
-        max_length=MAX_EVENTS,
-        description="stragglers, crashes and partitions, in a simulation; byzantine workers",
+        is_condition=True,
     )
-    compute: Annotated[PartSpec, SpecOf(FAMILIES["compute"])] = Field(
+    compute: Annotated[PartSpec, SpecOf(FAMILIES["compute"])] = key(
+        "clock",
+        "simulated time per batch of one worker (default: 0 s)",
         default=read_spec(FAMILIES["compute"], {"kind": "constant", "time": "0 s"}),
-        description="simulated time per batch of one worker (default: 0 s)",
+        sets_batch_time=True,
     )
-    codec_rate: Annotated[Throughput, Field(gt=0)] | None = Field(
+    codec_rate: Annotated[Throughput, Field(gt=0)] | None = key(
+        "clock",
+        "simulated speed of encoding and decoding, by the larger of input and output; null for no time",
         default=None,
-        description="simulated speed of encoding and decoding, by the larger of input and output; null for no time",
     )
-    server_rate: Annotated[Throughput, Field(gt=0)] | None = Field(
+    server_rate: Annotated[Throughput, Field(gt=0)] | None = key(
+        "clock",
+        "simulated speed of a server's sums and updates, by the bytes that they read; null for no time",
         default=None,
-        description="simulated speed of a server's sums and updates, by the bytes that they read; null for no time",
     )
-    timed_as: TimedAs | None = Field(
+    timed_as: TimedAs | None = key(
+        "values",
+        "a larger model whose message sizes and times a simulation takes, while it trains `model`",
         default=None,
-        description="a larger model whose message sizes and times a simulation takes, while it trains `model`",
+        is_condition=True,
+        sets_batch_time=True,
     )
-    on_nonfinite: Literal["fail", "skip"] | None = Field(
-        default=None,
-        description="what to do with updates that contain NaN or infinity: fail ends the run; skip sends zeros "
+    on_nonfinite: Literal["fail", "skip"] | None = key(
+        "values",
+        "what to do with updates that contain NaN or infinity: fail ends the run; skip sends zeros "
         "instead; null is fail, but with codec identity the run only reports it at the end",
+        default=None,
     )
-    epochs: Annotated[int, Field(ge=1)] | None = Field(
-        default=None, description="stop after this many passes over the data"
+    epochs: Annotated[int, Field(ge=1)] | None = key(
+        "values", "stop after this many passes over the data", default=None, on_resume="stop rule", is_planned=True
     )
-    max_steps: Annotated[int, Field(ge=0)] | None = Field(
-        default=None, description="stop after this many steps; 0 only evaluates the initial model"
+    max_steps: Annotated[int, Field(ge=0)] | None = key(
+        "values",
+        "stop after this many steps; 0 only evaluates the initial model",
+        default=None,
+        on_resume="stop rule",
+        is_planned=True,
     )
-    target_accuracy: Annotated[float, Field(gt=0, le=1)] | None = Field(
-        default=None, description="stop at the first evaluation that reaches this test accuracy"
+    target_accuracy: Annotated[float, Field(gt=0, le=1)] | None = key(
+        "values",
+        "stop at the first evaluation that reaches this test accuracy",
+        default=None,
+        on_resume="stop rule",
+        is_planned=True,
     )
-    target: Target | None = Field(
-        default=None, description="stop at the first evaluation that reaches this value of any metric"
+    target: Target | None = key(
+        "values",
+        "stop at the first evaluation that reaches this value of any metric",
+        default=None,
+        on_resume="stop rule",
+        is_planned=True,
     )
-    max_time: Annotated[Duration, Field(gt=0)] | None = Field(
-        default=None, description="stop after the first step that ends after this time"
+    max_time: Annotated[Duration, Field(gt=0)] | None = key(
+        "values", "stop after the first step that ends after this time", default=None, on_resume="stop rule"
     )
-    evaluate: Evaluation = Field(default=Evaluation(), description="when and how the model is evaluated")
-    checkpoint: Checkpoints | None = Field(
-        default=None, description="when the run is saved, for `psgdsim resume`; null for never"
+    evaluate: Evaluation = key("values", "when and how the model is evaluated", default=Evaluation(), is_planned=True)
+    checkpoint: Checkpoints | None = key(
+        "values",
+        "when the run is saved, for `psgdsim resume`; null for never",
+        default=None,
+        on_resume="free",
+        is_planned=True,
     )
-    execution: Literal["exact", "batched"] = Field(
+    execution: Literal["exact", "batched"] = key(
+        "values",
+        "how a simulation computes: batched, many workers at once; exact, bit for bit as real mode",
         default="batched",
-        description="how a simulation computes: batched, many workers at once; exact, bit for bit as real mode",
     )
-    trace: Level | None = Field(
-        default=None, description="how much is recorded; null is full up to 64 ranks, and steps beyond"
+    trace: Level | None = key(
+        "values", "how much is recorded; null is full up to 64 ranks, and steps beyond", default=None
     )
-    plugins: Annotated[tuple[Annotated[str, BeforeValidator(_read_module)], ...], Strict(strict=False)] = Field(
-        default=(), description="modules with your own parts"
+    plugins: Annotated[tuple[Annotated[str, BeforeValidator(_read_module)], ...], Strict(strict=False)] = key(
+        "values", "modules with your own parts", default=()
     )
-    sweep: Sweep | None = Field(default=None, description="settings for `psgdsim sweep`; `psgdsim run` ignores them")
-    real: RealMode = Field(default=RealMode(), description="settings of real mode")
+    sweep: Sweep | None = key("nothing", "settings for `psgdsim sweep`; `psgdsim run` ignores them", default=None)
+    real: RealMode = key("values", "settings of real mode", default=RealMode(), on_resume="free")
 
     @property
     def global_rows(self) -> int:
@@ -397,8 +437,8 @@ class Scenario(_Section):
         try:
             self.hosts.check(self.topology.build(), self.num_ranks, self.num_servers)
         except ValueError as error:
-            key, _, message = str(error).partition(": ")
-            yield tuple(key.split(".")), message
+            place, _, message = str(error).partition(": ")
+            yield tuple(place.split(".")), message
         beyond = [rank for rank in self.compute.build().ranks if rank >= self.world_size]
         if beyond:
             yield ("compute",), f"expected ranks of 0 to {self.world_size - 1}; got {beyond[0]}"
@@ -408,7 +448,7 @@ class Scenario(_Section):
         if not (self.changes or self.faults):
             return
         topology = self.hosts.place(self.topology.build(), self.num_servers).build(self.num_ranks)
-        for key, specs in (("changes", self.changes), ("faults", self.faults)):
+        for name, specs in (("changes", self.changes), ("faults", self.faults)):
             for i, spec in enumerate(specs):
                 event: Change | Fault = spec.build()
                 try:
@@ -416,4 +456,13 @@ class Scenario(_Section):
                         event.check_training(self)
                     event.check(topology, self.num_ranks)
                 except ValueError as error:
-                    yield blame(str(error), (key, i), spec)
+                    yield blame(str(error), (name, i), spec)
+
+
+NO_EFFECT: Final = declared(Scenario, lambda each: each.affects == "nothing")
+TIME_KEYS: Final = declared(Scenario, lambda each: each.affects == "clock")
+CONDITIONS: Final = TIME_KEYS | declared(Scenario, lambda each: each.is_condition)
+CHANGEABLE: Final = declared(Scenario, lambda each: each.on_resume != "fixed")
+STOP_RULES: Final = declared(Scenario, lambda each: each.on_resume == "stop rule")
+BATCH_TIME_KEYS: Final = declared(Scenario, lambda each: each.sets_batch_time)
+PLANNED: Final = declared(Scenario, lambda each: each.is_planned)

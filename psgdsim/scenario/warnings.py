@@ -11,7 +11,8 @@ from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.base.units import TIME, horizon
-from psgdsim.core.trace import RECORDED, RENAMED, Outcome
+from psgdsim.core.columns import RECORDED, RENAMED
+from psgdsim.core.trace import Outcome
 from psgdsim.data.report import warnings
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.learning import has_batches_of_one, has_not_learnt

@@ -8,7 +8,7 @@ import pytest
 
 import psgdsim
 from psgdsim import scenario
-from psgdsim.report.plan.clock import Clocks
+from psgdsim.planning.clock import Clocks
 
 PROBLEM = {
     "model": {"kind": "softmax_regression"},

@@ -15,8 +15,8 @@ import psgdsim
 from psgdsim._version import LAST_CORRECTION, __version__
 from psgdsim.cli import main
 from psgdsim.comparisons import plot
+from psgdsim.planning.methods import SHORTLIST
 from psgdsim.report import plot_loss
-from psgdsim.report.plan.methods import SHORTLIST
 from psgdsim.runs import worker
 from psgdsim.runs.results import provenance
 from psgdsim.runs.sweeps.executors import Executor
@@ -52,7 +52,7 @@ class InProcess:
 @pytest.fixture(autouse=True)
 def _in_process(monkeypatch, tmp_path):
     executor = Executor(1, lambda _lock: InProcess())
-    for module in ("psgdsim.runs.sweeps.run", "psgdsim.report.plan.command"):
+    for module in ("psgdsim.runs.sweeps.run", "psgdsim.planning.command"):
         monkeypatch.setattr(importlib.import_module(module), "use_executor", lambda _name: nullcontext(executor))
     monkeypatch.chdir(tmp_path)
 
@@ -145,8 +145,8 @@ def test_a_plan_warns_and_recomputes_and_continues_no_outdated_run(monkeypatch):
     def continued():
         return [file.parent for file in Path("plan").glob("*/summary.json") if "continued_from" in file.read_text()]
 
-    monkeypatch.setattr("psgdsim.report.plan.command.SHORTLIST", SHORTLIST[:1])
-    monkeypatch.setattr("psgdsim.report.plan.figure.save", lambda *_: None)
+    monkeypatch.setattr("psgdsim.planning.command.SHORTLIST", SHORTLIST[:1])
+    monkeypatch.setattr("psgdsim.planning.figure.save", lambda *_: None)
     plan()
     later = continued()
     assert later

@@ -11,7 +11,8 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.per_rank import Parted
 from psgdsim.cli.verify.checks import Check
-from psgdsim.core.trace import RESERVED, Outcome
+from psgdsim.core.columns import RESERVED
+from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.async_server import run as async_server

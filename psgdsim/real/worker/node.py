@@ -13,10 +13,11 @@ from psgdsim.base import trees
 from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
 from psgdsim.base.lazy import jax
 from psgdsim.core import wire
+from psgdsim.core.columns import Activity
 from psgdsim.core.mailbox import Loss, Mailbox, Waiter
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node
 from psgdsim.core.stop_rules import Schedule
-from psgdsim.core.trace import Activity, Moment, RankLog
+from psgdsim.core.trace import Moment, RankLog
 from psgdsim.core.views.protocol import Request, View, is_older
 from psgdsim.real import fingerprint
 from psgdsim.real.net.connection import ConnectionEnded

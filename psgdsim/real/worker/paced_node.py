@@ -15,8 +15,8 @@ from typing import Any, Final
 from psgdsim.base.errors import PeerLost
 from psgdsim.base.lazy import jax
 from psgdsim.core import wire
+from psgdsim.core.columns import Activity
 from psgdsim.core.node import Kernel
-from psgdsim.core.trace import Activity
 from psgdsim.core.views.protocol import Request, View
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.control.channel import Channel

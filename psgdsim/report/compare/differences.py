@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.runs.results import RunResult
-from psgdsim.runs.results.identity import NO_EFFECT, Identity, read_identity
+from psgdsim.runs.results.identity import Identity, read_identity
 from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.sweeps.table import RECORD, label_text
+from psgdsim.scenario.schema import NO_EFFECT
 from psgdsim.scenario.sweep import as_yaml, is_label, telling_keys
 
 SEED: Final = "seed"

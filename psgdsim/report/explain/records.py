@@ -6,7 +6,7 @@ import re
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
@@ -20,13 +20,10 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import MAX_FULL, build, network
 from psgdsim.scenario.families import FAMILIES
 from psgdsim.scenario.load import read_text
+from psgdsim.scenario.schema import BATCH_TIME_KEYS
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.topologies.placement import Hosts
-
-_COMPUTE_DEPENDS_ON: Final = frozenset(
-    {"compute", "model", "data", "batch_size", "global_batch_size", "world_size", "include", "timed_as"}
-)
 
 
 class Clock(NamedTuple):
@@ -115,8 +112,8 @@ def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:
     if "timed_as" in identity.derived:  # a real run has ignored it
         data["timed_as"] = None
     keys = {re.split(r"[.=]", change)[0].strip() for change in changes}
-    if "compute" in identity.derived and not keys & _COMPUTE_DEPENDS_ON:  # a new measurement would only add noise
-        data["compute"] = identity.derived["compute"]
+    if "compute" in identity.derived and not keys & {*BATCH_TIME_KEYS, "include"}:
+        data["compute"] = identity.derived["compute"]  # a new measurement would only add noise
     return data
 
 

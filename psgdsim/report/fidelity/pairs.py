@@ -17,7 +17,7 @@ import numpy as np
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.core.trace import ACTIVITIES
+from psgdsim.core.columns import ACTIVITIES
 from psgdsim.real.launchers.launch import some_template
 from psgdsim.report.compare.statistics import rate, until
 from psgdsim.runs.results import RunResult

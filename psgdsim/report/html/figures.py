@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
+from psgdsim.core.columns import Activity
 from psgdsim.core.metrics.workers import SUFFIXES
-from psgdsim.core.trace import Activity
 from psgdsim.report import series
 from psgdsim.report.compare.groups import Group, Run, groups, runs_of
 from psgdsim.report.compare.ranking import Ranking

@@ -6,19 +6,14 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from psgdsim.report.compare.differences import SEED
+from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import STATUS, Run
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.report.metrics import own_target
+from psgdsim.scenario.schema import CONDITIONS
 
 GOOD: Final = 0.95
 """Without a target, settings are compared by the time to this fraction of the best final accuracy."""
-
-_CONDITIONS: Final = frozenset(
-    {"world_size", "topology", "network", "hosts", "changes", "faults", "compute", "codec_rate", "server_rate",
-     "timed_as", "mode", "device"}
-)  # fmt: skip
-"""Sections that describe the machines rather than the training: that a faster network wins is no finding."""
 
 
 class Question(NamedTuple):
@@ -67,7 +62,7 @@ def swept_keys(runs: Sequence[Run]) -> list[str]:
 
 def is_condition(key: str) -> bool:
     """Whether a key describes the machines rather than the training."""
-    return key.partition(".")[0] in _CONDITIONS
+    return key.partition(".")[0] in {*CONDITIONS, MODE, "device"}
 
 
 def _usual_target(runs: Sequence[Run]) -> float | None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.core.trace import ACTIVITIES
+from psgdsim.core.columns import ACTIVITIES
 from psgdsim.report import series
 from psgdsim.report.plots.colours import method_styles
 from psgdsim.report.plots.curves import SHADES, finish, new_axes

@@ -26,19 +26,12 @@ from psgdsim.base import trees
 from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.io.csv_files import plain_text, table_text
 from psgdsim.base.lazy import np
+from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.trace import Event, LinkBin, LinkReport, Outcome
 from psgdsim.runs.chrome_trace import chrome_trace
 from psgdsim.runs.results.read import RunResult as RunResult
 from psgdsim.runs.results.read import load_run as load_run
-from psgdsim.runs.results.summary import (
-    EVAL_COLUMNS,
-    FINAL,
-    MAX_LINKS,
-    STEP_COLUMNS,
-    WORKER_COLUMNS,
-    eval_rows,
-    worker_rows,
-)
+from psgdsim.runs.results.summary import EVAL_COLUMNS, FINAL, MAX_LINKS, WORKER_COLUMNS, eval_rows, worker_rows
 from psgdsim.runs.results.summary import summarize as summarize
 from psgdsim.runs.results.summary import versions as versions
 

@@ -20,6 +20,7 @@ from psgdsim.base.io.atomic import write_whole
 from psgdsim.runs.results.inputs import content_hash, input_files, plugin_folders
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.families import import_plugin
+from psgdsim.scenario.schema import NO_EFFECT
 from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
 
 FILE: Final = "fingerprint.json"
@@ -29,9 +30,6 @@ AS_WRITTEN: Final = "as_written.yaml"
 
 FIRST_VERSION: Final = "0.1.0"
 """The version of all run folders that do not record the version that began them."""
-
-NO_EFFECT: Final = ("name", "sweep")
-"""Keys of a scenario that do not affect the results of a run."""
 
 
 @dataclass(frozen=True)

@@ -22,21 +22,14 @@ from psgdsim.base.errors import CheckpointError
 from psgdsim.base.log import logger
 from psgdsim.base.types import Params
 from psgdsim.core import run_checkpoints
+from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.metrics.base import Best
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Findings
 from psgdsim.runs.results.append import GrowingFile, GrowingTable, Note
 from psgdsim.runs.results.best import BestModel
 from psgdsim.runs.results.pid import this_process
-from psgdsim.runs.results.summary import (
-    EVAL_COLUMNS,
-    STEP_COLUMNS,
-    WORKER_COLUMNS,
-    eval_rows,
-    final_metrics,
-    finite,
-    worker_rows,
-)
+from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, final_metrics, finite, worker_rows
 
 SHARE: Final = 0.005
 """The fraction of a run's time budgeted for writing: half of the 1 % limit, as a write may be slower than planned."""

@@ -5,19 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.lazy import np
+from psgdsim.core.columns import NO_METRICS
 from psgdsim.scenario.yaml.reader import parse
 
 if TYPE_CHECKING:
     from psgdsim.core.trace import Outcome, RankReport
     from psgdsim.runs.results.read import RunResult
     from psgdsim.scenario.experiment import Experiment
-
-
-NO_METRICS: Final = frozenset({"rank", "step", "time", "bytes", "samples", "partner", "incarnation"})
-"""Columns of `steps.csv` whose mean over ranks is meaningless."""
 
 
 def step_metrics(run: RunResult) -> list[str]:

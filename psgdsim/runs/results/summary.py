@@ -13,8 +13,9 @@ from typing import Any, Final, Literal
 from psgdsim._version import __version__
 from psgdsim.base import trees
 from psgdsim.base.errors import Interrupted
+from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
-from psgdsim.core.trace import ACTIVITIES, Outcome
+from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe
 from psgdsim.runs.results.progress import count_samples
 from psgdsim.scenario.experiment import Experiment
@@ -22,7 +23,6 @@ from psgdsim.scenario.experiment import Experiment
 Status = Literal["running", "completed", "stopped", "failed", "killed"]
 """A run's status: running, or ended by the scenario, by the user, by an error, or killed before it could report."""
 
-STEP_COLUMNS: Final = ("rank", "step", "time", "loss", "bytes", "staleness", *(f"{name}_s" for name in ACTIVITIES))
 EVAL_COLUMNS: Final = ("time", "step", "model", "train_loss", "test_loss", "test_accuracy")
 WORKER_COLUMNS: Final = ("time", "step", "model", "worker", "samples")
 FINAL: Final = ("train_loss", "test_loss", "test_accuracy")

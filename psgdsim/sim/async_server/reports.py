@@ -8,7 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from psgdsim.core.trace import ACTIVITIES, RankReport
+from psgdsim.core.columns import ACTIVITIES, Step, row_of
+from psgdsim.core.trace import RankReport
 from psgdsim.sim.async_server.arrivals import Arrivals, Columns, Frames, FrameSize
 
 
@@ -87,19 +88,9 @@ class WorkerRows:
             self._staleness[rank][value] += number
         idle = np.zeros(len(mine))
         spent = np.array(columns.computing)[order], idle, np.array(columns.transfer)[order], idle
-        self._tables.append(
-            {
-                "rank": mine,
-                "step": step,
-                "time": np.array(columns.time)[order],
-                "bytes": self._frames.question[0] + step * self._frames.push[0],
-                "staleness": staleness,
-                **{f"{name}_s": each for name, each in zip(ACTIVITIES, spent, strict=True)},
-                "samples": np.full(len(mine), self._batch_size),
-                "loss": loss[order],
-                "version": np.array(columns.update)[order] + 1,
-            }
-        )
+        time, nbytes = np.array(columns.time)[order], self._frames.question[0] + step * self._frames.push[0]
+        table = row_of(Step(mine, step, time, nbytes, spent, np.full(len(mine), self._batch_size), staleness))
+        self._tables.append(table | {"loss": loss[order], "version": np.array(columns.update)[order] + 1})
         if not self._keeps_all:
             self._keep_last()
 
@@ -175,17 +166,9 @@ class ServerRows:
         """
         arrivals = self._arrivals
         idle, seconds = arrivals.idle - self._idle, arrivals.now - self._since
-        spent = dict(zip(ACTIVITIES, (0.0, 0.0, seconds - idle, idle), strict=True))
-        row = {
-            "rank": self._rank,
-            "step": len(self.rows) + 1,
-            "time": arrivals.now,
-            "bytes": self._sent()[0],
-            "staleness": sum(staleness) / len(staleness),
-            **{f"{name}_s": each for name, each in spent.items()},
-            "samples": 0,
-            "version": arrivals.num_updates,
-        }
+        spent, mean = (0.0, 0.0, seconds - idle, idle), sum(staleness) / len(staleness)
+        row = row_of(Step(self._rank, len(self.rows) + 1, arrivals.now, self._sent()[0], spent, 0, mean))
+        row["version"] = arrivals.num_updates
         self.rows.append(row)
         self._since, self._idle = arrivals.now, arrivals.idle
         return row

@@ -13,9 +13,10 @@ from psgdsim.base import rng
 from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
 from psgdsim.base.per_rank import Each, Parted, PerRank
 from psgdsim.core import wire
+from psgdsim.core.columns import Activity
 from psgdsim.core.mailbox import Loss, Waiter
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Take, snapshot
-from psgdsim.core.trace import Activity, Moment, RankReport
+from psgdsim.core.trace import Moment, RankReport
 from psgdsim.core.views.protocol import Request
 from psgdsim.sim.clock import Clock, Signal
 from psgdsim.sim.ranks.burst import Burst

@@ -18,8 +18,9 @@ from psgdsim.base import rng
 from psgdsim.base.lazy import jax
 from psgdsim.base.per_rank import Parted, PerRank, per_rank
 from psgdsim.core import wire
+from psgdsim.core.columns import Activity
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, snapshot
-from psgdsim.core.trace import Activity, RankReport
+from psgdsim.core.trace import RankReport
 from psgdsim.sim.ranks.burst import Burst
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.kernel_times import KernelTimes

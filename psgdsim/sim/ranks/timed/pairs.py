@@ -8,8 +8,8 @@ from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from psgdsim.base.errors import ProgramError
+from psgdsim.core.columns import as_columns
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Node
-from psgdsim.core.trace import as_columns
 from psgdsim.core.views.protocol import Request
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.ranks.coroutines import Running, wait

@@ -9,9 +9,9 @@ from typing import Any, Protocol
 from psgdsim.base.errors import PeerLost, ProgramError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Params, Payload
+from psgdsim.core.columns import RECORDED
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node
 from psgdsim.core.task import Task
-from psgdsim.core.trace import RECORDED
 from psgdsim.core.views.protocol import View, tag_in
 from psgdsim.data.order import SampleOrder
 

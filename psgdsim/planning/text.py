@@ -11,7 +11,7 @@ from psgdsim.report.compare.plans import ANSWER
 from psgdsim.report.units import bytes_text, time_text
 
 if TYPE_CHECKING:
-    from psgdsim.report.plan.answer import Plan, Range
+    from psgdsim.planning.answer import Plan, Range
 
 MAX_LINES: Final = 15
 PLOTS: Final = ("plan.svg", "plan.pdf")

@@ -10,10 +10,10 @@ from pathlib import Path
 from statistics import fmean
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from psgdsim.planning.axis import Axis
+from psgdsim.planning.search import CLOSE, Objective, Search
+from psgdsim.planning.trials import Arm
 from psgdsim.report.compare.statistics import CONFIDENCE, paired_chance
-from psgdsim.report.plan.axis import Axis
-from psgdsim.report.plan.search import CLOSE, Objective, Search
-from psgdsim.report.plan.trials import Arm
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -114,12 +114,12 @@ class Plan:
 
     def plot(self, ax: Axes | None = None) -> Axes:
         """Draw each method's time or bytes to the target over the setting, with the crossovers."""
-        from psgdsim.report.plan.figure import draw
+        from psgdsim.planning.figure import draw
 
         return draw(self, ax)
 
     def __str__(self) -> str:
-        from psgdsim.report.plan.text import lines
+        from psgdsim.planning.text import lines
 
         return "\n".join(lines(self))
 

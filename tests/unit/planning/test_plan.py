@@ -11,12 +11,12 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.core.metrics.base import Criterion
-from psgdsim.report.plan.answer import Plan, Point
-from psgdsim.report.plan.axis import Axis, read_axis
-from psgdsim.report.plan.clock import Cost
-from psgdsim.report.plan.methods import SHORTLIST, Variant, neighbour, of_sweep
-from psgdsim.report.plan.search import Search
-from psgdsim.report.plan.trials import Arm, Progress, Trial, Trials
+from psgdsim.planning.answer import Plan, Point
+from psgdsim.planning.axis import Axis, read_axis
+from psgdsim.planning.clock import Cost
+from psgdsim.planning.methods import SHORTLIST, Variant, neighbour, of_sweep
+from psgdsim.planning.search import Search
+from psgdsim.planning.trials import Arm, Progress, Trial, Trials
 from psgdsim.runs.sweeps.plan import as_assignments
 from psgdsim.scenario.sweep_section import Sweep
 

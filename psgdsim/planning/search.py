@@ -15,12 +15,13 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.core.metrics.base import Criterion
-from psgdsim.report.plan.clock import Clocks, Cost
-from psgdsim.report.plan.methods import Variant, merged, neighbour
-from psgdsim.report.plan.trials import Arm, Progress, Trial, Trials
-from psgdsim.runs.retiming import TIME_KEYS, is_time_free
+from psgdsim.planning.clock import Clocks, Cost
+from psgdsim.planning.methods import Variant, merged, neighbour
+from psgdsim.planning.trials import Arm, Progress, Trial, Trials
+from psgdsim.runs.retiming import is_time_free
 from psgdsim.runs.sweeps.plan import as_assignments
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.schema import TIME_KEYS
 
 Objective = Literal["time", "bytes"]
 

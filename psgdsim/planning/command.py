@@ -18,14 +18,14 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.base.log import logger, messages_to
 from psgdsim.core.metrics.base import GOALS, Criterion, metrics
+from psgdsim.planning import text
+from psgdsim.planning.answer import Plan, points_of
+from psgdsim.planning.axis import Axis, read_axis
+from psgdsim.planning.methods import SHORTLIST, Variant, merged, of_sweep
+from psgdsim.planning.search import Objective, Search
+from psgdsim.planning.trials import Arm, Trial, Trials
 from psgdsim.report.compare.plans import ANSWER, is_plan
 from psgdsim.report.compare.ranking import RATE
-from psgdsim.report.plan import text
-from psgdsim.report.plan.answer import Plan, points_of
-from psgdsim.report.plan.axis import Axis, read_axis
-from psgdsim.report.plan.methods import SHORTLIST, Variant, merged, of_sweep
-from psgdsim.report.plan.search import Objective, Search
-from psgdsim.report.plan.trials import Arm, Trial, Trials
 from psgdsim.report.units import time_text
 from psgdsim.runs.results import write_text
 from psgdsim.runs.sweeps.executors import use_executor
@@ -34,6 +34,7 @@ from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.schema import PLANNED, STOP_RULES
 from psgdsim.scenario.sweep import as_yaml, read_assignments
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
@@ -44,8 +45,6 @@ EVALUATED_ROWS: Final = 1000
 
 SEARCH_SHARE: Final = 0.7
 """After this share of the budget, no new candidate or seed is begun."""
-
-_OWN_KEYS: Final = ("strategy", "codec", RATE, "seed", "max_steps", "epochs", "target", "evaluate", "checkpoint")
 
 
 def plan(
@@ -188,7 +187,7 @@ def _axis(over: Mapping[str, str | Sequence[Any]]) -> Axis:
     if len(over) > 1:
         raise ScenarioError(f"over: expected one key; got {', '.join(over)}")
     for key, values in over.items():
-        if key.startswith(_OWN_KEYS) and not key.startswith("codec_rate"):
+        if key == RATE or key.partition(".")[0] in PLANNED:
             raise ScenarioError(f"over: expected a key that the plan does not choose, such as world_size; got {key}")
         return read_axis(key, values)
     return Axis()
@@ -236,7 +235,8 @@ def _common(
         raise ScenarioError(
             f"model: expected one that learns, with timed_as for the large one; got {base.model.kind!r}"
         )
-    common = merged(given, dict.fromkeys(("sweep", "max_time", "target", "target_accuracy", "checkpoint"), "null"))
+    early_stops = sorted(STOP_RULES - {"epochs", "max_steps"})
+    common = merged(given, dict.fromkeys(("sweep", *early_stops, "checkpoint"), "null"))
     if base.max_time is not None:
         notes.append("max_time is ignored: a run ends at the target or after its steps")
     listed = base.model_dump(mode="json")["evaluate"]["metrics"]
@@ -286,7 +286,7 @@ def _omissions(search: Search, found: Plan) -> Iterator[str]:
 
 def _write(found: Plan, source: Source, base: Scenario) -> None:
     """Write the table, the plot, the text, and the winner at the value that is closest to the scenario's own."""
-    from psgdsim.report.plan.figure import save
+    from psgdsim.planning.figure import save
 
     for name in ("winner.yaml", *text.PLOTS):
         (found.folder / name).unlink(missing_ok=True)

@@ -10,11 +10,11 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.metrics.base import Criterion
+from psgdsim.planning.axis import Axis
+from psgdsim.planning.clock import Cost
+from psgdsim.planning.methods import Variant, merged
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.report.metrics import metric_over
-from psgdsim.report.plan.axis import Axis
-from psgdsim.report.plan.clock import Cost
-from psgdsim.report.plan.methods import Variant, merged
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.sweeps.plan import Job, Source, job_of, named
 from psgdsim.runs.sweeps.table import read_records

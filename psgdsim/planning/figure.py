@@ -18,7 +18,7 @@ from psgdsim.report.units import bytes_text, time_text
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-    from psgdsim.report.plan.answer import Plan
+    from psgdsim.planning.answer import Plan
 
 _ROUND_TIMES = (1e-3, 1e-2, 0.1, 1, 10, 30, 120, 600, 1800, 7200, 36000, 172800, 864000, 8640000)
 

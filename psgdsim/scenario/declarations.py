@@ -1,0 +1,56 @@
+"""The declaration of a scenario key: what it affects, and who may change it. No other module lists keys for that."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from pydantic import BaseModel, Field
+from pydantic_core import PydanticUndefined
+
+Affects = Literal["values", "clock", "nothing"]
+
+
+@dataclass(frozen=True)
+class Key:
+    """A key at the top of a scenario; the keys inside a section share the section's declaration.
+
+    Args:
+        affects: `values`, the safe choice: what is computed, sent or recorded. `clock`: only when things happen, so a
+            sweep trains once for all its values. `nothing`: the key is not part of a run's fingerprint.
+        on_resume: `fixed`: `resume` refuses a change. `free`: it may change. `stop rule`: a change extends the run.
+        is_condition: whether it describes the machines rather than the training, as all keys of the clock do. Reports
+            rank settings within each of its values, because a faster network that wins is no finding.
+        sets_batch_time: whether a measured compute time depends on it.
+        is_planned: whether `plan` chooses its value, so that it cannot be the key of `--over`.
+    """
+
+    affects: Affects
+    on_resume: Literal["fixed", "free", "stop rule"] = "fixed"
+    is_condition: bool = False
+    sets_batch_time: bool = False
+    is_planned: bool = False
+
+
+def key(affects: Affects, description: str, default: Any = PydanticUndefined, **traits: Any) -> Any:
+    """Return the pydantic field of a key; `traits` are the other arguments of `Key`."""
+    field = Field(default, description=description)
+    field.metadata.append(Key(affects, **traits))
+    return field
+
+
+def declared(model: type[BaseModel], holds: Callable[[Key], bool]) -> frozenset[str]:
+    """Return the keys whose declaration meets a condition.
+
+    Raises:
+        TypeError: a key has no declaration.
+    """
+    found = set()
+    for name, field in model.model_fields.items():
+        declaration = next((each for each in field.metadata if isinstance(each, Key)), None)
+        if declaration is None:
+            raise TypeError(f"the scenario key {name!r} has no declaration; define it with key(), not Field()")
+        if holds(declaration):
+            found.add(name)
+    return frozenset(found)
