@@ -16,6 +16,7 @@ from psgdsim.base.xla.jit import jit_of
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.shapes import payload_shapes
 from psgdsim.core.node import Kernel
+from psgdsim.core.postprocessors import Postprocessor, UpdateContext
 
 TOO_LARGE: Final = -1
 """The mark of a finite update whose encoded payload is not finite."""
@@ -45,6 +46,7 @@ class Coding:
         purpose: the name of the random stream that supplies the codec's keys.
         on_nonfinite: how to handle an update that contains NaN or infinity, or that overflows the codec. `fail` ends
             the run; `skip` encodes zeros instead; None ends the run unless the codec is the identity.
+        postprocessors: applied in this order to each update before it is encoded.
         is_whole: whether whole models are encoded. These cannot be skipped, because zeros would be a different model.
     """
 
@@ -52,6 +54,7 @@ class Coding:
     seed: int
     purpose: str
     on_nonfinite: OnNonfinite = None
+    postprocessors: tuple[Postprocessor, ...] = ()
     is_whole: bool = False
 
     @cached_property
@@ -79,7 +82,20 @@ class Coding:
     @cached_property
     def encode(self) -> Kernel:
         """`(update, state, rank, step) -> (payload, state)`; the random key is derived from rank and step."""
+        kernel = self._encode()
+        if not self.postprocessors:
+            return kernel
 
+        def encode(update: PyTree, state: Any, rank: int, step: int) -> Any:
+            context = UpdateContext(rank, step, self.is_whole, self.seed, self.purpose.removeprefix(UPLINK))
+            for each in self.postprocessors:
+                update = _alike(each.apply(update, context), update, each.name)
+            return kernel.function(update, state, rank, step)
+
+        name = " and ".join([*dict.fromkeys(each.name for each in self.postprocessors), "encode"])
+        return replace(kernel, name=name, function=encode, forwards=None, on_host=None)
+
+    def _encode(self) -> Kernel:
         @functools.cache
         def base() -> Any:
             with jax.ensure_compile_time_eval():
@@ -196,6 +212,14 @@ class Coding:
             raise CodecError(f"a payload has the structure {structures[0]}; expected {structures[1]}")
         if trees.shapes(payload) != trees.shapes(expected):
             raise CodecError(f"a payload has {trees.shapes(payload)}; expected {trees.shapes(expected)}")
+
+
+def _alike(changed: PyTree, update: PyTree, name: str) -> PyTree:
+    """Return the result of a postprocessor; raise `CodecError` unless it is like the update."""
+    if not _look_alike(changed, update):
+        got, expected = trees.shapes(changed), trees.shapes(update)
+        raise CodecError(f"the postprocessor {name!r} returns {got}; expected the form of the update, {expected}")
+    return changed
 
 
 def _look_alike(one: Any, other: Any) -> bool:

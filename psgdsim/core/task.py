@@ -7,9 +7,9 @@ rate is applied in one place, `Task.apply`.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from dataclasses import dataclass, field
-from functools import cached_property
-from typing import Any, NamedTuple
+from dataclasses import dataclass, field, fields, replace
+from functools import cached_property, wraps
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from psgdsim.base import rng, trees
 from psgdsim.base.lazy import jax, jnp, np
@@ -22,6 +22,7 @@ from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
 from psgdsim.core.evaluation import Evaluator, Measures
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.order import SampleOrder, share_rows, split_rows
@@ -45,6 +46,25 @@ class TrainState(NamedTuple):
     learning_rate: Any
 
 
+T = TypeVar("T")
+
+_OUTSIDE_KERNELS: Final = frozenset({"schedule", "first_step", "postprocessors", "origin"})
+"""The fields in which tasks may differ and still share their kernels."""
+
+
+def _shared(make: Callable[[Task], T]) -> cached_property[T]:
+    """Like `cached_property`, but a derived task takes the value of its origin if it would be the same."""
+
+    @wraps(make)
+    def get(task: Task) -> T:
+        inputs = (each.name for each in fields(task) if each.name not in _OUTSIDE_KERNELS)
+        if task.origin is None or any(getattr(task, name) is not getattr(task.origin, name) for name in inputs):
+            return make(task)
+        return cast(T, getattr(task.origin, make.__name__))
+
+    return cached_property(get)
+
+
 @dataclass(frozen=True)
 class Task:
     """The model, data, optimizer and codec of a run, as functions that a strategy's program calls.
@@ -62,6 +82,8 @@ class Task:
         first_step: the step at which programs start; greater than 1 in a resumed run.
         evaluated_rows: if given, evaluation uses at most this many training samples and this many test samples.
         measures: the values that an evaluation reports besides loss and accuracy.
+        postprocessors: applied in this order to each update that `encode` is given.
+        origin: the task that this one is `derived` from.
     """
 
     model: Model
@@ -76,6 +98,12 @@ class Task:
     first_step: int = 1
     evaluated_rows: int | None = None
     measures: Measures = field(default_factory=Measures)
+    postprocessors: tuple[Postprocessor, ...] = ()
+    origin: Task | None = field(default=None, repr=False, compare=False)
+
+    def derived(self, **changes: Any) -> Task:
+        """Return a changed task with the same blocks of samples; it shares all kernels that do not change."""
+        return replace(self, origin=self.origin or self, **changes)
 
     # --- data -------------------------------------------------------------------------------------------------
 
@@ -95,6 +123,8 @@ class Task:
         Raises:
             ValueError: there are more blocks than samples per step.
         """
+        if self.origin is not None:
+            return self.origin.blocks(num_blocks)
         if num_blocks > self.global_rows:
             raise ValueError(f"{num_blocks} blocks need at least {num_blocks} rows per step; got {self.global_rows}")
         if num_blocks not in self._orders:
@@ -125,7 +155,7 @@ class Task:
 
     # --- kernels ----------------------------------------------------------------------------------------------
 
-    @cached_property
+    @_shared
     def init(self) -> Kernel:
         """`(seed_offset, learning_rate or None) -> TrainState`: a new model; None: the optimizer's learning rate."""
         model, shape, num_outputs = self.model, self.dataset.input_shape, self.dataset.num_outputs
@@ -143,7 +173,7 @@ class Task:
 
         return Kernel("init", init)
 
-    @cached_property
+    @_shared
     def start(self) -> Kernel:
         """`(params) -> TrainState`: a model, or a part of one, that begins at these parameters."""
 
@@ -153,7 +183,7 @@ class Task:
 
         return Kernel("start", start_at)
 
-    @cached_property
+    @_shared
     def gradients(self) -> Kernel:
         """`([params, ...], [ids, ...]) -> (losses, gradients)`: one of each per block, a model and its sample ids.
 
@@ -207,7 +237,7 @@ class Task:
             self._training_kernels[key] = wrap(kernel)
         return self._training_kernels[key]
 
-    @cached_property
+    @_shared
     def has_convolutions(self) -> bool:
         """Whether jax computes convolutions for the model; their gradients are far slower in a compiled loop."""
         if not self.model.has_values or self.model.is_opaque:
@@ -217,12 +247,12 @@ class Task:
         batch = [like((2, *rows.shape[1:]), rows.dtype) for rows in data]
         return "conv_general_dilated" in str(jax.make_jaxpr(self.model.train_loss)(self.backward.shapes, *batch))
 
-    @cached_property
+    @_shared
     def gains_from_loops(self) -> bool:
         """Whether several steps take less time in one compiled loop than in separate calls."""
         return self.model.has_values and not (self.model.is_opaque or self.has_convolutions)
 
-    @cached_property
+    @_shared
     def _training_kernels(self) -> dict[Hashable, Kernel]:
         return {}
 
@@ -237,16 +267,16 @@ class Task:
         """
         return ([self._first_draw + step] * num_blocks,) if self.model.is_random else ()
 
-    @cached_property
+    @_shared
     def _first_draw(self) -> int:
         return int(rng.stream(self.seed, "dropout").integers(2**30))
 
-    @cached_property
+    @_shared
     def backward(self) -> Backward:
         """The backward pass of one block, split into several kernels."""
         return Backward(self.model, self.dataset, lambda: self._train_rows)
 
-    @cached_property
+    @_shared
     def apply(self) -> Kernel:
         """`(TrainState, gradient) -> TrainState`: one optimizer step."""
         transform, schedule, has_state = self._transform, self.optimizer.schedule, self.model.has_shared_state
@@ -263,7 +293,7 @@ class Task:
 
         return Kernel("apply", jit_of(self.optimizer, apply, has_state))
 
-    @cached_property
+    @_shared
     def apply_sum(self) -> Kernel:
         """`(TrainState, total, weight) -> TrainState`: one optimizer step with the gradient `weight * total`.
 
@@ -290,7 +320,7 @@ class Task:
         """
         return state.params if self.optimizer.to_average is None else await node.compute(self._average, state)
 
-    @cached_property
+    @_shared
     def _average(self) -> Kernel:
         to_average: Any = self.optimizer.to_average
 
@@ -306,17 +336,19 @@ class Task:
             codec: the codec.
             purpose: the name of the random stream for its keys.
         """
-        return self._codings.setdefault((codec, purpose), Coding(codec, self.seed, purpose, self.on_nonfinite))
+        hooks = self.postprocessors if purpose.startswith(UPLINK) else ()
+        coding = Coding(codec, self.seed, purpose, self.on_nonfinite, hooks)
+        return self._codings.setdefault(coding, coding)
 
     @cached_property
-    def _codings(self) -> dict[tuple[Codec, str], Coding]:
-        """The cached kernels by codec and purpose."""
-        return {}
+    def _codings(self) -> dict[Coding, Coding]:
+        """The codings in use, each with its kernels."""
+        return {} if self.origin is None else self.origin._codings  # noqa: SLF001 (the same class)
 
     @property
     def has_coded(self) -> bool:
         """Whether any rank in this process has requested the codec's kernels."""
-        return any(codec is self.codec for codec, _ in self._codings)
+        return any(coding.codec is self.codec for coding in self._codings)
 
     @cached_property
     def uplink(self) -> Coding:
@@ -338,7 +370,7 @@ class Task:
         """`(payload, state, like) -> (update, state)`."""
         return self.uplink.decode
 
-    @cached_property
+    @_shared
     def weighted_sum(self) -> Kernel:
         """`(weights, trees) -> tree`: the weighted sum of the trees, added in the given order, with their dtypes."""
 
@@ -364,12 +396,12 @@ class Task:
         """Return `train_loss`, `test_loss` and `test_accuracy`; None where there are no samples or no classes."""
         return self.evaluator.evaluate(params)
 
-    @cached_property
+    @_shared
     def evaluator(self) -> Evaluator:
         """The evaluator of this task's models."""
         return Evaluator(self.model, self.dataset, self.evaluated_rows, self.measures)
 
-    @cached_property
+    @_shared
     def _transform(self) -> Any:
         return self.optimizer.transform()
 
@@ -377,12 +409,12 @@ class Task:
     def _train_rows(self) -> Any:
         return self._held_rows.get()
 
-    @cached_property
+    @_shared
     def _held_rows(self) -> Held:
         inputs, targets = self.dataset.train_inputs, self.dataset.train_targets
         return Held(None, lambda: (for_kernels(inputs), for_kernels(targets)))
 
-    @cached_property
+    @_shared
     def _start(self) -> Any:
         transform, has_state = self._transform, self.model.has_shared_state
 
@@ -391,7 +423,7 @@ class Task:
 
         return jit_of(self.optimizer, start, has_state)
 
-    @cached_property
+    @_shared
     def _mean_loss(self) -> Any:
         model = self.model
 
@@ -400,7 +432,7 @@ class Task:
 
         return mean_loss
 
-    @cached_property
+    @_shared
     def _gradient(self) -> Any:
         mean_loss = self._mean_loss
 

@@ -24,7 +24,7 @@ from psgdsim.runs.preflight import Mode, refuse_if_ended
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, identify, settings_of
 from psgdsim.runs.results.live import Live
-from psgdsim.runs.retiming import retime, reuse_task
+from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario, placement
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.hosts import Hosts
@@ -87,7 +87,7 @@ def prepare(resolved: Scenario, mode: Mode, start: Start, stage: Callable[[str],
     effective, notes = resolved, tuple[str, ...]()
     if mode == "real" and resolved.timed_as is not None:
         effective, notes = resolved.model_copy(update={"timed_as": None}), (NOT_TIMED,)
-    reused = reuse_task(effective, start.source, time.perf_counter)
+    reused = start.cache and start.cache.experiment(effective, start.source, time.perf_counter)
     experiment = reused or build(effective, clock=time.perf_counter, is_timed=is_timed)
     identity = replace(identity, derived={**identity.derived, **_derived(resolved, experiment.scenario)})
     return Prepared(experiment, mode, identity, notes, started, compiled_before)
@@ -171,7 +171,7 @@ def _drive(
     before += [] if machines is None else placement.differences(experiment.scenario, machines)
     for line in [*data_lines(experiment.task.dataset), *experiment.task.model.lines(), *before]:
         logger.info(line)
-    retimed = retime(experiment, start.source, live) if start.source and start.state is None else None
+    retimed = retime(experiment, start.source, live, start.cache) if start.source and start.state is None else None
     outcome = retimed or _run_in(mode, experiment, progress, live, machines)
     check_divergence(experiment, outcome)
     outcome.remarks += afterthoughts(experiment, outcome) if experiment.task.schedule.last_step else ()

@@ -20,6 +20,7 @@ from psgdsim.runs.results import backup, recovery
 from psgdsim.runs.results.identity import AS_WRITTEN, Identity, device_kinds
 from psgdsim.runs.results.live import Live
 from psgdsim.runs.results.summary import facts
+from psgdsim.runs.retiming import TaskCache
 from psgdsim.scenario.experiment import Experiment
 
 
@@ -34,6 +35,7 @@ class Start(NamedTuple):
         remarks: warnings about resuming it.
         source: the folder of another run that `state` is from, or else one that differs only in its clock.
         losses: the work that a real run has lost to each interruption.
+        cache: the task that an earlier run of the same sweep worker has left.
     """
 
     written: str
@@ -43,6 +45,7 @@ class Start(NamedTuple):
     remarks: tuple[str, ...] = ()
     source: Path | None = None
     losses: tuple[Any, ...] = ()
+    cache: TaskCache | None = None
 
 
 def create(

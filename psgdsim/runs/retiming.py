@@ -25,16 +25,34 @@ if TYPE_CHECKING:
 _WORDS: Final = {"": None, "True": True, "False": False}
 
 
-class _Retimed(NamedTuple):
-    """A run that has taken its values from `source`, with its data, its kernels and their traces."""
+class TaskCache:
+    """The task of a sweep worker's previous run, if that was retimed; loading and tracing take longer than a clock."""
 
+    def __init__(self) -> None:
+        self._kept: _Retimed | None = None
+
+    def experiment(self, scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:
+        """Return an experiment with the kept task, if that has the same values; otherwise free that task."""
+        kept = self._kept
+        if kept and kept.source == source and untimed_settings(kept.experiment.scenario) == untimed_settings(scenario):
+            return with_clock(kept.experiment, scenario, clock)
+        self._kept = None
+        return None
+
+    def take_shapes(self) -> Shapes | None:
+        """Return the traces of the kept task and forget it: if retiming fails, it trains and may then have a state."""
+        kept, self._kept = self._kept, None
+        return kept and kept.shapes
+
+    def keep(self, source: Path, experiment: Experiment, shapes: Shapes) -> None:
+        """Keep the task of a run that has taken its values from `source`."""
+        self._kept = _Retimed(source, experiment, shapes)
+
+
+class _Retimed(NamedTuple):
     source: Path
     experiment: Experiment
     shapes: Shapes
-
-
-_latest: Final[list[_Retimed]] = []
-"""The previous run of this process, if it was retimed; loading and tracing take longer than simulating a clock."""
 
 
 def untimed_settings(scenario: Scenario) -> dict[str, Any]:
@@ -42,21 +60,12 @@ def untimed_settings(scenario: Scenario) -> dict[str, Any]:
     return {name: value for name, value in settings_of(scenario).items() if name not in TIME_KEYS}
 
 
-def reuse_task(scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:
-    """Return an experiment with the task of the previous run, if that had the same values; otherwise free that task."""
-    for latest in _latest:
-        if latest.source == source and untimed_settings(latest.experiment.scenario) == untimed_settings(scenario):
-            return with_clock(latest.experiment, scenario, clock)
-    _latest.clear()
-    return None
-
-
 def is_time_free(scenario: Scenario) -> bool:
     """Whether a scenario's values are the same whatever its `TIME_KEYS` are."""
     return not (scenario.strategy.build().depends_on_time or scenario.faults or scenario.max_time is not None)
 
 
-def retime(experiment: Experiment, source: Path, journal: Journal) -> Outcome | None:
+def retime(experiment: Experiment, source: Path, journal: Journal, cache: TaskCache | None = None) -> Outcome | None:
     """Return the outcome of a simulation with the values in a run folder; None if the clock needs the values.
 
     That is so where message sizes depend on the values, or the source has replaced non-finite updates.
@@ -65,8 +74,8 @@ def retime(experiment: Experiment, source: Path, journal: Journal) -> Outcome | 
     from psgdsim.sim.simulation import Simulation
     from psgdsim.sim.values.shapes import Shapes
 
-    shapes = next((each.shapes for each in _latest if each.experiment.task is experiment.task), Shapes())
-    _latest.clear()  # after a failure the task trains, and may then have a state
+    cache = cache or TaskCache()
+    shapes = cache.take_shapes() or Shapes()
     try:
         run = load_run(source)
         evals = _evals(run)
@@ -86,7 +95,7 @@ def retime(experiment: Experiment, source: Path, journal: Journal) -> Outcome | 
         _fill(outcome, experiment, run, journal)
     except (PsgdsimError, OSError, LookupError, ValueError):  # the source is damaged
         return None
-    _latest.append(_Retimed(source, experiment, shapes))
+    cache.keep(source, experiment, shapes)
     return outcome
 
 

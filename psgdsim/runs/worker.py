@@ -20,10 +20,13 @@ from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Thread
-from typing import Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from psgdsim.base.log import messages_to
 from psgdsim.base.processes import PARENT_VARIABLE, reserve_stdout
+
+if TYPE_CHECKING:
+    from psgdsim.runs.retiming import TaskCache
 
 MODULE: Final = "psgdsim.runs.worker"
 FOLLOW: Final = "--follow"
@@ -84,8 +87,11 @@ def main(arguments: list[str]) -> None:
         return
     lines: SimpleQueue[str] = SimpleQueue()
     Thread(target=_listen, args=(lines,), daemon=True).start()
+    from psgdsim.runs.retiming import TaskCache
+
+    cache = TaskCache()
     while True:
-        send(_run(Request(**json.loads(lines.get())))._asdict())
+        send(_run(Request(**json.loads(lines.get())), cache=cache)._asdict())
 
 
 def _listen(lines: SimpleQueue[str]) -> None:
@@ -103,7 +109,10 @@ def _end_unless(is_needed: Callable[[], bool]) -> None:
 
 
 def _run(
-    request: Request, progress: Callable[..., None] | None = None, stage: Callable[..., None] | None = None
+    request: Request,
+    progress: Callable[..., None] | None = None,
+    stage: Callable[..., None] | None = None,
+    cache: TaskCache | None = None,
 ) -> Reply:
     from psgdsim import scenario
     from psgdsim.base.errors import PsgdsimError
@@ -120,7 +129,7 @@ def _run(
         if mode == "sim":  # the sweep cannot know the GPUs of a cluster's machines
             devices.prepare(resolved, is_real=False)
         folder, machines = preflight.check(resolved, mode, request.out, hosts)
-        start = Start(request.written, source=None if request.source is None else Path(request.source))
+        start = Start(request.written, source=None if request.source is None else Path(request.source), cache=cache)
         result = None
         if start.source and resolved.checkpoint:
             result, start = continued(resolved, folder, start), Start(request.written)

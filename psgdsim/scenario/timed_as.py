@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax
@@ -35,9 +35,7 @@ class LargeModel:
     def task(self, small: Task) -> Task:
         """Return a task with this model, and the small one's blocks of samples, optimizer, codec and schedule."""
         model = _sized(self.parameters, self.dtype, self.layers, self.width)
-        task = replace(small, model=model, dataset=none(1).load(small.seed), measures=Measures())
-        vars(task).update(blocks=small.blocks, coding=small.coding)
-        return task
+        return small.derived(model=model, dataset=none(1).load(small.seed), measures=Measures())
 
 
 def large_model(scenario: Scenario, task: Task) -> LargeModel | None:

@@ -3,6 +3,8 @@
 Begin with `base`, which defines a strategy, then `sync.all_reduce`.
 """
 
+from psgdsim.core.postprocessors import Postprocessor as Postprocessor
+from psgdsim.core.postprocessors import UpdateContext as UpdateContext
 from psgdsim.strategies.base import Strategy as Strategy
 from psgdsim.strategies.base import register_strategy as register_strategy
 from psgdsim.strategies.base import strategies as strategies
@@ -14,6 +16,7 @@ from psgdsim.strategies.common.attacks import Attack as Attack
 from psgdsim.strategies.common.attacks import register_attack as register_attack
 from psgdsim.strategies.common.elastic import ANEW as ANEW
 from psgdsim.strategies.common.elastic import elastic as elastic
+from psgdsim.strategies.common.postprocessing import postprocessed as postprocessed
 from psgdsim.strategies.federated.fedavg import fedavg as fedavg
 from psgdsim.strategies.federated.fedbuff import fedasync as fedasync
 from psgdsim.strategies.federated.fedbuff import fedbuff as fedbuff

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, cast
@@ -61,8 +60,7 @@ def _run(experiment: Experiment, first_step: int, saved: dict[int, bytes], steps
         nodes[node.rank] = _Handing(node, saved.get(node.rank), steps)
         await strategy.program(node.rank, node.world_size)(cast("Node", nodes[node.rank]), task)
 
-    task = copy.copy(experiment.task)  # shares the kernels, so nothing is recompiled
-    object.__setattr__(task, "first_step", first_step)
+    task = experiment.task.derived(first_step=first_step)
     handing = replace(strategy, worker=program, server=program if strategy.num_servers else None)
     outcome = Simulation(replace(experiment, task=task, strategy=handing)).run()
     if outcome.error is not None:

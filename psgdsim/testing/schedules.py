@@ -6,7 +6,6 @@ A schedule depends only on its seed, so a failure can be reproduced.
 
 from __future__ import annotations
 
-import copy
 import functools
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -69,7 +68,7 @@ class RandomSchedules:
             ScenarioError: the strategy does not exist or does not support these settings.
         """
         experiment = build(from_dict({**tiny_scenario(strategy, world_size), **changes}))
-        task = _with_kernels(experiment.task) if changes else _tiny_task(world_size)
+        task = experiment.task if changes else _tiny_task(world_size)
         return cls(replace(experiment, task=task))
 
     def draw(self, seed: int, stop: Schedule | None = None) -> Experiment:
@@ -87,7 +86,7 @@ class RandomSchedules:
         changes = () if delays is None else (Jitter(("net",), delays),)
         drawn = replace(self.experiment.task.schedule, last_step=steps, max_time=end)
         scenario = self.experiment.scenario.model_copy(update={"seed": seed})
-        task = _with_schedule(self.experiment.task, stop or drawn)
+        task = self.experiment.task.derived(schedule=stop or drawn)
         network = TopologyPart(functools.partial(_build, multicast=multicast), multicast)
         return replace(self.experiment, scenario=scenario, task=task, topology=network, compute=times, changes=changes)
 
@@ -166,22 +165,7 @@ def tiny_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:
 @functools.cache
 def _tiny_task(world_size: int) -> Task:
     """Return the task of the tiny scenario; strategies share it, so its kernels are compiled only once."""
-    return _with_kernels(build(from_dict(tiny_scenario("all_reduce", world_size))).task)
-
-
-def _with_kernels(task: Task) -> Task:
-    """Create a task's cached kernels, so that its copies share them, and return the task."""
-    for name, member in vars(Task).items():
-        if isinstance(member, functools.cached_property):
-            getattr(task, name)
-    return task
-
-
-def _with_schedule(task: Task, schedule: Schedule) -> Task:
-    """Return a copy of a task with another schedule; it shares the kernels, so nothing is recompiled."""
-    other = copy.copy(task)
-    object.__setattr__(other, "schedule", schedule)
-    return other
+    return build(from_dict(tiny_scenario("all_reduce", world_size))).task
 
 
 def _build(num_hosts: int, multicast: Multicast) -> Topology:

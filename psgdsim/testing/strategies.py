@@ -156,8 +156,8 @@ def _check_alone(strategy: Spec) -> None:
 
 def _check_symmetry(strategy: Spec, world_size: int) -> None:
     experiment = RandomSchedules.of(strategy, world_size).experiment
-    turned = _TurnedTask(**{field.name: getattr(experiment.task, field.name) for field in fields(Task)})
-    vars(turned).update(vars(experiment.task))  # shares the kernels, so nothing is recompiled
+    task = experiment.task.derived()
+    turned = _TurnedTask(**{field.name: getattr(task, field.name) for field in fields(Task)})
     models = [run_scenario(each).models for each in (replace(experiment, task=turned), experiment)]
     _compare("it does not matter which worker has which samples", *models)
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import gc
 import json
+import weakref
 
 import pytest
 from run_folders import assert_same_results, retimed
 
 import psgdsim
 from psgdsim.runs import execute
+from psgdsim.runs.retiming import TaskCache
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.sharing import grouped
 
@@ -29,13 +32,23 @@ EVERYTHING = {"every": "2 steps", "metrics": ["f1"], "per_worker": True, "at_sta
 def test_a_retimed_run_equals_a_full_one(changes, tiny, tmp_path, monkeypatch):
     scenario = tiny | {"evaluate": {"every": "2 steps"}} | changes
     source = psgdsim.run(scenario, out=tmp_path / "source")
-    retimed(scenario | {"compute": {"kind": "constant", "time": "1 s"}}, source.folder, tmp_path / "earlier")
+    cache = TaskCache()
+    retimed(scenario | {"compute": {"kind": "constant", "time": "1 s"}}, source.folder, tmp_path / "earlier", cache)
     with monkeypatch.context() as patch:
         patch.delattr(execute, "build")  # the second one has the task of the first
-        found = retimed(scenario | SLOW, source.folder, tmp_path / "retimed")
+        found = retimed(scenario | SLOW, source.folder, tmp_path / "retimed", cache)
     assert found.summary["values_from"] == "source"
     assert found.summary["time_s"] > source.summary["time_s"]
     assert_same_results(found, psgdsim.run(scenario | SLOW, out=tmp_path / "full"))
+
+
+def test_a_retimed_run_does_not_keep_its_data_alive(tiny, tmp_path, monkeypatch):
+    source, built, build = psgdsim.run(tiny, out=tmp_path / "source"), [], execute.build
+    monkeypatch.setattr(execute, "build", lambda *args, **keys: built.append(build(*args, **keys)) or built[0])
+    assert retimed(tiny | SLOW, source.folder, tmp_path / "retimed").summary["values_from"] == "source"
+    task = weakref.ref(built.pop().task)
+    gc.collect()
+    assert task() is None
 
 
 def test_a_run_trains_if_its_source_is_damaged_or_its_sizes_depend_on_values(tiny, tmp_path):

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
-from functools import cache, cached_property
 from typing import Any
 
-from psgdsim.base import rng
 from psgdsim.base.lazy import flatten_util, jax, np
 from psgdsim.base.types import Key, PyTree
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.codecs.base import Codec
-from psgdsim.core.codec_kernels import UPLINK, Coding
-from psgdsim.core.node import Kernel, Node
+from psgdsim.core.node import Node
+from psgdsim.core.postprocessors import Postprocessor, UpdateContext
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.common.attacks import Attack, Attackers
+from psgdsim.strategies.common.postprocessing import postprocessed, with_task
 
 
 @dataclass(frozen=True)
@@ -38,27 +35,16 @@ class Falsification:
 
     def by(self, ranks: Collection[int], strategy: Strategy) -> Strategy:
         """Return a strategy in which these workers are faulty."""
-        plain = replace(strategy, is_spmd=False, as_they_come=None)
-        if self.attack is not None and self.attack.forge is not None:
-            return _attacked(plain, Attackers(frozenset(ranks), self.attack, self.first_step))
-        faulty = self._task if self.attack is None else _relabelling(self.attack)
+        attack = self.attack
+        if attack is None:
+            return postprocessed(strategy, Postprocessor("falsify", self._falsify), ranks)
+        if attack.forge is None:
+            return with_task(strategy, _relabelling(attack), ranks)
+        return _attacked(strategy, Attackers(frozenset(ranks), attack, self.first_step))
 
-        async def worker(node: Node, task: Task) -> None:
-            program = strategy.program(node.rank, node.world_size)
-            await program(node, faulty(task) if node.rank in ranks else task)
-
-        return replace(plain, worker=worker)
-
-    def _task(self, honest: Task) -> Task:
-        @cache
-        def coding(codec: Codec, purpose: str) -> Coding:
-            original = honest.coding(codec, purpose)
-            return _FaultyCoding.of(original, self) if purpose.startswith(UPLINK) else original
-
-        task = copy.copy(honest)
-        # The honest kernel for gradients is shared, so that the data is not copied.
-        vars(task).update(coding=coding, uplink=coding(honest.codec, UPLINK), gradients=honest.gradients)
-        return task
+    def _falsify(self, update: PyTree, context: UpdateContext) -> Any:
+        key = context.key("byzantine", self.first_step)
+        return _falsified(update, key, context.step, (self.factor, self.noise, self.first_step))
 
 
 def _attacked(strategy: Strategy, group: Attackers) -> Strategy:
@@ -68,57 +54,27 @@ def _attacked(strategy: Strategy, group: Attackers) -> Strategy:
     async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
         await program(node, task, (*attackers, group))
 
-    return replace(strategy, server=server)
+    return replace(strategy, server=server, is_spmd=False, as_they_come=None)
 
 
 def _relabelling(attack: Attack) -> Callable[[Task], Task]:
-    """Return the function from a task to one with wrong labels; ranks share it and its copy of the data."""
+    """Return the function from a task to one with wrong labels; the true ones still decide the partition."""
     relabel: Any = attack.relabel
-    made: dict[int, tuple[Task, Task]] = {}  # holds the honest task, so that its id is not reused
+    made: dict[int, tuple[Task, Task]] = {}  # ranks share the data's copy; holds the honest task, to reserve its id
 
     def relabelled(honest: Task) -> Task:
         if id(honest) not in made:
             data = honest.dataset
             labels = np.asarray(relabel(data.train_targets[:].copy(), data.num_outputs), data.train_targets.dtype)
-            task = replace(honest, dataset=replace(data, train_targets=labels))
-            vars(task).update(blocks=honest.blocks, coding=honest.coding)  # the true labels decide the partition
-            made[id(honest)] = honest, task
+            made[id(honest)] = honest, honest.derived(dataset=replace(data, train_targets=labels))
         return made[id(honest)][1]
 
     return relabelled
 
 
-@dataclass(frozen=True, kw_only=True)
-class _FaultyCoding(Coding):
-    """A coding that falsifies updates before encoding them, so the payloads look normal."""
-
-    honest: Coding
-    falsification: Falsification
-
-    @classmethod
-    def of(cls, honest: Coding, falsification: Falsification) -> Coding:
-        settings = honest.codec, honest.seed, honest.purpose, honest.on_nonfinite, honest.is_whole
-        return cls(*settings, honest=honest, falsification=falsification)
-
-    @cached_property
-    def whole(self) -> Coding:
-        return self.of(self.honest.whole, self.falsification)
-
-    @cached_property
-    def encode(self) -> Kernel:
-        kernel, how = self.honest.encode, self.falsification
-
-        def encode(update: PyTree, state: Any, rank: int, step: int) -> Any:
-            key = rng.key(self.seed, "byzantine" + self.purpose.removeprefix(UPLINK), how.first_step)
-            settings = how.factor, how.noise, how.first_step
-            return kernel.function(_falsified(update, key, rank, step, settings), state, rank, step)
-
-        return replace(kernel, name="falsify and encode", function=encode, forwards=None, on_host=None)
-
-
 @lazy_jit
-def _falsified(update: PyTree, key: Key, rank: int, step: int, settings: tuple[float, float, int]) -> Any:
+def _falsified(update: PyTree, key: Key, step: int, settings: tuple[float, float, int]) -> Any:
     factor, noise, first_step = settings
     vector, unravel = flatten_util.ravel_pytree(update)
-    drawn = jax.random.normal(jax.random.fold_in(jax.random.fold_in(key, rank), step), vector.shape)
+    drawn = jax.random.normal(key, vector.shape)
     return unravel(jax.numpy.where(step < first_step, vector, (factor * vector + noise * drawn).astype(vector.dtype)))
