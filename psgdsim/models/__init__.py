@@ -1,6 +1,7 @@
 """Models: pure functions of parameters and a batch of samples. `base` defines the interface."""
 
 from psgdsim.base.types import Params as Params
+from psgdsim.models.base import Facts as Facts
 from psgdsim.models.base import Model as Model
 from psgdsim.models.base import Stage as Stage
 from psgdsim.models.base import compose as compose

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal, NamedTuple, get_args
 
 from pydantic import AfterValidator, Field
 
 from psgdsim.base.errors import nearest
+from psgdsim.base.flat_names import with_flat_names
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.registry import Family
 from psgdsim.base.types import Params
@@ -106,9 +107,75 @@ class Prepared:
     mean_loss: Callable[[Params, jax.Array, jax.Array, jax.Array], tuple[jax.Array, Any]] | None = None
 
 
+@dataclass(frozen=True, kw_only=True)
+class Facts:
+    """What a model declares about itself; all of it is optional.
+
+    Args:
+        expected_loss: `(params) -> loss`, the limit of the mean loss over infinitely many samples, if known. An
+            evaluation uses it when there are too many samples to process.
+        least_values: a lower bound on the number of parameters, whatever the shape of the data.
+        has_values: whether the model can be trained; if not, it has only shapes, and only its timing can be simulated.
+        is_language: whether the loss is the mean over tokens [nat], so that its exponential is the perplexity.
+        state_batches: the number of batches used to recompute the state; enough for the initial running means to decay.
+        targets: the kind of targets, for a model that accepts inputs of any shape. None if compatibility depends on the
+            data; `psgdsim check` then loads the data.
+        min_loss: `(inputs, targets) -> loss`, the lowest mean loss on these samples, if known; for a model with
+            `expected_loss`, the minimum of that.
+        translate: `(arrays, shapes, folder) -> arrays`, converts the arrays of a `weights` file that another library
+            wrote to the model's names and shapes.
+    """
+
+    expected_loss: Callable[[Params], jax.Array] | None = None
+    least_values: int = 0
+    has_values: bool = True
+    is_language: bool = False
+    state_batches: int = 1000
+    targets: Literal["classes", "numbers", "none"] | None = None
+    min_loss: Callable[[Any, Any], float] | None = None
+    translate: Translate | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Setup:
+    """What psgdsim adds to a model, from the scenario and the data.
+
+    Args:
+        augment: the data's `Dataset.augment`, which changes each training batch.
+        tuning: the scenario's `weights`, `trainable` and `lora`.
+        sources: for each name in the scenario, a function that finds the files that the model reads.
+        prepare: builds a model whose functions exist only once the data is known.
+        prepared: the result of applying `tuning` or `prepare`.
+        notes: the training flags that it has guessed, one line each.
+        warnings: the signs that it has missed a training flag, one line each.
+    """
+
+    augment: Callable[[jax.Array, jax.Array, jax.Array], jax.Array] | None = None
+    tuning: Tuning = field(default_factory=Tuning)
+    sources: Mapping[str, Callable[[], Sequence[Path]]] = field(default_factory=dict, hash=False)
+    prepare: Callable[[Model, Problem], Model] | None = None
+    prepared: Prepared | None = None
+    notes: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
+_RELEASED: Final = {
+    "init": "init", "apply": "apply", "loss": "loss", "is_correct": "is_correct", "stages": "stages",
+    "expected_loss": "facts.expected_loss", "least_values": "facts.least_values", "has_values": "facts.has_values",
+    "is_language": "facts.is_language", "noisy_apply": "noisy_apply", "stateful_apply": "stateful_apply",
+    "state": "state", "state_batches": "facts.state_batches", "targets": "facts.targets", "min_loss": "facts.min_loss",
+    "translate": "facts.translate", "augment": "setup.augment", "tuning": "setup.tuning", "sources": "setup.sources",
+    "prepare": "setup.prepare", "prepared": "setup.prepared", "notes": "setup.notes", "warnings": "setup.warnings",
+}  # fmt: skip
+"""The arguments of earlier releases, in their order, and where each is now. New fields do not belong here."""
+
+
+@with_flat_names(_RELEASED)
 @dataclass(frozen=True)
 class Model:
     """A model; every function is pure and can be jitted.
+
+    The flat keywords of earlier releases, such as `is_language=True`, still work.
 
     Args:
         init: `(key, input_shape, num_outputs) -> params`, any pytree of floats. `input_shape` is the shape of one
@@ -119,33 +186,16 @@ class Model:
             accuracy does not apply.
         stages: the parts that make up `apply` (see `compose`); each parameter belongs to exactly one. Empty for a model
             with a single stage.
-        expected_loss: `(params) -> loss`, the limit of the mean loss over infinitely many samples, if known. An
-            evaluation uses it when there are too many samples to process.
-        least_values: a lower bound on the number of parameters, whatever the shape of the data.
         noisy_apply: `(params, inputs, key) -> outputs`, replaces `apply` in training if the model needs random numbers,
             as for dropout. Such a model has no stages.
-        is_language: whether the loss is the mean over tokens [nat], so that its exponential is the perplexity.
-        has_values: whether the model can be trained; if not, it has only shapes, and only its timing can be simulated.
         stateful_apply: `(params, inputs, key) -> (outputs, state)`, replaces `apply` in training if the model has
             state, such as the running means of batch normalisation. Its parameters are then a dict with the state under
             `"state"`, and it has no stages.
         state: how the state is handled. `recomputed`: it is neither kept nor sent, and each evaluation recomputes it
             from training samples. `shared`: it is sent with the parameters and averaged whenever the strategy averages.
-            `auto`: the strategy decides (`Strategy.averages_state`).
-        state_batches: the number of batches used to recompute the state; enough for the initial running means to decay.
-        targets: the kind of targets, for a model that accepts inputs of any shape. None if compatibility depends on the
-            data; `psgdsim check` then loads the data.
-        min_loss: `(inputs, targets) -> loss`, the lowest mean loss on these samples, if known; for a model with
-            `expected_loss`, the minimum of that.
-        translate: `(arrays, shapes, folder) -> arrays`, converts the arrays of a `weights` file that another library
-            wrote to the model's names and shapes.
-        augment: set by psgdsim: the data's `Dataset.augment`, which changes each training batch.
-        tuning: set by psgdsim: the scenario's `weights`, `trainable` and `lora`.
-        sources: set by psgdsim: for each name in the scenario, a function that finds the files that the model reads.
-        prepare: set by psgdsim: builds a model whose functions exist only once the data is known.
-        prepared: set by psgdsim: the result of applying `tuning` or `prepare`.
-        notes: set by psgdsim: the training flags that it has guessed, one line each.
-        warnings: set by psgdsim: the signs that it has missed a training flag, one line each.
+            `auto`: the strategy decides (`Models.averages_state`).
+        facts: what is known about it; see `Facts`.
+        setup: set by psgdsim.
     """
 
     init: Callable[[jax.Array, tuple[int, ...], int], Params]
@@ -153,24 +203,12 @@ class Model:
     loss: Callable[[jax.Array, jax.Array], jax.Array]
     is_correct: Callable[[jax.Array, jax.Array], jax.Array] | None = None
     stages: tuple[Stage, ...] = ()
-    expected_loss: Callable[[Params], jax.Array] | None = None
-    least_values: int = 0
-    has_values: bool = True
-    is_language: bool = False
+    _: KW_ONLY
     noisy_apply: Callable[[Params, jax.Array, jax.Array], jax.Array] | None = None
     stateful_apply: Callable[[Params, jax.Array, jax.Array], tuple[jax.Array, Any]] | None = None
     state: StateKept = "auto"
-    state_batches: int = 1000
-    targets: Literal["classes", "numbers", "none"] | None = None
-    min_loss: Callable[[Any, Any], float] | None = None
-    translate: Translate | None = None
-    augment: Callable[[jax.Array, jax.Array, jax.Array], jax.Array] | None = None
-    tuning: Tuning = field(default_factory=Tuning)
-    sources: Mapping[str, Callable[[], Sequence[Path]]] = field(default_factory=dict, hash=False)
-    prepare: Callable[[Model, Problem], Model] | None = None
-    prepared: Prepared | None = None
-    notes: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = ()
+    facts: Facts = Facts()
+    setup: Setup = Setup()
 
     def __post_init__(self) -> None:
         if self.state not in get_args(StateKept):
@@ -297,7 +335,11 @@ def with_tuning(
         raise ValueError("weights: expected none for a model without values")
     sources = {} if weights in (None, ZEROS) else {str(weights): lambda: weight_files(str(weights))}
     least_values = 0 if tuning.freezes else model.least_values
-    return replace(model, tuning=tuning, sources={**model.sources, **sources}, least_values=least_values, targets=None)
+    return replace(
+        model,
+        setup=replace(model.setup, tuning=tuning, sources={**model.sources, **sources}),
+        facts=replace(model.facts, least_values=least_values, targets=None),
+    )
 
 
 models = Family("model", product=Model, finish=with_tuning)

@@ -11,7 +11,7 @@ from pydantic import Field
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
-from psgdsim.models.base import Model, Stage, compose, register_model
+from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 from psgdsim.models.fast_layers import max_pool
 from psgdsim.models.layers import (
     Activation,
@@ -111,5 +111,5 @@ def cnn(
     bottom, *top = dense_stack("dense", len(hidden) + 1, activation)
     stages = (Stage(("conv", 0), first), Stage(("conv", 1), second), Stage(bottom.path, third), *top)
     least_values = kernel_size**2 * num_weights(channels) + num_weights(hidden)
-    model = Model(init, compose(stages), cross_entropy, is_argmax, stages, least_values=least_values)
+    model = Model(init, compose(stages), cross_entropy, is_argmax, stages, facts=Facts(least_values=least_values))
     return replace(model, stages=(), noisy_apply=noisy_apply) if any(dropout) else model

@@ -54,17 +54,16 @@ def tuned(model: Model, problem: Problem) -> Model:
     ]
     prepared = Prepared(sizes[0], sizes[1], tuple(notes), {"safetensors": save}, held)
     if not model.tuning.freezes:
-        return replace(model, init=init, prepared=prepared)
+        return replace(model, init=init, setup=replace(model.setup, prepared=prepared))
     return replace(
         model,
         init=init,
         apply=of_whole(model.apply),
         noisy_apply=of_whole(model.noisy_apply),
         stateful_apply=of_whole(model.stateful_apply),
-        expected_loss=of_whole(model.expected_loss),
-        min_loss=None,
         stages=(),
-        prepared=prepared,
+        facts=replace(model.facts, expected_loss=of_whole(model.expected_loss), min_loss=None),
+        setup=replace(model.setup, prepared=prepared),
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Params
-from psgdsim.models.base import Model, register_model
+from psgdsim.models.base import Facts, Model, register_model
 from psgdsim.models.layers import first_dense, half_squared_error, init_layer, num_features
 
 
@@ -19,7 +19,7 @@ def linear_regression() -> Model:
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         return init_layer(key, (num_features(input_shape), num_outputs))
 
-    return Model(init, first_dense, half_squared_error, targets="numbers", min_loss=_least_squares)
+    return Model(init, first_dense, half_squared_error, facts=Facts(targets="numbers", min_loss=_least_squares))
 
 
 def _least_squares(inputs: np.ndarray, targets: np.ndarray) -> float:

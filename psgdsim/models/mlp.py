@@ -7,7 +7,7 @@ from typing import Literal
 
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
-from psgdsim.models.base import Model, compose, register_model
+from psgdsim.models.base import Facts, Model, compose, register_model
 from psgdsim.models.layers import (
     Activation,
     Dropout,
@@ -53,6 +53,6 @@ def mlp(
 
     stages = dense_stack("layers", len(hidden) + 1, activation)
     of_rows, is_correct = (cross_entropy, is_argmax) if loss == "cross_entropy" else (half_squared_error, None)
-    model = Model(init, compose(stages), of_rows, is_correct, stages, least_values=num_weights(hidden))
-    model = replace(model, targets="classes" if loss == "cross_entropy" else "numbers")
+    facts = Facts(least_values=num_weights(hidden), targets="classes" if loss == "cross_entropy" else "numbers")
+    model = Model(init, compose(stages), of_rows, is_correct, stages, facts=facts)
     return replace(model, stages=(), noisy_apply=noisy_apply) if dropout else model

@@ -14,7 +14,7 @@ from psgdsim.base.errors import ScenarioError, nearest
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params
 from psgdsim.models import layers
-from psgdsim.models.base import STATE, Model, StateKept
+from psgdsim.models.base import STATE, Facts, Model, StateKept
 from psgdsim.models.flags import IN_TRAINING, Survey, defaults, flags, own_fields, review, set_fields
 
 Predict = Literal["class", "number", "token"]
@@ -218,4 +218,6 @@ def _model(start: Callable[[Any, Any, int], _Started], predict: Predict, state: 
     def apply(params: Params, inputs: Array) -> Any:
         return stateful_apply(params, inputs, None)[0]
 
-    return Model(init, apply, loss, is_correct, is_language=is_language, stateful_apply=stateful_apply, state=state)
+    return Model(
+        init, apply, loss, is_correct, stateful_apply=stateful_apply, state=state, facts=Facts(is_language=is_language)
+    )

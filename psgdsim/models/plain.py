@@ -102,12 +102,15 @@ def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Cal
     reviewed = [each for each in form.constants.values() if isinstance(each, Reviewed)]
     return dataclasses.replace(
         model,
-        notes=tuple(line for each in reviewed for line in each.notes),
-        warnings=tuple(line for each in reviewed for line in each.warnings),
         init=init,
         apply=lambda params, inputs: model.apply(whole(params), inputs),
         stateful_apply=stateful_apply if dtypes else None,
         noisy_apply=lambda params, inputs, key: stateful_apply(params, inputs, key)[0],
+        setup=dataclasses.replace(
+            model.setup,
+            notes=tuple(line for each in reviewed for line in each.notes),
+            warnings=tuple(line for each in reviewed for line in each.warnings),
+        ),
     )
 
 

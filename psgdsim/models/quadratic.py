@@ -9,7 +9,7 @@ from pydantic import Field
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Params
-from psgdsim.models.base import Model, register_model
+from psgdsim.models.base import Facts, Model, register_model
 
 Finite = Annotated[float, Field(allow_inf_nan=False)]
 Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]
@@ -73,10 +73,12 @@ def quadratic(
         init,
         apply,
         loss=lambda outputs, _targets: outputs,
-        expected_loss=lambda params: bowl(offset_of(params)),
-        min_loss=lambda _inputs, _targets: 0.0,
-        least_values=dim,
-        targets="none",
+        facts=Facts(
+            expected_loss=lambda params: bowl(offset_of(params)),
+            min_loss=lambda _inputs, _targets: 0.0,
+            least_values=dim,
+            targets="none",
+        ),
     )
 
 

@@ -12,7 +12,7 @@ from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Params
-from psgdsim.models.base import STATE, Model, Stage, StateKept, compose, register_model
+from psgdsim.models.base import STATE, Facts, Model, Stage, StateKept, compose, register_model
 from psgdsim.models.fast_layers import group_norm
 from psgdsim.models.layers import Width, convolve, cross_entropy, dense, image_shape, init_layer, is_argmax
 from psgdsim.models.precision import Precision, in_precision
@@ -83,7 +83,9 @@ def resnet(
 
     stages = _stages(strides, partial(group_norm, groups=groups, epsilon=EPSILON))
     least_values = 18 * sum(w * w for w in widths[1:])
-    model = Model(init, compose(stages), cross_entropy, is_argmax, stages, least_values=least_values, state=state)
+    model = Model(
+        init, compose(stages), cross_entropy, is_argmax, stages, state=state, facts=Facts(least_values=least_values)
+    )
     return in_precision(model if norm == "group" else _with_batch_norm(model, strides), dtype)
 
 
@@ -128,7 +130,14 @@ def _with_batch_norm(model: Model, strides: list[int]) -> Model:
     def apply(params: Params, images: jax.Array) -> jax.Array:
         return stateful_apply(params, images, None)[0]
 
-    return replace(model, init=init, apply=apply, stages=(), stateful_apply=stateful_apply, state_batches=STATE_BATCHES)
+    return replace(
+        model,
+        init=init,
+        apply=apply,
+        stages=(),
+        stateful_apply=stateful_apply,
+        facts=replace(model.facts, state_batches=STATE_BATCHES),
+    )
 
 
 def _init_convolution(key: jax.Array, inputs: int, outputs: int) -> dict[str, jax.Array]:

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final, Literal
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.models.base import Model, Stage, compose, register_model
+from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 
 Parameters = Annotated[int, Field(ge=1, le=10**13)]
 Dtype = Literal["float32", "bfloat16", "float16"]
@@ -58,7 +58,11 @@ def sized(
 
     stages = tuple(Stage(("layers", i), use) for i in range(len(shapes)))
     return Model(
-        init, compose(stages), loss=lambda outputs, _targets: outputs, stages=stages, has_values=False, targets="none"
+        init,
+        compose(stages),
+        loss=lambda outputs, _targets: outputs,
+        stages=stages,
+        facts=Facts(has_values=False, targets="none"),
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
-from psgdsim.models.base import Model, register_model
+from psgdsim.models.base import Facts, Model, register_model
 from psgdsim.models.layers import cross_entropy, first_dense, init_layer, is_argmax, num_features
 
 
@@ -19,4 +19,4 @@ def softmax_regression() -> Model:
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         return init_layer(key, (num_features(input_shape), num_outputs))
 
-    return Model(init, first_dense, cross_entropy, is_argmax, targets="classes")
+    return Model(init, first_dense, cross_entropy, is_argmax, facts=Facts(targets="classes"))

@@ -12,7 +12,7 @@ from pydantic import Field
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Key, Params
-from psgdsim.models.base import Model, register_model
+from psgdsim.models.base import Facts, Model, register_model
 from psgdsim.models.fast_layers import causal_attention, product
 from psgdsim.models.gpt2 import from_gpt2
 from psgdsim.models.layers import Dropout, dropped, share_right, token_loss
@@ -79,10 +79,12 @@ def transformer(
         apply,
         token_loss,
         share_right,
-        least_values=12 * depth * width**2,
-        is_language=True,
         noisy_apply=apply if dropout else None,
-        translate=partial(from_gpt2, {"width": width, "depth": depth, "heads": heads}),
+        facts=Facts(
+            least_values=12 * depth * width**2,
+            is_language=True,
+            translate=partial(from_gpt2, {"width": width, "depth": depth, "heads": heads}),
+        ),
     )
     return in_precision(model, dtype)
 

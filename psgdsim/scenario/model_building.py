@@ -23,7 +23,7 @@ def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     if model.stateful_apply is not None and model.state == "auto":
         model = replace(model, state=fitting_state(scenario))
     if dataset.augment is not None:
-        model = replace(model, augment=dataset.augment)
+        model = replace(model, setup=replace(model.setup, augment=dataset.augment))
     try:
         if model.prepare is not None:
             return model.prepare(model, _problem(dataset, scenario.seed))

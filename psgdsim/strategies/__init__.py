@@ -8,6 +8,12 @@ from psgdsim.core.postprocessors import UpdateContext as UpdateContext
 from psgdsim.strategies.base import Strategy as Strategy
 from psgdsim.strategies.base import register_strategy as register_strategy
 from psgdsim.strategies.base import strategies as strategies
+from psgdsim.strategies.capabilities import Engines as Engines
+from psgdsim.strategies.capabilities import Models as Models
+from psgdsim.strategies.capabilities import Needs as Needs
+from psgdsim.strategies.capabilities import Recovery as Recovery
+from psgdsim.strategies.capabilities import Steps as Steps
+from psgdsim.strategies.capabilities import Updates as Updates
 from psgdsim.strategies.coded.gradient_coding import gradient_coding as gradient_coding
 from psgdsim.strategies.coded.shuffle import coded_shuffle as coded_shuffle
 from psgdsim.strategies.common.aggregation import Aggregation as Aggregation

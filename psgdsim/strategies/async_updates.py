@@ -10,7 +10,7 @@ from psgdsim.strategies.delay_compensation import DelayCompensation
 
 
 @dataclass(frozen=True)
-class AsTheyCome:
+class AsyncUpdates:
     """Describes `parameter_server` with sync `async` and uncompressed replies.
 
     The server applies each gradient on arrival and replies only to its sender. Timing depends on neither the values nor

@@ -17,7 +17,7 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError, place, told
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params, PyTree
 from psgdsim.models import layers
-from psgdsim.models.base import Model, Prepared, Problem, StateKept, split_state
+from psgdsim.models.base import Facts, Model, Prepared, Problem, Setup, StateKept, split_state
 from psgdsim.models.modules import Predict, losses_of
 from psgdsim.models.pytorch.network import Network, Tensor, computing, num_threads, to_numpy, torch
 
@@ -64,8 +64,8 @@ def unprepared(prepare: Callable[[Model, Problem], Model], predict: Predict, sta
         raise ScenarioError("a PyTorch model is built for its data: register it as it is, and name it in a scenario")
 
     loss, is_correct = losses_of(predict)
-    model = Model(refuse, refuse, loss, is_correct, is_language=predict == "token", stateful_apply=refuse, state=state)
-    return replace(model, prepare=prepare)
+    facts, setup = Facts(is_language=predict == "token"), Setup(prepare=prepare)
+    return Model(refuse, refuse, loss, is_correct, stateful_apply=refuse, state=state, facts=facts, setup=setup)
 
 
 def prepared(model: Model, problem: Problem, create: Callable[[Problem], Network]) -> Model:
@@ -97,9 +97,10 @@ def prepared(model: Model, problem: Problem, create: Callable[[Problem], Network
         apply=lambda params, inputs: bridge.run(params, inputs, None)[0],
         noisy_apply=lambda params, inputs, key: bridge.run(params, inputs, key)[0],
         stateful_apply=bridge.run if network.state else None,
-        state_batches=_state_batches(network.module, model.state_batches),
-        prepare=None,
-        prepared=_facts(network, bridge.mean_loss if model.loss in _LOSSES else None),
+        facts=replace(model.facts, state_batches=_state_batches(network.module, model.state_batches)),
+        setup=replace(
+            model.setup, prepare=None, prepared=_facts(network, bridge.mean_loss if model.loss in _LOSSES else None)
+        ),
     )
 
 

@@ -19,7 +19,7 @@ from pydantic import AfterValidator, Field
 from psgdsim.base.errors import closest
 from psgdsim.base.lazy import LazyModule
 from psgdsim.models import hub, weights
-from psgdsim.models.base import STATE, Model, Problem, StateKept, register_model
+from psgdsim.models.base import STATE, Model, Problem, Setup, StateKept, register_model
 from psgdsim.models.modules import Predict, losses_of
 from psgdsim.models.pytorch.bridge import prepared, unprepared
 from psgdsim.models.pytorch.network import Network, Tensor, Tensors, channels_first, to_numpy, torch
@@ -62,11 +62,15 @@ def hugging_face(
             raise ValueError(hub.MISSING_EXTRA)
         task, predict = _task_of(problem)
         loss, is_correct = losses_of(predict)
-        model = replace(model, loss=loss, is_correct=is_correct, is_language=predict == "token")
+        model = replace(
+            model, loss=loss, is_correct=is_correct, facts=replace(model.facts, is_language=predict == "token")
+        )
         create = functools.partial(_Pretrained, name, task, dtype, config or {}, preprocess=preprocess)
         return prepared(model, problem, create)
 
-    return replace(unprepared(prepare, "class", state), sources={name: lambda: hub.files_of(name)})
+    return replace(
+        unprepared(prepare, "class", state), setup=Setup(prepare=prepare, sources={name: lambda: hub.files_of(name)})
+    )
 
 
 def _task_of(problem: Problem) -> tuple[_Task, Predict]:

@@ -10,7 +10,7 @@ import numpy as np
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.core.task import Task, TrainState
 from psgdsim.sim.values.tracing import forwards
-from psgdsim.strategies.async_updates import AsTheyCome
+from psgdsim.strategies.async_updates import AsyncUpdates
 
 LONGEST: Final = 1024
 """The number of updates dispatched to jax at once; the simulation runs at most one more such batch ahead."""
@@ -39,7 +39,9 @@ class Values:
     far as is known. A resumed run gives `saved`, the result of `state`; its gradients up to there are only recalled.
     """
 
-    def __init__(self, task: Task, rule: AsTheyCome, num_workers: int, saved: Mapping[str, Any] | None = None) -> None:
+    def __init__(
+        self, task: Task, rule: AsyncUpdates, num_workers: int, saved: Mapping[str, Any] | None = None
+    ) -> None:
         self._task, self._rule, self._num = task, rule, num_workers
         self._order = task.blocks(num_workers)
         self._steps = np.zeros(num_workers, np.int64)  # steps done by each worker

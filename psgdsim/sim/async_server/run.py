@@ -29,7 +29,7 @@ from psgdsim.sim.ranks.standstill import PassingTime
 from psgdsim.sim.values import Computed, Digests, numbers
 from psgdsim.sim.values.evaluations import Evaluations
 from psgdsim.sim.values.shapes import Shapes
-from psgdsim.strategies.async_updates import AsTheyCome
+from psgdsim.strategies.async_updates import AsyncUpdates
 
 MAX_OPEN: Final = 2**16
 """The maximum number of unsettled worker steps when only each worker's last one is kept."""
@@ -95,7 +95,7 @@ class _Run:
         self,
         experiment: Experiment,
         links: ServerLinks,
-        rule: AsTheyCome,
+        rule: AsyncUpdates,
         progress: Progress | None,
         journal: Journal | None,
     ) -> None:
@@ -127,7 +127,7 @@ class _Run:
         """Whether the run is ending early."""
         return self.interrupted is not None
 
-    def _measured(self, rule: AsTheyCome) -> Frames:
+    def _measured(self, rule: AsyncUpdates) -> Frames:
         """Return the sizes of all messages."""
         sizes, params = FrameSizes(), self._values.params()
         push, answer = (

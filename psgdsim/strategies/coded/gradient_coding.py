@@ -18,6 +18,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Recovery
 from psgdsim.strategies.coded.codes import CodeName, make_code
 from psgdsim.strategies.coded.codes_base import GradientCode
 from psgdsim.strategies.common.workers import LEAVE, PUSH, Tolerated, Workers
@@ -110,9 +111,8 @@ def gradient_coding(
         server=server,
         num_servers=1,
         is_lock_step=False,
-        survives_loss=bool(tolerated),
-        evaluates_average=True,
-        averages_state=code not in ("stochastic", "bernoulli"),
+        recovery=Recovery(survives_loss=bool(tolerated)),
+        models=Models(evaluates_average=True, averages_state=code not in ("stochastic", "bernoulli")),
     )
 
 

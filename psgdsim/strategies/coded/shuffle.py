@@ -16,6 +16,7 @@ from psgdsim.core import collectives, wire
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Row, Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Recovery, Steps, Updates
 from psgdsim.strategies.coded import kernels
 from psgdsim.strategies.coded.placement import Group, Placement, ccdc, cdc, expected_load, uncoded_sends
 
@@ -81,15 +82,16 @@ def coded_shuffle(
     return Strategy(
         worker,
         check,
-        lambda world_size: placement(world_size).num_slots,
-        summarize,
-        is_bitwise=True,
-        is_falsifiable=False,
-        evaluates_average=True,
-        averages_state=True,
-        needs_all="each group decodes with packets of all its members",
-        seed_offsets=lambda world_size: [offset for offset, _ in jobs(world_size)],
-        depends_on_time=False,
+        summarize=summarize,
+        steps=Steps(num_blocks=lambda world_size: placement(world_size).num_slots, depends_on_time=False),
+        models=Models(
+            is_bitwise=True,
+            evaluates_average=True,
+            averages_state=True,
+            seed_offsets=lambda world_size: [offset for offset, _ in jobs(world_size)],
+        ),
+        updates=Updates(is_encoded=False),
+        recovery=Recovery(needs_all="each group decodes with packets of all its members"),
     )
 
 

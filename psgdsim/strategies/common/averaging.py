@@ -83,8 +83,8 @@ class Reducer:
     chunk: float | None = None
 
     @property
-    def is_spmd(self) -> bool:
-        """Whether all workers run the same operations (see `Strategy`), except in collectives a driver can predict."""
+    def is_vectorizable(self) -> bool:
+        """Whether all workers run the same operations (see `Engines`), except in collectives a driver can predict."""
         return self.algorithm in ("auto", "ring")
 
     def fitted(self, world_size: int, codec: Codec) -> Reducer:
@@ -101,8 +101,9 @@ class Reducer:
         def choose(world_size: int, codec: Codec) -> dict[str, Any]:
             return {"algorithm": self.fitted(world_size, codec).algorithm}
 
-        implied: dict[str, Any] = {"check": self.check, "choose": choose, "is_summed": self.algorithm != "broadcast"}
-        return Strategy(worker, depends_on_time=False, **(implied | declared))
+        given = Strategy(worker, **({"check": self.check, "choose": choose} | declared))
+        updates = replace(given.updates, is_summed=self.algorithm != "broadcast")
+        return replace(given, updates=updates, steps=replace(given.steps, depends_on_time=False))
 
     def check(self, world_size: int, codec: Codec) -> None:
         """Validate the settings for this world size and codec.

@@ -13,6 +13,7 @@ from psgdsim.core.node import Node
 from psgdsim.core.postprocessors import Postprocessor, UpdateContext
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.common.attacks import Attack, Attackers
 from psgdsim.strategies.common.postprocessing import postprocessed, with_task
 
@@ -54,7 +55,7 @@ def _attacked(strategy: Strategy, group: Attackers) -> Strategy:
     async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
         await program(node, task, (*attackers, group))
 
-    return replace(strategy, server=server, is_spmd=False, as_they_come=None)
+    return replace(strategy, server=server, engines=Engines())
 
 
 def _relabelling(attack: Attack) -> Callable[[Task], Task]:

@@ -17,6 +17,7 @@ from psgdsim.base.types import Params
 from psgdsim.core.node import Job, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
+from psgdsim.strategies.capabilities import Recovery, Steps, Updates
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.state import Stateful
 
@@ -29,7 +30,9 @@ DOWN: Final = "pull"
 HELLO, WELCOME, GOODBYE, LOST, CHANGE, MODEL, STEP, CALL = range(8)
 
 
-def led_by_server(worker: Program, server: Program, check: Callable[..., None], on_peer_loss: OnPeerLoss) -> Strategy:
+def led_by_server(
+    worker: Program, server: Program, check: Callable[..., None], period: int, on_peer_loss: OnPeerLoss
+) -> Strategy:
     """Return a strategy in which a server leads asynchronous workers."""
     survives = on_peer_loss == "drop"
 
@@ -38,7 +41,14 @@ def led_by_server(worker: Program, server: Program, check: Callable[..., None], 
             await worker(node, task)
 
     return Strategy(
-        work, check, server=server, num_servers=1, is_lock_step=False, survives_loss=survives, is_falsifiable=False
+        work,
+        check,
+        server=server,
+        num_servers=1,
+        is_lock_step=False,
+        steps=Steps(period=period),
+        recovery=Recovery(survives_loss=survives),
+        updates=Updates(is_encoded=False),
     )
 
 

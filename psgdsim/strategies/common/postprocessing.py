@@ -10,6 +10,7 @@ from psgdsim.core.node import Node
 from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.capabilities import Engines
 
 
 def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Collection[int] | None = None) -> Strategy:
@@ -55,4 +56,4 @@ def with_task(strategy: Strategy, change: Callable[[Task], Task], ranks: Collect
         program = strategy.program(node.rank, node.world_size)
         await program(node, change(task) if ranks is None or node.rank in ranks else task)
 
-    return replace(strategy, worker=worker, is_spmd=False, as_they_come=None)
+    return replace(strategy, worker=worker, engines=Engines())

@@ -14,6 +14,7 @@ from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Needs, Recovery, Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.attacks import Attackers
 from psgdsim.strategies.federated.client import Clients
@@ -136,10 +137,10 @@ def fedavg(
         federated(clients, server),
         check=check,
         check_task=sharing.check if local_parameters else None,
-        averages_state=not (proximal or control_variates),
-        needs_values=sends_loss,
-        is_attackable=True,
-        depends_on_time=quorum is not None,
+        models=Models(averages_state=not (proximal or control_variates)),
+        needs=Needs(values=sends_loss),
+        updates=Updates(is_attackable=True),
+        steps=Steps(depends_on_time=quorum is not None, has_epochs=True),
     )
 
 
@@ -150,8 +151,8 @@ def federated(clients: Clients, server: Program) -> Strategy:
         server=server,
         num_servers=1,
         is_lock_step=False,
-        survives_loss=clients.may_be_lost,
-        has_epochs=True,
+        recovery=Recovery(survives_loss=clients.may_be_lost),
+        steps=Steps(has_epochs=True),
     )
 
 

@@ -16,6 +16,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Updates
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.gossip.graphs import MixingGraph, Neighbours
 
@@ -82,11 +83,9 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
     return Strategy(
         worker,
         check,
-        is_replicated=False,
         is_lock_step=False,
-        is_falsifiable=False,
-        is_weighted=False,
-        sends_models=True,
+        models=Models(is_replicated=False),
+        updates=Updates(is_encoded=False, is_weighted=False, sends_models=True),
     )
 
 

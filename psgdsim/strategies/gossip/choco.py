@@ -12,6 +12,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
 from psgdsim.strategies.common.state import Stateful
@@ -79,7 +80,13 @@ def choco_sgd(
             if not await node.checkpoint(step, [state.params], (state, copies.memory)):
                 return
 
-    return Strategy(worker, check, is_replicated=False, is_weighted=False, has_feedback=True, depends_on_time=False)
+    return Strategy(
+        worker,
+        check,
+        models=Models(is_replicated=False),
+        updates=Updates(is_weighted=False, has_feedback=True),
+        steps=Steps(depends_on_time=False),
+    )
 
 
 class _Copies(Stateful):

@@ -16,6 +16,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.state import Stateful
@@ -107,11 +108,9 @@ def d_psgd(
     strategy = Strategy(
         worker,
         check,
-        is_replicated=False,
-        averages_state=mix == "after_step",
-        is_weighted=False,
-        sends_models=True,
-        depends_on_time=False,
+        models=Models(is_replicated=False, averages_state=mix == "after_step"),
+        updates=Updates(is_weighted=False, sends_models=True),
+        steps=Steps(depends_on_time=False),
     )
     return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], ANEW))
 
@@ -234,7 +233,13 @@ def sgp(
                 await push.end()
                 return
 
-    strategy = Strategy(worker, check, is_replicated=False, is_weighted=False, sends_models=True, depends_on_time=False)
+    strategy = Strategy(
+        worker,
+        check,
+        models=Models(is_replicated=False),
+        updates=Updates(is_weighted=False, sends_models=True),
+        steps=Steps(depends_on_time=False),
+    )
     return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (*state[:3], ANEW))
 
 

@@ -14,6 +14,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Updates
 from psgdsim.strategies.common.workers import Tolerated
 from psgdsim.strategies.lazy.server import LazyServer
 from psgdsim.strategies.lazy.worker import (
@@ -102,7 +103,7 @@ def lag(
         else:
             await _AskingServer(node, task, tolerated, rule(node, task), smoothness).run()
 
-    return replace(lazy_strategy("lag", worker, server, check, tolerated), has_feedback=True)
+    return replace(lazy_strategy("lag", worker, server, check, tolerated), updates=Updates(has_feedback=True))
 
 
 class _AskingServer(LazyServer):

@@ -16,6 +16,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Updates
 from psgdsim.strategies.common.ops import MOVE
 from psgdsim.strategies.common.workers import Tolerated
 from psgdsim.strategies.lazy.server import LazyServer
@@ -71,7 +72,7 @@ def laq(
     async def server(node: Node, task: Task) -> None:
         await _Server(node, task, tolerated, bits).run()
 
-    return replace(lazy_strategy("laq", worker, server, check, tolerated), is_falsifiable=False)
+    return replace(lazy_strategy("laq", worker, server, check, tolerated), updates=Updates(is_encoded=False))
 
 
 class _Worker(LazyWorker):

@@ -20,6 +20,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
+from psgdsim.strategies.capabilities import Needs, Recovery
 from psgdsim.strategies.common.ops import MOVE, ZEROS, factor_kernel
 from psgdsim.strategies.common.workers import PUSH, Tolerated
 
@@ -68,9 +69,11 @@ def lazy_strategy(
         server=server,
         num_servers=1,
         is_lock_step=False,
-        needs_values=True,
-        survives_loss=bool(tolerated),
-        needs_all=f"on_peer_loss is 'fail'; with 'drop', {kind} continues with the remaining workers",
+        needs=Needs(values=True),
+        recovery=Recovery(
+            survives_loss=bool(tolerated),
+            needs_all=f"on_peer_loss is 'fail'; with 'drop', {kind} continues with the remaining workers",
+        ),
     )
 
 

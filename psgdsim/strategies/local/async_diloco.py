@@ -89,7 +89,7 @@ def async_diloco(
         pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=dynamic_period)
         await AsyncServer(node, task, roster, model, pace, grace).run()
 
-    return led_by_server(_work, server, check, on_peer_loss)
+    return led_by_server(_work, server, check, period, on_peer_loss)
 
 
 async def _work(node: Node, task: Task) -> None:

@@ -112,7 +112,7 @@ def decoupled_diloco(
     async def server(node: Node, task: Task) -> None:
         await _Syncer(node, task, plan, Roster(node, task, range(node.world_size), on_peer_loss)).run()
 
-    return led_by_server(worker, server, check, on_peer_loss)
+    return led_by_server(worker, server, check, period, on_peer_loss)
 
 
 @dataclass(frozen=True)

@@ -16,6 +16,7 @@ from psgdsim.core import collectives
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Needs, Steps, Updates
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import factor_kernel
 from psgdsim.strategies.common.parameters import Period, Positive
@@ -38,9 +39,6 @@ def _check_sizes(task: Task, _world_size: int) -> None:
     for name, leaf in trees.named_leaves(task.backward.shapes):
         if leaf.size > MAX_VALUES:
             raise ValueError(f"model: expected arrays of at most {MAX_VALUES} values; got {leaf.size} in {name}")
-
-
-_DECLARED: Final[dict[str, Any]] = {"check_task": _check_sizes, "needs_matrices": True, "is_falsifiable": False}
 
 
 @register_strategy("demo")
@@ -85,7 +83,14 @@ def demo(
             if not await node.checkpoint(step, [state.params], (state, average.memory)):
                 return
 
-    return Strategy(worker, _CHECK, takes_signed_steps=True, depends_on_time=False, **_DECLARED)
+    return Strategy(
+        worker,
+        _CHECK,
+        check_task=_check_sizes,
+        updates=Updates(takes_signed_steps=True, is_encoded=False),
+        steps=Steps(depends_on_time=False),
+        needs=Needs(matrices=True),
+    )
 
 
 @register_strategy("sparse_loco")
@@ -128,7 +133,14 @@ def sparse_loco(
         return Synced(params, params, None)
 
     averaging = _Sparse(TopOfChunks(chunk, density=density, bits=bits), decay)
-    return Strategy(Rounds(period, "maintain", averaging).program(step), _CHECK, depends_on_time=False, **_DECLARED)
+    return Strategy(
+        Rounds(period, "maintain", averaging).program(step),
+        _CHECK,
+        check_task=_check_sizes,
+        steps=Steps(period=period, depends_on_time=False),
+        needs=Needs(matrices=True),
+        updates=Updates(is_encoded=False),
+    )
 
 
 @dataclass(frozen=True)

@@ -9,6 +9,7 @@ from psgdsim.base.types import Array
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
@@ -68,7 +69,9 @@ def des_loc(
         return loss, state._replace(opt_state=jax.tree_util.tree_map_with_path(by_path.get, state.opt_state))
 
     program = Rounds(period, "maintain", reducer, inner=inner).program(take_mean)
-    return reducer.strategy(program, averages_state=True, is_falsifiable=False)
+    return reducer.strategy(
+        program, steps=Steps(period=period), models=Models(averages_state=True), updates=Updates(is_encoded=False)
+    )
 
 
 def _fields(opt_state: Any, names: set[str]) -> dict[Any, Any]:

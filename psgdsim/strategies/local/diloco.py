@@ -10,6 +10,7 @@ from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.elastic import MinWorkers, OnPeerLoss, refuse_beside
 from psgdsim.strategies.common.gradients import own_gradient
@@ -76,7 +77,9 @@ def diloco(
 
     inner = local_step if replicas == 1 else _step_of_replicas(replicas)
     rounds = Rounds(period, "maintain", reducer, inner=inner)
-    strategy = reducer.strategy(rounds.program(outer.step), check=check, averages_state=True)
+    strategy = reducer.strategy(
+        rounds.program(outer.step), steps=Steps(period=period), check=check, models=Models(averages_state=True)
+    )
     return rounds.elastic(strategy, on_peer_loss, min_workers)
 
 

@@ -95,7 +95,7 @@ def halos(
         pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=False)
         await AsyncServer(node, task, roster, DelayedNesterov(*central), pace, None).run()
 
-    return led_by_server(worker, server, check, "fail")
+    return led_by_server(worker, server, check, period, "fail")
 
 
 async def _round(node: Node, trainer: Trainer, params: Params, *order: int) -> tuple[Any, float]:

@@ -15,6 +15,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.models.base import split_state
 from psgdsim.strategies.base import Program, Strategy, register_strategy
+from psgdsim.strategies.capabilities import Engines, Models, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
 from psgdsim.strategies.common.gradients import own_gradient
@@ -146,7 +147,12 @@ def local_sgd(
     """
     reducer = Reducer(algorithm, group_size, segments)
     rounds = Rounds(period, buffers, reducer, post_local)
-    strategy = reducer.strategy(rounds.program(take_mean), is_spmd=reducer.is_spmd, averages_state=True)
+    strategy = reducer.strategy(
+        rounds.program(take_mean),
+        steps=Steps(period=period),
+        engines=Engines(vectorized=reducer.is_vectorizable),
+        models=Models(averages_state=True),
+    )
     return rounds.elastic(strategy, on_peer_loss, min_workers)
 
 

@@ -12,6 +12,7 @@ from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import ZEROS
 from psgdsim.strategies.common.parameters import Momentum, Period, Positive
@@ -67,7 +68,13 @@ def no_loco(
                 return
 
     check = without_codec("whole models are sent, to changing partners")
-    return Strategy(worker, check, is_replicated=False, is_falsifiable=False, depends_on_time=False)
+    return Strategy(
+        worker,
+        check,
+        models=Models(is_replicated=False),
+        updates=Updates(is_encoded=False),
+        steps=Steps(depends_on_time=False, period=period),
+    )
 
 
 def groups(seed: int, step: int, world_size: int, size: int) -> list[list[int]]:

@@ -12,6 +12,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.elastic import MinWorkers, OnPeerLoss
 from psgdsim.strategies.common.ops import ZEROS, factor_kernel
@@ -71,7 +72,8 @@ def slow_mo(
         return Synced(params, params, (memory, now))
 
     rounds = Rounds(period, buffers, reducer)
-    return rounds.elastic(reducer.strategy(rounds.program(step), averages_state=True), on_peer_loss, min_workers)
+    strategy = reducer.strategy(rounds.program(step), steps=Steps(period=period), models=Models(averages_state=True))
+    return rounds.elastic(strategy, on_peer_loss, min_workers)
 
 
 @register_strategy("bmuf")
@@ -120,7 +122,8 @@ def bmuf(
         return Synced(*await node.compute(BLOCK_MOMENTUM, before.model, memory, change, *settings))
 
     rounds = Rounds(period, buffers, reducer)
-    return rounds.elastic(reducer.strategy(rounds.program(step), averages_state=True), on_peer_loss, min_workers)
+    strategy = reducer.strategy(rounds.program(step), steps=Steps(period=period), models=Models(averages_state=True))
+    return rounds.elastic(strategy, on_peer_loss, min_workers)
 
 
 @dataclass(frozen=True)

@@ -17,6 +17,7 @@ from psgdsim.codecs.selection import random_places
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
@@ -69,7 +70,9 @@ def sparta(
 
     if period is not None:
         rounds = Rounds(period, "maintain", reducer, inner=inner)
-        return reducer.strategy(rounds.program(momentum_rule(*outer).step), is_falsifiable=False)
+        return reducer.strategy(
+            rounds.program(momentum_rule(*outer).step), steps=Steps(period=period), updates=Updates(is_encoded=False)
+        )
     if outer != (0.7, 0.9):
         raise ValueError("expected a period beside outer_learning_rate or outer_momentum: local steps per outer step")
 
@@ -85,7 +88,7 @@ def sparta(
             if not await node.checkpoint(step, [state.params], state):
                 return
 
-    return reducer.strategy(worker, check=check, is_replicated=False, is_falsifiable=False)
+    return reducer.strategy(worker, check=check, models=Models(is_replicated=False), updates=Updates(is_encoded=False))
 
 
 @functools.lru_cache(maxsize=16)

@@ -20,6 +20,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Steps
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
 from psgdsim.strategies.common.local_step import local_step
@@ -112,6 +113,7 @@ def streaming_diloco(
     strategy = reducer.strategy(
         worker,
         check=partial(_check, reducer),
+        steps=Steps(period=period),
         choose=lambda _, codec: {"algorithm": _fitted(reducer, codec).algorithm},
     )
     return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=_without_codecs)

@@ -17,6 +17,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.local_step import begin_local_step
 from psgdsim.strategies.common.ops import MOVE
 from psgdsim.strategies.common.parameters import Period
@@ -75,7 +76,13 @@ def easgd(period: Period = 10, beta: Annotated[float, Field(gt=0)] = 0.9, sync: 
         await _Centre(node, task, period, beta / node.world_size, is_waiting=sync == "bsp").run()
 
     return Strategy(
-        worker, check, server=server, num_servers=1, is_lock_step=False, is_weighted=False, sends_models=True
+        worker,
+        check,
+        server=server,
+        num_servers=1,
+        is_lock_step=False,
+        steps=Steps(period=period),
+        updates=Updates(is_weighted=False, sends_models=True),
     )
 
 

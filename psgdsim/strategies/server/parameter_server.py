@@ -14,8 +14,9 @@ from psgdsim.base.errors import PeerLost
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.async_updates import AsTheyCome
+from psgdsim.strategies.async_updates import AsyncUpdates
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Engines, Models, Recovery, Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.attacks import Attackers
 from psgdsim.strategies.delay_compensation import DelayCompensation
@@ -211,17 +212,21 @@ def parameter_server(
         server=server,
         num_servers=servers,
         is_lock_step=not is_led,
-        depends_on_time=is_led,
-        survives_loss=on_peer_loss == "drop",
-        awaits_lost=on_peer_loss == "wait",
-        needs_all=_needs(sync, servers, on_peer_loss),
-        is_sharded=servers > 1,
         check_task=partial(check_shards, num_servers=servers) if servers > 1 else None,
-        is_weighted=sync in ("bsp", *RESTARTING),
-        averages_state=sync in ("bsp", *RESTARTING) and servers == 1 and downlink is None,
-        is_spmd=not is_led and servers == 1 and aggregation is None,
-        as_they_come=AsTheyCome(delay_compensation) if sync == "async" and downlink is None else None,
-        is_attackable=sync in USERS["aggregation"],
+        steps=Steps(depends_on_time=is_led),
+        recovery=Recovery(
+            survives_loss=on_peer_loss == "drop",
+            awaits_lost=on_peer_loss == "wait",
+            needs_all=_needs(sync, servers, on_peer_loss),
+        ),
+        models=Models(
+            is_sharded=servers > 1, averages_state=sync in ("bsp", *RESTARTING) and servers == 1 and downlink is None
+        ),
+        updates=Updates(is_weighted=sync in ("bsp", *RESTARTING), is_attackable=sync in USERS["aggregation"]),
+        engines=Engines(
+            vectorized=not is_led and servers == 1 and aggregation is None,
+            arrivals_first=AsyncUpdates(delay_compensation) if sync == "async" and downlink is None else None,
+        ),
     )
 
 

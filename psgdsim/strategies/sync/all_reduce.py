@@ -15,6 +15,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.data.assignment import AssignmentName, assign
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic, refuse_beside
 from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
@@ -103,18 +104,15 @@ def all_reduce(
         raise ValueError("extra_bytes: expected neither algorithm 'broadcast' nor double_buffer beside it")
     reducer = Reducer(algorithm, group_size, segments, None if chunk is None else chunk * (channels or 1))
     plan = _Plan(reducer, redundancy, assignment, accumulation, bucket_size, double_buffer, round_time, extra_bytes)
-    is_spmd = reducer.is_spmd and redundancy == accumulation == 1 and bucket_size is None and not double_buffer
-    is_spmd = is_spmd and extra_bytes is None
+    is_plain = redundancy == accumulation == 1 and bucket_size is None and extra_bytes is None and not double_buffer
     strategy = reducer.strategy(
         plan.work,
         check=plan.check,
         check_task=plan.check_task if accumulation > 1 else None,
-        num_blocks=plan.num_blocks,
-        needs_stages=bucket_size is not None,
-        needs_plain_ring=chunk is not None,
-        is_spmd=is_spmd,
-        evaluates_average=True,
-        averages_state=not double_buffer,
+        steps=Steps(num_blocks=plan.num_blocks),
+        needs=Needs(stages=bucket_size is not None, plain_ring=chunk is not None),
+        engines=Engines(vectorized=reducer.is_vectorizable and is_plain),
+        models=Models(evaluates_average=True, averages_state=not double_buffer),
     )
     return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], ANEW))
 

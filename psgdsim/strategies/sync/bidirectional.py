@@ -12,6 +12,7 @@ from psgdsim.core.codec_kernels import DOWNLINK
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.aggregator import Aggregator
 from psgdsim.strategies.common.attacks import Attackers
@@ -43,9 +44,8 @@ def bidirectional(downlink: Codec | None = None, aggregation: Aggregation | None
         plan.check,
         server=plan.run,
         num_servers=1,
-        has_downlink_feedback=False,
-        is_attackable=True,
-        depends_on_time=False,
+        updates=Updates(has_downlink_feedback=False, is_attackable=True),
+        steps=Steps(depends_on_time=False),
     )
 
 

@@ -11,6 +11,7 @@ from psgdsim.base import rng
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
@@ -74,7 +75,7 @@ def marina(
             if not await node.checkpoint(step, [state.params], (state, estimate, last, mean.memory)):
                 return
 
-    return reducer.strategy(worker, is_falsifiable=False)
+    return reducer.strategy(worker, updates=Updates(is_encoded=False))
 
 
 @functools.lru_cache(maxsize=4)

@@ -17,6 +17,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Decay, Positive
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Needs, Steps, Updates
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.uncoded_means import RING, world_mean
 
@@ -72,7 +73,13 @@ def one_bit_adam(
             if not await node.checkpoint(step, [state.params], (state, memory)):
                 return
 
-    return Strategy(worker, check, needs_sgd=True, is_falsifiable=False, takes_signed_steps=True, depends_on_time=False)
+    return Strategy(
+        worker,
+        check,
+        needs=Needs(sgd=True),
+        updates=Updates(is_encoded=False, takes_signed_steps=True),
+        steps=Steps(depends_on_time=False),
+    )
 
 
 class _Memory(NamedTuple):

@@ -17,6 +17,7 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.common.elastic.state import ANEW as ANEW
 from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
 
@@ -51,7 +52,8 @@ def elastic(
     if on_peer_loss == "fail":
         if min_workers > 1:
             raise ValueError(f"min_workers: expected on_peer_loss drop or wait beside it; got {min_workers} with fail")
-        return replace(strategy, needs_all=f"{strategy.needs_all}, unless on_peer_loss is 'drop' or 'wait'")
+        reason = f"{strategy.recovery.needs_all}, unless on_peer_loss is 'drop' or 'wait'"
+        return replace(strategy, recovery=replace(strategy.recovery, needs_all=reason))
     if strategy.num_servers or not strategy.is_lock_step:
         raise ValueError("on_peer_loss: expected a strategy in lock step without servers")
     plan = Plan(strategy, is_local, shared)
@@ -67,8 +69,9 @@ def elastic(
             raise ValueError(f"on_peer_loss: expected one block of samples per worker; got {num_blocks} blocks")
 
     elasticity = Elasticity(min_workers, waits=on_peer_loss == "wait")
-    declared = replace(strategy, elasticity=elasticity, survives_loss=True, is_spmd=False, depends_on_time=True)
-    return replace(declared, worker=worker, check=check)
+    recovery = replace(strategy.recovery, elasticity=elasticity, survives_loss=True)
+    steps = replace(strategy.steps, depends_on_time=True)
+    return replace(strategy, worker=worker, check=check, recovery=recovery, steps=steps, engines=Engines())
 
 
 def refuse_beside(on_peer_loss: OnPeerLoss, **settings: bool) -> None:

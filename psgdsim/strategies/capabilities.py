@@ -1,0 +1,133 @@
+"""What a strategy declares about itself, in small groups; each default describes a plain synchronous strategy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from psgdsim.core.views.rules import Elasticity
+from psgdsim.strategies.async_updates import AsyncUpdates
+
+
+@dataclass(frozen=True, kw_only=True)
+class Steps:
+    """The steps of a strategy.
+
+    Args:
+        period: the number of steps after which its messages repeat; `plan` ends its trials at multiples of it.
+        num_blocks: `(world_size) -> int`, the number of blocks that the samples of a step are divided into.
+        has_epochs: whether each worker iterates over its own samples in batches, the last of which may be smaller.
+            batch_size may then exceed the number of samples.
+        depends_on_time: whether times can change the values in a run without faults, as through the order of arrivals
+            or a timeout. If not, a sweep trains once for all networks and compute times.
+    """
+
+    period: int = 1
+    num_blocks: Callable[[int], int] = lambda world_size: world_size
+    has_epochs: bool = False
+    depends_on_time: bool = True
+
+
+@dataclass(frozen=True, kw_only=True)
+class Models:
+    """The models that a strategy's ranks hold.
+
+    Args:
+        is_replicated: whether all counting ranks with the whole model end with the same parameters, bit for bit; the
+            run fails if they do not.
+        is_sharded: whether each server has a part of the model, and only workers have all of it.
+        is_bitwise: whether ranks must compute bit-identical results; simulations then always use `execution: exact`.
+        evaluates_average: whether `checkpoint` receives the result of `Task.evaluated`, as schedule-free optimizers
+            need.
+        averages_state: whether model state, such as batch normalisation statistics, is exchanged with the parameters;
+            otherwise it stays local. This suits programs that average models or fresh gradients and step with
+            `Task.apply`. Other updates may make a variance negative.
+        seed_offsets: `(world_size)` -> the first argument of `Task.init` for each model that is trained, so that the
+            initial models can be evaluated.
+    """
+
+    is_replicated: bool = True
+    is_sharded: bool = False
+    is_bitwise: bool = False
+    evaluates_average: bool = False
+    averages_state: bool = False
+    seed_offsets: Callable[[int], Sequence[int]] = lambda _world_size: (0,)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Updates:
+    """The updates that a strategy's workers send; warnings, postprocessors and attacks rely on this.
+
+    Args:
+        is_encoded: whether workers pass them to the scenario's codec, where a `Postprocessor` can change them.
+        is_attackable: whether the server's program takes a third argument, the `Attackers`, and forges their updates
+            with an `Aggregator`.
+        is_summed: whether payloads are summed in transit, as in a ring, instead of being decoded one by one.
+        is_weighted: whether an update is a mean of the same step over workers, weighted by their samples.
+        has_feedback: whether values that the scenario's codec drops are included in a later update even without error
+            feedback.
+        has_downlink_feedback: the same for a codec among the strategy's own parameters.
+        sends_models: whether the codec gets parameters instead of gradients or changes.
+        takes_signed_steps: whether each parameter moves by about the learning rate per step, as with Adam.
+    """
+
+    is_encoded: bool = True
+    is_attackable: bool = False
+    is_summed: bool = False
+    is_weighted: bool = True
+    has_feedback: bool = False
+    has_downlink_feedback: bool = True
+    sends_models: bool = False
+    takes_signed_steps: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class Recovery:
+    """A strategy's response to the loss of a worker.
+
+    Args:
+        survives_loss: whether the programs continue without it.
+        awaits_lost: whether they wait for it instead; the run fails if it does not come back.
+        needs_all: the reason to show when losing a rank ends the run.
+        elasticity: set by `elastic`, whose programs consult a coordinator about the members.
+    """
+
+    survives_loss: bool = False
+    awaits_lost: bool = False
+    needs_all: str = "the others wait for what each of them sends"
+    elasticity: Elasticity | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Needs:
+    """A strategy's requirements on the rest of the scenario.
+
+    Args:
+        sgd: it keeps its own optimizer moments, so the scenario's optimizer must be `sgd`.
+        values: its programs branch on numbers (`Node.read`), which the model `sized` does not have.
+        stages: it computes gradients stage by stage, which rules out dropout and model state.
+        plain_ring: the time of its ring is known only when no two messages share a link.
+        matrices: it compresses vectors much less than matrices.
+    """
+
+    sgd: bool = False
+    values: bool = False
+    stages: bool = False
+    plain_ring: bool = False
+    matrices: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class Engines:
+    """The faster engines that may simulate a strategy; the event-driven one always can.
+
+    Args:
+        vectorized: whether all workers run the same operations on their own data. Control flow and peers must not
+            depend on the rank, which may only be passed to `SampleOrder.ids`, `pick` or a kernel. A simulation may then
+            run the program once for all workers (see `per_rank`). It detects a violation, but must then restart.
+        arrivals_first: set only if the programs do exactly what `AsyncUpdates` describes. A simulation may then compute
+            the result without running them.
+    """
+
+    vectorized: bool = False
+    arrivals_first: AsyncUpdates | None = None
