@@ -1,4 +1,4 @@
-"""Make the picture and the table of bandwidths of docs/language_models.md anew.
+"""Draw the picture of docs/language_models.md, or print the table of bandwidths of docs/large_models.md.
 
 python docs/make_language_models.py SWEEP [EMULATED]     # a picture, from sweeps of `diloco_gpt_8nodes`
 python docs/make_language_models.py                      # the table

@@ -12,6 +12,8 @@ from python_reference import escape, python_page
 from psgdsim.scenario.catalogue import PartRow, catalogue
 
 FOLDER = Path(__file__).parent / "reference"
+VERIFICATION = FOLDER / "verification.md"
+"""The one page of the folder that `make verification` writes."""
 
 
 class Page(NamedTuple):
@@ -131,7 +133,7 @@ def _cell(text: str) -> str:
 
 if __name__ == "__main__":
     FOLDER.mkdir(exist_ok=True)
-    for old in FOLDER.glob("*.md"):
+    for old in set(FOLDER.glob("*.md")) - {VERIFICATION}:
         old.unlink()
     for name, text in pages().items():
         (FOLDER / name).write_text(text, encoding="utf-8")

@@ -1,4 +1,4 @@
-"""Write the tables of docs/verification.md from the rows of the tests in tests/oracle: `make verification`."""
+"""Write the tables of docs/reference/verification.md from the rows of tests/oracle: `make verification`."""
 
 from __future__ import annotations
 
@@ -12,26 +12,17 @@ from typing import Any
 import pytest
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs" / "verification.md"
+PAGE = ROOT / "docs" / "reference" / "verification.md"
 
-FIRST_KEPT = "## Simulated against real runs\n"
+FIRST_KEPT = "## Each real run\n"
 """From this heading on, the page holds measurements that no test repeats; edit them in the page itself."""
 
-TEXT = """# Verification
+TEXT = """# Verification results
 
-psgdsim is compared with closed forms, published numbers and independent loops. `psgdsim verify` repeats the first five
-tables on your machine, in about a minute, and ends with an error if a number is wrong. Name a table to repeat it alone:
+The results behind [verification](../verification.md). `psgdsim verify` repeats the first five tables on your machine.
 
-```bash
-psgdsim verify coded
-```
-
-N (or K) is the number of workers, m the size of a vector, and `Exp(1)` a random compute time with a mean of 1 s. Means
-of random times may be off by four standard errors; `--updates` makes these runs longer, and the errors smaller.
-
-A source names the method or the number. The page ends with comparisons against
-[real runs](#simulated-against-real-runs), [published measurements](#simulated-against-published-measurements) and
-[other implementations](#other-implementations); the last says which methods were checked against a paper's text.
+N (or K) is the number of workers, m the size of a vector, and `Exp(1)` a random compute time with a mean of 1 s.
+A source names the method or the number.
 """
 
 SUBJECTS = {
@@ -81,7 +72,7 @@ if __name__ == "__main__":
     kept = Rows()
     code = pytest.main(["-q", "-p", "no:cacheprovider", str(ROOT / "tests" / "oracle")], plugins=[kept])
     if kept.num_skipped:
-        sys.exit("docs/verification.md is unchanged: it would lack the rows of the tests that were skipped")
+        sys.exit("docs/reference/verification.md is unchanged: it would lack the rows of the skipped tests")
     if code == pytest.ExitCode.OK:
         PAGE.write_text(page(kept.by_subject), encoding="utf-8")
     sys.exit(code)

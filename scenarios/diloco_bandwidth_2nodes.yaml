@@ -1,6 +1,6 @@
 # Question: how much of the time do two data centres compute that train a billion parameters over 2 Gbit/s?
 # See: 1.2 % if they add up all gradients, 56 % with DiLoCo, 88 % with Streaming DiLoCo and 4 bits. This is the setting of
-# table 4 of arXiv 2501.18512; docs/language_models.md has its numbers beside ours. Nothing is trained here.
+# table 4 of arXiv 2501.18512; docs/large_models.md has its numbers beside ours. Nothing is trained here.
 name: diloco-bandwidth-2-nodes
 seed: 1
 world_size: 2

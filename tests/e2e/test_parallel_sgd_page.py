@@ -26,7 +26,7 @@ def num_steps(text, overrides=()):
 
 
 def test_the_page_has_examples():
-    assert (len(SCENARIOS), len(PARTS)) == (3, 16)
+    assert (len(SCENARIOS), len(PARTS)) == (2, 16)
 
 
 @pytest.mark.parametrize("text", SCENARIOS, ids=lambda text: scenario.loads(text).name)

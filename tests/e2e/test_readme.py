@@ -30,8 +30,8 @@ from psgdsim import scenario
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
-REFERENCE = sorted((ROOT / "docs" / "reference").glob("*.md"))
-TEXTS = [*PAGES, *REFERENCE, ROOT / "CONTRIBUTING.md", ROOT / "tests/README.md", ROOT / "benchmarks/README.md"]
+SUBPAGES = sorted(ROOT.glob("docs/*/*.md"))
+TEXTS = [*PAGES, *SUBPAGES, ROOT / "CONTRIBUTING.md", ROOT / "tests/README.md", ROOT / "benchmarks/README.md"]
 TIMEOUT = 600
 """For a run of eight processes, each with its own compilation, on a machine with other work to do [s]."""
 

@@ -15,7 +15,8 @@ def test_the_reference_is_up_to_date(monkeypatch):
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     pages = module.pages()
-    written = {file.name: file.read_text(encoding="utf-8") for file in module.FOLDER.glob("*.md")}
+    files = set(module.FOLDER.glob("*.md")) - {module.VERIFICATION}
+    written = {file.name: file.read_text(encoding="utf-8") for file in files}
     assert written == pages, "run `make reference`"
     parts = {name: text for name, text in pages.items() if name != "python.md"}
     anchors = {(name, link) for name, text in parts.items() for link in re.findall(r"^## (\w+)$", text, re.MULTILINE)}

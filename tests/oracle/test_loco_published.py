@@ -1,4 +1,4 @@
-"""The bytes and the utilisation that the papers of DiLoCo's descendants report; see docs/language_models.md."""
+"""The bytes and utilisation in the papers of DiLoCo's descendants; see docs/reference/verification.md."""
 
 from __future__ import annotations
 

@@ -54,7 +54,7 @@ def test_names_in_the_documentation_resolve() -> None:
     pages = [
         ROOT / "README.md",
         *ROOT.glob("docs/*.md"),
-        *ROOT.glob("docs/reference/*.md"),
+        *ROOT.glob("docs/*/*.md"),
         *ROOT.glob("notebooks/*.ipynb"),
     ]
     names = {name for page in pages for name in names_in(page.read_text(encoding="utf-8"))}
