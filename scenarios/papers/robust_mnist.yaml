@@ -1,5 +1,5 @@
 # Question: which robust aggregations suffer if the workers' data differ, and 5 of 25 workers copy an honest one?
-# Source: Karimireddy, He and Jaggi, ICLR 2022, arXiv 2006.09365, experiment 2. Results: docs/reproductions.md.
+# Source: Karimireddy, He and Jaggi, ICLR 2022, arXiv 2006.09365, experiment 2. Not run: docs/reproductions.md.
 name: robust-mnist
 seed: 1
 world_size: 25

@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 from psgdsim import cli
+from psgdsim.cli.verify import papers as verify_papers
 from psgdsim.cli.verify.papers import PAPERS, reproductions, settings_of
 from psgdsim.scenario import load
 from psgdsim.scenario.examples import papers
@@ -39,6 +40,22 @@ def test_every_setting_is_valid_and_has_a_published_value_on_the_page(stem):
 
 def test_every_scenario_is_verified():
     assert {file.stem for file in papers().glob("*.yaml")} == PAPERS.keys()
+
+
+def test_the_experiments_that_the_page_counts_run_by_default(monkeypatch):
+    evals = {name: np.ones(1) for name in ("step", "test_accuracy", "test_loss", "gradient_norm")}
+    monkeypatch.setattr(verify_papers, "_runs", lambda *_: [evals])
+    counted = set(re.findall(r"^\| \[`(\w+)`\]", PAGE.read_text(encoding="utf-8"), re.MULTILINE))
+    assert {re.split("[/:]", check.name)[0] for check in reproductions([], None, [])} == counted
+    assert PAPERS.keys() - counted == {"robust_mnist"}
+    assert len([*reproductions(["robust_mnist/non-iid"], None, [])]) == 5
+
+
+def test_marina_is_compared_by_the_median_of_its_seeds(monkeypatch):
+    runs = [{"gradient_norm": [math.sqrt(each)]} for each in (1.58e-6, 5.29e-6, 1.62e-6)]
+    monkeypatch.setattr(verify_papers, "_runs", lambda *_: runs)
+    [check] = reproductions(["marina_mushrooms/step-1"], None, [])
+    assert (check.got, check.is_right, "median" in check.name) == ("1.62e-06", True, True)
 
 
 @pytest.mark.parametrize("name", SMALL)

@@ -18,7 +18,7 @@ SUBJECTS = ("coded", "codecs", "execution", "network", "strategies")
 """The subjects that are verified by default."""
 
 PAPERS = "papers"
-"""The subject that reproduces published experiments; it needs their data, and takes many hours."""
+"""The subject that reproduces published experiments; it needs their data, and takes about half an hour."""
 
 NUM_SCHEDULES = 20
 NUM_UPDATES = 16_000
