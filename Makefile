@@ -67,9 +67,9 @@ format: $(VENV)/dev.stamp  ## repair style
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-bench: $(VENV)/core.stamp  ## measure everything that benchmarks/ can measure by itself
-	@for file in $(filter-out %_floors.py %pytorch_loop.py,$(wildcard benchmarks/*.py)); do \
-		echo "# $$file" && $(BIN)/python $$file || exit 1; done
+bench: $(VENV)/core.stamp  ## run the benchmarks of simulations that need no peer
+	@for file in engines sync_sgd ten_thousand plan_quality sweep_of_networks ranking/run; do \
+		echo "# $$file" && $(BIN)/python benchmarks/$$file.py || exit 1; done
 
 bench-peers: $(VENV)/core.stamp  ## measure against other simulators, which it installs into the user's cache folder (3 GB)
 	$(BIN)/python benchmarks/peers/run.py

@@ -11,7 +11,6 @@ pyarrow's reader. psgdsim reads each file twice: with an empty cache of parsed t
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import re
 import subprocess
@@ -21,6 +20,7 @@ import time
 from pathlib import Path
 
 import numpy as np
+from timing import print_results
 
 from psgdsim.data.table_cache import MIN_AGE
 
@@ -60,13 +60,14 @@ def measure(code: str, path: Path) -> dict[str, float]:
 
 
 def main() -> None:
-    """Print a line for each format."""
+    """Measure and print JSON."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", type=int, default=200_000)
     parser.add_argument("--columns", type=int, default=100)
     parser.add_argument("--formats", default="csv")
     options = parser.parse_args()
     rows = np.random.default_rng(0).normal(size=(options.rows, options.columns)).round(6)
+    results = {}
     for form in options.formats.split(","):
         with tempfile.TemporaryDirectory() as folder:
             os.environ["PSGDSIM_CACHE_DIR"] = folder
@@ -74,7 +75,8 @@ def main() -> None:
             time.sleep(MIN_AGE)  # the checksum of a newer file is not cached
             found = {"psgdsim": measure(OURS, path), "cached": measure(OURS, path), "peer": measure(PEERS[form], path)}
             found["imports"] = measure(IMPORTS, path)
-            print(json.dumps({"format": form, "file_MiB": path.stat().st_size >> 20, **found}), flush=True)
+            results[form] = {"file_MiB": path.stat().st_size >> 20, **found}
+    print_results(results, **vars(options))
 
 
 if __name__ == "__main__":

@@ -1,26 +1,27 @@
 """Does `psgdsim plan` find what an exhaustive sweep finds, and for which share of its gradients?
 
-    python benchmarks/plan_quality.py [PROBLEM ...] [--out DIR]
+    python benchmarks/plan_quality.py [PROBLEM ...] [--emulate 3] [--out DIR]
 
 Both get six variants of four methods and three seeds. The sweep runs each with five learning rates, to the target or to
-`max_steps`. It trains once for all bandwidths, and takes the times of the others from the plan's clock. `regret` is the
-time of the plan's winner over the sweep's best mean, at each bandwidth. For `digits`, the best three at the lowest
-bandwidth also run as real processes with emulated links, ten times slower so that this machine's own speed matters
-little: `emulated` has their planned and their real seconds.
+`max_steps`. It trains once for all bandwidths, so its gradients count once. `regret` is the time of the plan's winner
+over the sweep's best mean, at each bandwidth. With `--emulate 3`, the best three at the lowest bandwidth also run as
+real processes with emulated links, ten times slower so that this machine's own speed matters little: `emulated` has
+their planned and their real seconds.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
+import math
 import tempfile
 from collections import defaultdict
 from pathlib import Path
 from statistics import fmean
 
+import numpy as np
+from timing import print_results
+
 import psgdsim
-from psgdsim import scenario
-from psgdsim.planning.clock import Clocks
 
 BANDWIDTHS = ["1 Mbit/s", "10 Mbit/s", "1 Gbit/s"]
 TEN_TIMES_SLOWER = [
@@ -69,26 +70,23 @@ PROBLEMS = {
 }
 
 
-def exhaustive(base: dict, out: Path) -> tuple[list[dict[str, float]], int]:
-    """Return the mean time of each variant and rate at each bandwidth, and the samples of all runs."""
-    rate = base["optimizer"]["learning_rate"]
-    rates = [float(f"{rate * 10 ** (i / 2) * 1.06:.1g}") for i in range(-2, 3)]
-    settings = [{"name": name, **each} for name, each in {"all-reduce": {}, **VARIANTS}.items()]
-    done = psgdsim.sweep(base | {"sweep": {"settings": settings}}, {"optimizer.learning_rate": rates}, seeds=3, out=out)
-    table, times, clocks = done.table, [defaultdict(list) for _ in BANDWIDTHS], {}
-    for name, each in ((each["name"], VARIANTS.get(each["name"], {})) for each in settings):
-        clocks[name] = Clocks([scenario.read(base | each, [f"topology.bandwidth={value}"]) for value in BANDWIDTHS])
-    columns = (table[key].tolist() for key in ("name", "optimizer.learning_rate", "ended_by", "steps"))
-    for name, rate, ended_by, steps in zip(*columns, strict=True):
-        for i, found in enumerate(times):
-            time = clocks[name].cost(i, int(steps)).time if ended_by == "target" else float("inf")
-            found[f"{name}, rate {rate:g}"].append(time)
-    return [{arm: fmean(each) for arm, each in found.items()} for found in times], sum(
-        r.summary["samples"] for r in done.runs
-    )
+def exhaustive(base: dict, variants: list[dict], options: argparse.Namespace, out: Path) -> tuple[list[dict], int]:
+    """Return the mean time of each variant and rate at each bandwidth, and the samples of the runs at one bandwidth."""
+    rate, first = base["optimizer"]["learning_rate"], -(options.rates // 2)
+    rates = [float(f"{rate * 10 ** (i / 2) * 1.06:.1g}") for i in range(first, first + options.rates)]
+    scenario = base | {"sweep": {"settings": [{"name": "all-reduce"}, *variants]}}
+    grid = {"optimizer.learning_rate": rates, "topology.bandwidth": BANDWIDTHS}
+    table = psgdsim.sweep(scenario, grid, seeds=options.seeds, out=out).table
+    times = {bandwidth: defaultdict(list) for bandwidth in BANDWIDTHS}
+    columns = (table[key].tolist() for key in ("name", *grid, "ended_by", "time_s"))
+    for name, rate, bandwidth, ended_by, time in zip(*columns, strict=True):
+        times[bandwidth][f"{name}, rate {rate:g}"].append(time if ended_by == "target" else math.inf)
+    samples = table["samples"][table["topology.bandwidth"] == BANDWIDTHS[0]]
+    return [{arm: fmean(each) for arm, each in found.items()} for found in times.values()], int(np.nansum(samples))
 
 
 def emulated(base: dict, points: list) -> dict[str, list[float]]:
+    """Return the planned and the real time of some of a plan's candidates [s]."""
     times = {}
     for point in points:
         overrides = [*(f"{key}={value}" for key, value in point.setting.items()), *TEN_TIMES_SLOWER]
@@ -98,31 +96,39 @@ def emulated(base: dict, points: list) -> dict[str, list[float]]:
     return times
 
 
-def measure(name: str, out: Path) -> dict:
+def measure(name: str, options: argparse.Namespace, out: Path) -> dict:
+    """Plan one problem, and sweep it."""
     base = {"name": name, **COMMON, **PROBLEMS[name]}
-    settings = [{"name": label, **each} for label, each in VARIANTS.items()]
-    found = psgdsim.plan(base | {"sweep": {"settings": settings}}, {"topology.bandwidth": BANDWIDTHS}, out=out / "plan")
-    means, samples = exhaustive(base, out / "sweep")
+    if options.target is not None:
+        base["target"] = base["target"] | {"value": options.target}
+    variants = [{"name": label, **VARIANTS[label]} for label in options.variant or VARIANTS]
+    scenario = base | {"sweep": {"settings": variants}}
+    found = psgdsim.plan(scenario, {"topology.bandwidth": BANDWIDTHS}, seeds=options.seeds, out=out / "plan")
+    means, samples = exhaustive(base, variants, options, out / "sweep")
     winners = [next(iter(points.values())) for points in found.points]
     return {
-        "problem": name,
         "plan": [each.name for each in winners],
         "sweep": [min(each, key=each.get) for each in means],
         "regret": [round(fmean(each.times) / min(best.values()), 3) for each, best in zip(winners, means, strict=True)],
         "share_of_gradients": round(found.samples / samples, 3),
-        **({"emulated": emulated(base, list(found.points[0].values())[:3])} if name == "digits" else {}),
+        "emulated": emulated(base, list(found.points[0].values())[: options.emulate]),
     }
 
 
 def main() -> None:
-    """Print a line for each problem."""
+    """Measure and print JSON."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("problems", nargs="*", default=list(PROBLEMS))
+    parser.add_argument("--emulate", type=int, default=0, metavar="N", help="run the best N for real")
+    parser.add_argument("--variant", action="append", choices=VARIANTS, help="beside all-reduce; repeatable")
+    parser.add_argument("--seeds", type=int, default=3)
+    parser.add_argument("--rates", type=int, default=5, help="the number of the sweep's learning rates")
+    parser.add_argument("--target", type=float, help="replaces the value of the problem's target")
     parser.add_argument("--out", type=Path, help="keeps the runs, for the next call")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        for name in options.problems:
-            print(json.dumps(measure(name, (options.out or Path(folder)) / name)), flush=True)
+        out = options.out or Path(folder)
+        print_results({name: measure(name, options, out / name) for name in options.problems})
 
 
 if __name__ == "__main__":

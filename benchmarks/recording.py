@@ -3,42 +3,24 @@
 An asynchronous parameter server trains a perceptron without a record, with `order` and with `hashes`, in turns. Of each
 turn, the time of a step is measured on the wall and in CPU time of all ranks and the coordinator, which depends
 less on what else the machine does. `cost` is the median over turns of the ratio to the run without a record, less 1.
-Runs differ by more than `order` costs, so `noting_s` is the CPU time in which ranks note and send the order.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import statistics
 import tempfile
 import time
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+from timing import print_results
 
 import psgdsim
-from psgdsim.real.launchers import launch
-from psgdsim.real.worker.recorder import RecordingNode
-from psgdsim.runs.results import versions
+from psgdsim.real.launch import kept_template
 from psgdsim.strategies import Strategy, parameter_server, register_strategy
-
-
-def clock_notes(node: Any) -> list[float]:
-    """Return a list whose one element counts the CPU time of a node's notes from now on."""
-    spent = [0.0]
-
-    def timed(method: Any, *arguments: Any, **keywords: Any) -> None:
-        start = time.thread_time()
-        method(*arguments, **keywords)
-        spent[0] += time.thread_time() - start
-
-    for name in ("_note", "_flush") if isinstance(node, RecordingNode) else ():
-        setattr(node, name, partial(timed, getattr(node, name)))
-    return spent
 
 
 def clocked() -> Strategy:
@@ -47,8 +29,7 @@ def clocked() -> Strategy:
 
     async def program(node: Any, task: Any) -> None:
         record, begin = node.record, time.process_time()
-        spent = clock_notes(node)
-        node.record = lambda **values: record(**values, processor_s=time.process_time() - begin, noting_s=spent[0])
+        node.record = lambda **values: record(**values, cpu_s=time.process_time() - begin)
         await strategy.program(node.rank, node.world_size)(node, task)
 
     return replace(strategy, worker=program, server=program)
@@ -73,14 +54,10 @@ def measure(record: str | None, arguments: argparse.Namespace) -> dict[str, floa
     at: dict[str, float] = {}
     with tempfile.TemporaryDirectory() as folder:
         run = psgdsim.run(scenario, mode="real", out=folder, stage=lambda name: at.update({name: time.process_time()}))
-        ranks, noting = (
-            [np.max(run.steps[name][run.steps["rank"] == rank]) for rank in set(run.steps["rank"])]
-            for name in ("processor_s", "noting_s")
-        )
+        ranks = [np.max(run.steps["cpu_s"][run.steps["rank"] == rank]) for rank in set(run.steps["rank"])]
         totals = {
             "wall_s": run.summary["time_s"],
-            "processor_s": sum(ranks) + at["collecting reports"] - at["training"],
-            "noting_s": sum(noting),
+            "cpu_s": sum(ranks) + at["collecting reports"] - at["training"],
             "nbytes": sum(path.stat().st_size for path in Path(folder).glob("record/*")),
         }
     return {name: float(total) / arguments.steps for name, total in totals.items()}
@@ -94,15 +71,15 @@ def main() -> None:
     parser.add_argument("--steps", type=int, default=100)
     parser.add_argument("--turns", type=int, default=5)
     arguments = parser.parse_args()
-    with launch.kept_template():
+    with kept_template():
         turns = [{how: measure(how, arguments) for how in (None, "order", "hashes")} for _ in range(arguments.turns)]
     found: dict[str, Any] = {}
     for how, names in turns[0].items():
         row = found[how or "without"] = {name: statistics.median(turn[how][name] for turn in turns) for name in names}
-        for name in ("wall", "processor") if how else ():
+        for name in ("wall", "cpu") if how else ():
             costs = [turn[how][f"{name}_s"] / turn[None][f"{name}_s"] - 1 for turn in turns]
             row |= {f"{name}_cost": statistics.median(costs), f"{name}_least": min(costs), f"{name}_most": max(costs)}
-    print(json.dumps({**vars(arguments), **found, "versions": versions()}, indent=2))
+    print_results(found, **vars(arguments))
 
 
 if __name__ == "__main__":

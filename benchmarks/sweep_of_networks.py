@@ -1,6 +1,6 @@
 """What does a sweep over ten bandwidths cost, in single runs, where gradients dominate?
 
-    python benchmarks/sweep_of_networks.py [--steps 60]
+    python benchmarks/sweep_of_networks.py [--steps 60] [--bandwidths 10] [--width 128]
 
 Four workers train a transformer of width 128 with DiLoCo. The single run and the ten are both sweeps with one
 process, so each includes starting it. The cost is CPU time; an earlier run has filled the cache of compiled programs.
@@ -9,17 +9,17 @@ process, so each includes starting it. The cost is CPU time; an earlier run has 
 from __future__ import annotations
 
 import argparse
-import json
 import resource
 import tempfile
 import time
+
+from timing import print_results
 
 import psgdsim
 
 SCENARIO = {
     "name": "networks",
     "world_size": 4,
-    "model": {"kind": "transformer", "width": 128, "depth": 2, "heads": 4},
     "data": {"kind": "text", "context": 64},
     "batch_size": 8,
     "optimizer": {"kind": "adamw", "learning_rate": 0.003},
@@ -30,24 +30,30 @@ SCENARIO = {
 }
 
 
-def cpu_seconds(steps: int, num_bandwidths: int) -> float:
+def measure(width: int, steps: int, num_bandwidths: int) -> dict[str, float]:
+    """Return the CPU time of a sweep [s], and the number of its runs and of those that trained."""
+
     def so_far() -> float:
         return time.process_time() + sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
 
     start, bandwidths = so_far(), [f"{10 * 2**i} Mbit/s" for i in range(num_bandwidths)]
+    changes = {"model": {"kind": "transformer", "width": width, "depth": 2, "heads": 4}, "max_steps": steps}
     with tempfile.TemporaryDirectory() as folder:
-        psgdsim.sweep(SCENARIO | {"max_steps": steps}, {"topology.bandwidth": bandwidths}, jobs=1, out=folder)
-    return so_far() - start
+        runs = psgdsim.sweep(SCENARIO | changes, {"topology.bandwidth": bandwidths}, jobs=1, out=folder).runs
+        trained = sum("values_from" not in run.summary for run in runs)
+    return {"cpu_s": so_far() - start, "runs": len(runs), "trained": trained}
 
 
 def main() -> None:
     """Print both times and their ratio."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--steps", type=int, default=60)
-    steps = parser.parse_args().steps
-    cpu_seconds(10, 1)
-    one, ten = cpu_seconds(steps, 1), cpu_seconds(steps, 10)
-    print(json.dumps({"one_s": round(one, 1), "ten_s": round(ten, 1), "ratio": round(ten / one, 2)}))
+    parser.add_argument("--bandwidths", type=int, default=10)
+    parser.add_argument("--width", type=int, default=128)
+    options = parser.parse_args()
+    measure(options.width, 10, 1)
+    one, many = (measure(options.width, options.steps, num) for num in (1, options.bandwidths))
+    print_results({"one": one, "many": many, "ratio": many["cpu_s"] / one["cpu_s"]})
 
 
 if __name__ == "__main__":

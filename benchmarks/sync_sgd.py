@@ -1,24 +1,21 @@
-"""Measure what a synchronous round costs in simulation, against the pure arithmetic of its gradients.
-
-Parameter server (bsp) and all-reduce (ring) with everything on that is on by default, the timeline included; the floor,
-in the same process, is the best of: `vmap` over per-node gradients with a matmul mean, the same in chunks, and a `scan`
-with a running mean (see `execution_floors.py`).
+"""What does a simulated synchronous round cost, against its gradients in plain jax?
 
     python benchmarks/sync_sgd.py [--workers 8,64,512]
 
-Prints JSON; wall times in seconds. They exclude compiling.
+A parameter server and a ring all-reduce run with the default records, the timeline included. The baseline, in the same
+process, is the fastest way in `plain_jax.py` that computes a gradient per worker. Prints JSON; wall times in seconds,
+without compiling.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
-import os
-import time
 from typing import Any
 
+from timing import print_results, simulate
+
 NUM_PAIRS = 2
-"""Of runs; the quickest of each length count."""
+"""Pairs of a short and a long run; the quickest run of each length counts."""
 
 STRATEGIES: dict[str, dict[str, Any]] = {
     "parameter_server": {"kind": "parameter_server", "sync": "bsp"},
@@ -27,7 +24,7 @@ STRATEGIES: dict[str, dict[str, Any]] = {
 
 
 def scenario_of(num_workers: int, strategy: dict[str, Any], steps: int) -> dict[str, Any]:
-    """Return a scenario: the floor's model and batch on a star."""
+    """Return a scenario: the baseline's model and batch on a star."""
     return {
         "name": "sync",
         "world_size": num_workers,
@@ -49,60 +46,46 @@ def scenario_of(num_workers: int, strategy: dict[str, Any], steps: int) -> dict[
     }
 
 
-def round_time(num_workers: int, strategy: dict[str, Any], steps: int, **changes: Any) -> float:
-    """Return the wall time of a round [s]: by how much a run of twice as many steps takes longer, over `steps`.
+def round_time(num_workers: int, strategy: dict[str, Any], steps: int) -> float:
+    """Return the wall time of a round [s], from the difference between runs of `steps` and of twice as many.
 
-    So whatever a run has put off, or handed to jax, when its last step ends is part of its cost, and so are its
-    records. `changes` are other keys of the scenario.
+    This includes the work that a run defers until after its last step.
     """
-    run_time(num_workers, strategy, steps, **changes)  # compiles
-    pairs = [[run_time(num_workers, strategy, num, **changes) for num in (steps, 2 * steps)] for _ in range(NUM_PAIRS)]
+    scenarios = [scenario_of(num_workers, strategy, num) for num in (steps, 2 * steps)]
+    simulate(scenarios[0])  # compiles
+    pairs = [[simulate(each).wall for each in scenarios] for _ in range(NUM_PAIRS)]
     short, long = map(min, zip(*pairs, strict=True))
     return (long - short) / steps
 
 
-def run_time(num_workers: int, strategy: dict[str, Any], steps: int, **changes: Any) -> float:
-    """Return the wall time of a run [s]."""
-    from psgdsim import scenario
-    from psgdsim.scenario.experiment import build
-    from psgdsim.sim.run import run_sim
-
-    experiment = build(scenario.from_dict({**scenario_of(num_workers, strategy, steps), **changes}))
-    start = time.perf_counter()
-    outcome = run_sim(experiment)
-    if outcome.error is not None:
-        raise outcome.error
-    return time.perf_counter() - start
-
-
 def num_steps(num_workers: int) -> int:
-    """Return how many rounds the shorter of two runs has: about as many gradients, whatever the number of workers.
+    """Return the rounds of the shorter run: about 10,000 gradients, whatever the number of workers.
 
     With shards of 32 samples, the order is drawn for 8 rounds at a time: both runs have whole draws.
     """
     return max(16, 10_400 // num_workers // 8 * 8)
 
 
+def compare(num_workers: int, steps: int, seconds: float) -> dict[str, Any]:
+    """Measure the baseline before and after the simulations."""
+    from plain_jax import round_times
+
+    before = round_times(num_workers, seconds)
+    times = {name: round_time(num_workers, strategy, steps) for name, strategy in STRATEGIES.items()}
+    baseline = min(*before.values(), *round_times(num_workers, seconds).values())
+    ratios = {name: each / baseline for name, each in times.items()}
+    return {"workers": num_workers, "plain_jax_s": baseline, "round_s": times, "ratio": ratios}
+
+
 def main() -> None:
     """Measure and print JSON."""
-    from execution_floors import round_times
-
-    from psgdsim.base.xla.jit import use_cache_on_disk
-    from psgdsim.runs.results import versions
-
-    parser = argparse.ArgumentParser(description="Measure simulated synchronous SGD against its gradients.")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--workers", default="8,64,512")
-    use_cache_on_disk()
-    rows = []
-    for num in map(int, parser.parse_args().workers.split(",")):
-        floors = round_times(num)
-        times = {name: round_time(num, strategy, num_steps(num)) for name, strategy in STRATEGIES.items()}
-        again = round_times(num)
-        floors = {name: min(each, again[name]) for name, each in floors.items()}
-        floor = min(floors.values())
-        ratios = {name: each / floor for name, each in times.items()}
-        rows.append({"workers": num, "floors_s": floors, "round_s": times, "ratio": ratios})
-    print(json.dumps({"cores": os.cpu_count(), "versions": versions(), "results": rows}, indent=2))
+    parser.add_argument("--steps", type=int, help="of the shorter run; by default about 10,000 gradients")
+    parser.add_argument("--seconds", type=float, default=2.0, help="how long each baseline is measured")
+    options = parser.parse_args()
+    numbers = map(int, options.workers.split(","))
+    print_results([compare(num, options.steps or num_steps(num), options.seconds) for num in numbers])
 
 
 if __name__ == "__main__":

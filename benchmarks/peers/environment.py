@@ -11,13 +11,13 @@ from pathlib import Path
 
 from psgdsim.base.user_cache import user_cache_folder
 
-TORCH = ("torch==2.13.0", "numpy==2.4.6")
+TORCH = ("torch==2.13.0", "numpy")
 
 
 def is_installed(requirement: str) -> bool:
-    """Whether this Python has exactly the version that `NAME==VERSION` asks for, in any build."""
+    """Whether this Python has `NAME`, or exactly `NAME==VERSION` in any build."""
     name, _, version = requirement.partition("==")
-    return any(each.version.partition("+")[0] == version for each in metadata.distributions(name=name))
+    return any(version in ("", each.version.partition("+")[0]) for each in metadata.distributions(name=name))
 
 
 def interpreter_of(name: str, requirements: Sequence[str]) -> Path:

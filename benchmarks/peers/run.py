@@ -8,13 +8,9 @@ versions. They are measured in turn, `--pairs` times; a ratio is the median of t
 median of psgdsim's, so above 1 psgdsim is faster. No compiling, no start: peers count the second half of their rounds,
 psgdsim by how much a run of twice as many rounds takes longer, with all that it puts off to its end.
 
-psgdsim makes the gradients of few workers one by one if they are at most 1,000 in the whole run. So it is measured
-twice: in a run of some 20,000 gradients (`ratio`), and in one of as many rounds as the peer's (`ratio_in_short_runs`).
-A peer's time per round does not depend on the number of rounds.
-
-`one_batch_s` is what the round's arithmetic takes in plain jax, as one gradient over the samples of all clients,
-without messages, times, or what any client lost; `ratio_of_one_batch` is the peer's time over that. psgdsim does the
-same arithmetic in chunks, which is faster where the samples do not fit the cache.
+psgdsim is measured in a run of some 20,000 gradients (`ratio`), and in one of as many rounds as the peer's
+(`ratio_in_short_runs`), because it computes at most 1,000 gradients of few workers one by one. A peer's time per round
+does not depend on the number of rounds.
 
 What may be unfair: psgdsim also simulates a network and writes records, which no peer does. It knows that all clients
 start from the same parameters and may sum up their gradients as one; the peers train models that differ per client, as
@@ -22,7 +18,7 @@ federated averaging with several steps needs, and PyTorch does so for two of the
 for clients that compute for long; here a client's step takes less than a millisecond. Flower moves every model through
 messages between processes, as its real deployments do.
 
-    python benchmarks/peers/run.py [fedjax] [pfl] [flower] [--clients 8,64,512] [--pairs 3]
+    python benchmarks/peers/run.py [fedjax] [pfl] [flower] [--clients 8,64,512] [--pairs 3] [--without-peers]
 
 Environments are made once by pip, in `psgdsim/peers` in the user's cache folder (all three: 3 GB). Prints JSON; wall
 times in seconds. Needs Python 3.11, like the pinned versions.
@@ -45,8 +41,8 @@ HERE = Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent))
 
 from environment import interpreter_of  # noqa: E402
-from execution_floors import one_batch_time  # noqa: E402
 from sync_sgd import STRATEGIES, round_time, scenario_of  # noqa: E402
+from timing import print_results  # noqa: E402
 
 STRATEGY = STRATEGIES["parameter_server"]
 
@@ -93,7 +89,7 @@ def measure_peer(name: str, num_clients: int, num_rounds: int, data: Path) -> di
     quiet = {"PEERS_DATA": str(data), "FLWR_TELEMETRY_ENABLED": "0", "RAY_USAGE_STATS_ENABLED": "0"}
     python = interpreter_of(name, PEERS[name].requirements)
     ended = subprocess.run(
-        [python, HERE / "program.py", name, data, str(num_clients), str(num_rounds), result],
+        [python, HERE / "with_peer.py", name, data, str(num_clients), str(num_rounds), result],
         env={**os.environ, **quiet},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -107,56 +103,53 @@ def measure_peer(name: str, num_clients: int, num_rounds: int, data: Path) -> di
     return json.loads(result.read_text(encoding="utf-8"))
 
 
-def compare(name: str, num_clients: int, num_pairs: int) -> dict[str, Any]:
+def compare(name: str, num_clients: int, options: argparse.Namespace) -> dict[str, Any]:
     """Measure psgdsim and a peer in turn."""
-    short, long = PEERS[name].rounds.get(num_clients, 12), max(24, 20_000 // num_clients)
-    interpreter_of(name, PEERS[name].requirements)
-    own, own_short, others, one_batch = [], [], [], []
+    short = options.rounds or PEERS[name].rounds.get(num_clients, 12)
+    long = options.rounds or max(24, 20_000 // num_clients)
+    own, own_short, others = [], [], []
     with tempfile.TemporaryDirectory() as folder:
         data = Path(folder) / "data.npz"
         write_data(num_clients, data)
-        for _ in range(num_pairs):
+        for _ in range(options.pairs):
             own.append(round_time(num_clients, STRATEGY, long))
-            others.append(measure_peer(name, num_clients, short, data))
+            if not options.without_peers:
+                others.append(measure_peer(name, num_clients, short, data))
             own_short.append(round_time(num_clients, STRATEGY, short))
-            one_batch.append(one_batch_time(num_clients))
-    peer_s = [each["round_s"] for each in others]
-    return {
+    row = {
         "peer": name,
         "clients": num_clients,
         "rounds": {"long": long, "short": short},
         "psgdsim_round_s": own,
         "psgdsim_round_s_in_short_runs": own_short,
+    }
+    if not others:
+        return row
+    peer_s = [each["round_s"] for each in others]
+    return row | {
         "peer_round_s": peer_s,
-        "one_batch_s": one_batch,
         "peer_losses": others[-1]["losses"],
         "ratio": statistics.median(peer_s) / statistics.median(own),
-        "ratio_of_one_batch": statistics.median(peer_s) / statistics.median(one_batch),
         "ratio_in_short_runs": statistics.median(peer_s) / statistics.median(own_short),
     }
 
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.base.xla.jit import use_cache_on_disk
-    from psgdsim.runs.results import versions
-
     parser = argparse.ArgumentParser(description="Measure a simulated synchronous round against other simulators.")
     parser.add_argument("peers", nargs="*", metavar="peer", help=f"of {', '.join(PEERS)}; default: all")
     parser.add_argument("--clients", help="numbers of clients, separated by commas; default: those of the peer")
     parser.add_argument("--pairs", type=int, default=3, help="how often each is measured")
-    arguments = parser.parse_args()
-    if unknown := [name for name in arguments.peers if name not in PEERS]:
+    parser.add_argument("--rounds", type=int, help="of every run; by default they depend on the clients")
+    parser.add_argument("--without-peers", action="store_true", help="measure only psgdsim, and install nothing")
+    options = parser.parse_args()
+    if unknown := [name for name in options.peers if name not in PEERS]:
         parser.error(f"unknown peer {unknown[0]!r}; known: {', '.join(PEERS)}")
-    use_cache_on_disk()
-    names = arguments.peers or list(PEERS)
-    rows = []
+    names, rows = options.peers or list(PEERS), []
     for name in names:
-        numbers = [int(text) for text in arguments.clients.split(",")] if arguments.clients else PEERS[name].rounds
-        rows += [compare(name, num, arguments.pairs) for num in numbers]
-    requirements = {name: PEERS[name].requirements for name in names}
-    about = {"cores": os.cpu_count(), "versions": versions(), "peers": requirements}
-    print(json.dumps({**about, "results": rows}, indent=2))
+        numbers = [int(text) for text in options.clients.split(",")] if options.clients else PEERS[name].rounds
+        rows += [compare(name, num, options) for num in numbers]
+    print_results(rows, peers={name: PEERS[name].requirements for name in names})
 
 
 if __name__ == "__main__":

@@ -36,7 +36,7 @@ def _model() -> Any:
 def run_rounds(
     inputs: np.ndarray, targets: np.ndarray, num_clients: int, num_rounds: int, after_round: Callable[[Any], None]
 ) -> list[float]:
-    """Train; see `program.py`."""
+    """Train; see `with_peer.py`."""
     shards = {str(i): {"x": inputs[i::num_clients], "y": targets[i::num_clients]} for i in range(num_clients)}
     sampler = fedjax.client_samplers.UniformGetClientSampler(
         fedjax.InMemoryFederatedData(shards), num_clients=num_clients, seed=0

@@ -56,7 +56,7 @@ def train(message: Message, context: Context) -> Message:
 def run_rounds(
     _inputs: np.ndarray, _targets: np.ndarray, num_clients: int, num_rounds: int, after_round: Callable[[Any], None]
 ) -> list[float]:
-    """Train; see `program.py`."""
+    """Train; see `with_peer.py`."""
     torch.manual_seed(0)
     model = Perceptron()
     losses = [model.mean_loss(*_all_rows())]

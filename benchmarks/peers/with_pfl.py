@@ -47,7 +47,7 @@ class AfterRound(TrainingProcessCallback):
 def run_rounds(
     inputs: np.ndarray, targets: np.ndarray, num_clients: int, num_rounds: int, after_round: Callable[[Any], None]
 ) -> list[float]:
-    """Train; see `program.py`."""
+    """Train; see `with_peer.py`."""
     torch.manual_seed(0)
     torch.set_num_threads(1)
     rows = [torch.as_tensor(inputs), torch.as_tensor(targets, dtype=torch.int64)]

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import sys
+import argparse
 import tempfile
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
@@ -39,11 +38,15 @@ def summary_of(scenario: dict[str, Any]) -> dict[str, Any]:
         return psgdsim.run(scenario, out=Path(folder, "run")).summary
 
 
-def main(widths: Iterable[int]) -> None:
-    """Print each method's time to the test loss that all-reduce has after 80 steps."""
-    for width in widths:
+def main() -> None:
+    """Print each method's time to the test loss that all-reduce has after `--steps` steps."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("widths", type=int, nargs="*", default=[16, 32, 64])
+    parser.add_argument("--steps", type=int, default=80)
+    options = parser.parse_args()
+    for width in options.widths:
         base = SCENARIO | {"model": {"kind": "transformer", "width": width, "depth": 1, "heads": 2}}
-        plain = summary_of(base | {"strategy": {"kind": "all_reduce"}, "max_steps": 80})
+        plain = summary_of(base | {"strategy": {"kind": "all_reduce"}, "max_steps": options.steps})
         loss, size = plain["final"]["test_loss"], plain["timed_as"]["small_parameters"]
         print(f"width {width}, {size:,} parameters, loss {loss:.3f}\n  all-reduce: {plain['time_s']:.1f} s", flush=True)
         for name, method in METHODS.items():
@@ -53,4 +56,4 @@ def main(widths: Iterable[int]) -> None:
 
 
 if __name__ == "__main__":
-    main(map(int, sys.argv[1:] or (16, 32, 64)))
+    main()

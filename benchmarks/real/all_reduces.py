@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from psgdsim.core import collectives
-from psgdsim.core.node import Kernel, Node
-from psgdsim.core.task import Task
-from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim import collectives
+from psgdsim.node import Kernel, Node
+from psgdsim.strategies import Strategy, register_strategy
+from psgdsim.task import Task
 
 
 def _ones(size: int) -> object:

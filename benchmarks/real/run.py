@@ -8,6 +8,7 @@ median. All are measured in turn, `--turns` times; `ratio` is the median over tu
 so above 1 psgdsim is faster.
 
     python benchmarks/real/run.py [--ranks 2,4] [--turns 5] [--rows perceptron,transformer,resnet,sums]
+                                  [--peers pytorch,mpi]
 
 Unless PyTorch is installed, pip installs it once into `psgdsim/peers/ddp` in the user's cache folder, and so mpi4py;
 Open MPI is left out where there is no `mpirun`. Prints JSON; times in seconds.
@@ -16,9 +17,7 @@ Open MPI is left out where there is no `mpirun`. Prints JSON; times in seconds.
 from __future__ import annotations
 
 import argparse
-import csv
 import json
-import os
 import shutil
 import socket
 import statistics
@@ -29,15 +28,15 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE), str(HERE.parent / "peers")]
+sys.path[:0] = [str(HERE), str(HERE.parent), str(HERE.parent / "peers")]
 
 from environment import TORCH, interpreter_of  # noqa: E402
+from timing import print_results  # noqa: E402
 
 import psgdsim  # noqa: E402
+from psgdsim.real.launch import kept_template  # noqa: E402
 
 NUM_STEPS, NUM_SUMS = 100, 15
-SIZES = {f"{mebibytes} MiB": mebibytes * 2**18 for mebibytes in (1, 7, 64)}
-"""Numbers of float32 values."""
 
 RING = {"kind": "all_reduce", "algorithm": "ring"}
 PERCEPTRON = {
@@ -66,8 +65,8 @@ MODELS: dict[str, dict[str, Any]] = {
 }
 
 
-def rows_of(num_ranks: int, num_steps: int, strategy: dict[str, Any], **changes: Any) -> list[dict[str, str]]:
-    """Run a scenario for real, and return the rows of `steps.csv` of its first rank."""
+def steps_of(num_ranks: int, num_steps: int, strategy: dict[str, Any], **changes: Any) -> dict[str, Any]:
+    """Run a scenario for real, and return its first rank's part of `steps.csv`, by column."""
     scenario = {
         "name": "real",
         "world_size": num_ranks,
@@ -79,14 +78,13 @@ def rows_of(num_ranks: int, num_steps: int, strategy: dict[str, Any], **changes:
         **changes,
     }
     with tempfile.TemporaryDirectory() as folder:
-        run = psgdsim.run(scenario, mode="real", out=Path(folder) / "run")
-        with (run.folder / "steps.csv").open(encoding="utf-8", newline="") as file:
-            return [row for row in csv.DictReader(file) if row["rank"] == "0"]
+        steps = psgdsim.run(scenario, mode="real", out=folder).steps
+    return {name: column[steps["rank"] == 0] for name, column in steps.items()}
 
 
 def seconds_of_step(num_ranks: int, scenario: dict[str, Any]) -> float:
     """Return the wall time of a training step in psgdsim, without the first ones."""
-    ends = [float(row["time"]) for row in rows_of(num_ranks, scenario["max_steps"], RING, **scenario)]
+    ends = steps_of(num_ranks, scenario["max_steps"], RING, **scenario)["time"]
     first = len(ends) // 5
     return (ends[-1] - ends[first]) / (len(ends) - 1 - first)
 
@@ -97,8 +95,8 @@ def measure_own(num_ranks: int, models: dict[str, Any], sizes: dict[str, int]) -
     if not sizes:
         return steps
     small = {"model": {"kind": "mlp", "hidden": []}, "plugins": ["all_reduces"]}
-    sums = rows_of(num_ranks, NUM_SUMS, {"kind": "all_reduces", "sizes": list(sizes.values())}, **small)
-    return steps | {name: statistics.median(float(row[str(size)]) for row in sums) for name, size in sizes.items()}
+    sums = steps_of(num_ranks, NUM_SUMS, {"kind": "all_reduces", "sizes": list(sizes.values())}, **small)
+    return steps | {name: statistics.median(sums[str(size)]) for name, size in sizes.items()}
 
 
 def measure_ddp(num_ranks: int, models: dict[str, Any], sizes: dict[str, int]) -> dict[str, float]:
@@ -123,10 +121,14 @@ def measure_mpi(num_ranks: int, _models: dict[str, Any], sizes: dict[str, int]) 
     return {name: found[str(size)] for name, size in sizes.items()}
 
 
-def compare(num_ranks: int, num_turns: int, rows: list[str]) -> dict[str, Any]:
-    """Measure all in turn."""
-    models, sizes = {name: MODELS[name] for name in rows if name != "sums"}, SIZES if "sums" in rows else {}
-    measures = {"psgdsim": measure_own, "pytorch": measure_ddp, "mpi": measure_mpi}
+PEERS = {"pytorch": measure_ddp, "mpi": measure_mpi}
+
+
+def compare(
+    num_ranks: int, num_turns: int, peers: list[str], models: dict[str, Any], sizes: dict[str, int]
+) -> dict[str, Any]:
+    """Measure psgdsim and the peers in turn; `sizes` are numbers of float32 values."""
+    measures = {"psgdsim": measure_own} | {name: PEERS[name] for name in peers}
     turns = [{who: measure(num_ranks, models, sizes) for who, measure in measures.items()} for _ in range(num_turns)]
     return {
         name: {
@@ -143,20 +145,25 @@ def compare(num_ranks: int, num_turns: int, rows: list[str]) -> dict[str, Any]:
 
 def main() -> None:
     """Measure and print JSON."""
-    from psgdsim.runs.results import versions
-
     parser = argparse.ArgumentParser(description="Measure real mode against PyTorch's DDP over gloo.")
     parser.add_argument("--ranks", default="2,4", help="numbers of ranks, separated by commas")
     parser.add_argument("--turns", type=int, default=5, help="how often each is measured")
     parser.add_argument("--rows", default=",".join([*MODELS, "sums"]), help="models and `sums`, separated by commas")
-    arguments = parser.parse_args()
-    rows = arguments.rows.split(",")
-    if unknown := set(rows) - {*MODELS, "sums"}:
-        parser.error(f"expected rows of {', '.join(MODELS)}, sums; got {', '.join(sorted(unknown))}")
-    interpreter_of("ddp", TORCH)
-    results = {f"{num} ranks": compare(int(num), arguments.turns, rows) for num in arguments.ranks.split(",")}
-    about = {"cores": os.cpu_count(), "versions": versions(), "peer": TORCH}
-    print(json.dumps({**about, **results}, indent=2))
+    parser.add_argument("--peers", default=",".join(PEERS), help="separated by commas")
+    parser.add_argument("--mebibytes", default="1,7,64", help="sizes of the all-reduces, separated by commas")
+    parser.add_argument("--steps", type=int, help="of every model; by default 20 to 100")
+    options = parser.parse_args()
+    rows, peers = options.rows.split(","), options.peers.split(",")
+    for given, known in ((rows, [*MODELS, "sums"]), (peers, PEERS)):
+        if unknown := set(given) - set(known):
+            parser.error(f"expected some of {', '.join(known)}; got {', '.join(sorted(unknown))}")
+    length = {"max_steps": options.steps} if options.steps else {}
+    models = {name: MODELS[name] | length for name in rows if name != "sums"}
+    sizes = {f"{each} MiB": int(each) * 2**18 for each in options.mebibytes.split(",") if "sums" in rows}
+    with kept_template():
+        numbers = map(int, options.ranks.split(","))
+        results = {f"{num} ranks": compare(num, options.turns, peers, models, sizes) for num in numbers}
+    print_results(results, peer=TORCH)
 
 
 if __name__ == "__main__":

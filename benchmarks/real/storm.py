@@ -14,28 +14,18 @@ from pathlib import Path
 from typing import Any
 
 import psgdsim
-from psgdsim.runs.results import versions
 
-WORKERS, PERIOD = 8, 20
-EVERY = f"{3 * WORKERS * 30} s"
-"""The mean time between faults of one of the three kinds on one rank."""
+PERIOD = 20
 
 SCENARIO: dict[str, Any] = {
     "name": "storm",
     "seed": 1,
-    "world_size": WORKERS,
     "model": {"kind": "softmax_regression"},
     "data": {"kind": "digits"},
     "batch_size": 8,
     "optimizer": {"kind": "adamw", "learning_rate": 0.005, "weight_decay": 0.1},
     "strategy": {"kind": "diloco", "period": PERIOD, "outer_momentum": 0.5, "on_peer_loss": "drop"},
     "topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "10 ms"},
-    "compute": {"kind": "constant", "time": "500 ms"},
-    "faults": [
-        {"kind": "crash", "mtbf": EVERY, "restart_after": "20 s"},
-        {"kind": "freeze", "mtbf": EVERY, "mttr": "20 s"},
-        *({"kind": "cut", "ranks": [rank], "mtbf": EVERY, "mttr": "20 s"} for rank in range(WORKERS)),
-    ],
     "real": {"emulate": "user", "heartbeat_timeout": "5 s"},
     "evaluate": {"every": f"{PERIOD} steps", "metrics": ["replica_distance"]},
     "execution": "exact",
@@ -43,12 +33,24 @@ SCENARIO: dict[str, Any] = {
 }
 
 
-def figures(run: psgdsim.RunResult, folder: Path) -> dict[str, Any]:
+def storm_of(num_workers: int, step_time: float) -> dict[str, Any]:
+    """Return the scenario with its faults; `step_time` is in seconds."""
+    every = f"{3 * num_workers * 30} s"  # between faults of one of the three kinds on one rank
+    faults = [
+        {"kind": "crash", "mtbf": every, "restart_after": "20 s"},
+        {"kind": "freeze", "mtbf": every, "mttr": "20 s"},
+        *({"kind": "cut", "ranks": [rank], "mtbf": every, "mttr": "20 s"} for rank in range(num_workers)),
+    ]
+    compute = {"kind": "constant", "time": f"{step_time} s"}
+    return SCENARIO | {"world_size": num_workers, "compute": compute, "faults": faults}
+
+
+def figures(storm: dict[str, Any], run: psgdsim.RunResult, folder: Path) -> dict[str, Any]:
     """Return the figures of a run, and compare it with the run without faults."""
     found = run.summary["membership"]
-    steps = PERIOD * round(found["steps_committed"] * found["mean_workers"] / WORKERS / PERIOD)
+    steps = PERIOD * round(found["steps_committed"] * found["mean_workers"] / storm["world_size"] / PERIOD)
     calm = {
-        name: psgdsim.run({**SCENARIO, "faults": [], "max_steps": num}, out=folder / name).summary["final"]["test_loss"]
+        name: psgdsim.run({**storm, "faults": [], "max_steps": num}, out=folder / name).summary["final"]["test_loss"]
         for name, num in (("samples", steps), ("steps", found["steps_committed"]))
     }
     return {
@@ -62,18 +64,19 @@ def figures(run: psgdsim.RunResult, folder: Path) -> dict[str, Any]:
     }
 
 
-def draw(runs: dict[str, psgdsim.RunResult], file: Path) -> None:
+def draw(runs: dict[str, psgdsim.RunResult], step_time: float, file: Path) -> None:
     """Draw the steps of each rank over time, the simulation above the real run."""
     import matplotlib.pyplot as plt
 
     figure, panels = plt.subplots(len(runs), sharex=True, figsize=(9, 4.5), layout="constrained")
     for axes, (mode, run) in zip(panels, runs.items(), strict=True):
-        steps = run.steps
-        for rank in range(WORKERS):
+        steps, num_workers = run.steps, run.summary["world_size"]
+        for rank in range(num_workers):
             own = steps["time"][steps["rank"] == rank]
-            axes.broken_barh([(end - 0.5, 0.55) for end in own], (rank - 0.35, 0.7), linewidth=0)
+            axes.broken_barh([(end - step_time, 1.1 * step_time) for end in own], (rank - 0.35, 0.7), linewidth=0)
         axes.set_title(f"{mode}: efficiency {run.summary['membership']['efficiency']:.2f}", loc="left")
-        axes.set(ylabel="rank", yticks=range(WORKERS), ylim=(WORKERS - 0.5, -0.5), xlim=(0, run.summary["time_s"]))
+        axes.set(ylabel="rank", yticks=range(num_workers), ylim=(num_workers - 0.5, -0.5))
+        axes.set_xlim(0, run.summary["time_s"])
     panels[-1].set_xlabel("time [s]; a bar is a rank that trains")
     figure.savefig(file, dpi=110)
 
@@ -81,15 +84,18 @@ def draw(runs: dict[str, psgdsim.RunResult], file: Path) -> None:
 def main() -> None:
     """Run the storm in both modes, and print the figures."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--steps", type=int, default=1200, help="how long to train; a step takes 0.5 s")
+    parser.add_argument("--steps", type=int, default=1200, help="how long to train")
+    parser.add_argument("--step-time", type=float, default=0.5, help="in seconds")
+    parser.add_argument("--workers", type=int, default=8)
     parser.add_argument("--out", type=Path, help="a new folder that keeps the runs and storm.png")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
-        out, storm = options.out or Path(scratch), {**SCENARIO, "max_steps": options.steps}
+        out = options.out or Path(scratch)
+        storm = storm_of(options.workers, options.step_time) | {"max_steps": options.steps}
         runs = {mode: psgdsim.run(storm, mode=mode, out=out / mode) for mode in ("sim", "real")}
-        found = {mode: figures(run, out / f"calm-{mode}") for mode, run in runs.items()}
-        draw(runs, out / "storm.png")
-    print(json.dumps({**found, "versions": versions()}, indent=2))
+        found = {mode: figures(storm, run, out / f"calm-{mode}") for mode, run in runs.items()}
+        draw(runs, options.step_time, out / "storm.png")
+    print(json.dumps({"versions": runs["sim"].summary["versions"], "results": found}, indent=2))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Measure one peer in its own environment: the program that `run.py` starts there.
 
-    python program.py PEER DATA CLIENTS ROUNDS RESULT
+    python with_peer.py PEER DATA CLIENTS ROUNDS RESULT
 
 PEER names the module `with_PEER`; DATA is an .npz with `inputs` (float32, shape `(rows, 784)`) and `targets` (class
 numbers); RESULT is the JSON file to write.

@@ -1,0 +1,134 @@
+"""Every benchmark runs at a tiny size. The checks are of what it ran, never of how long that took."""
+
+from __future__ import annotations
+
+import json
+import re
+import runpy
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+FOLDER = Path(__file__).parents[2] / "benchmarks"
+SCRIPTS = sorted(
+    file.relative_to(FOLDER).as_posix()
+    for file in FOLDER.rglob("*.py")
+    if '__name__ == "__main__"' in file.read_text(encoding="utf-8") and not file.name.startswith("with_")
+)
+"""A file `with_NAME.py` is a peer's side of a benchmark, which starts it."""
+
+AS_SCRIPT = (
+    "import os, runpy, sys; del sys.argv[0]; sys.path[0] = os.path.dirname(sys.argv[0]);"
+    "runpy.run_path(sys.argv[0], run_name='__main__')"
+)
+"""`python FILE` as a command for `-c`, because only those are forked."""
+
+
+def engines(rows):
+    assert [row["engines"][0] for row in rows] == ["vectorized", "vectorized", "arrivals first"]
+    for row in rows:
+        assert row["engines"][1] == "event-driven"
+        assert row["simulated_s"][0] == pytest.approx(row["simulated_s"][1], rel=1e-9)
+
+
+def large_tables(results):
+    assert list(results) == ["csv"]
+    assert results["csv"].keys() == {"file_MiB", "psgdsim", "cached", "peer", "imports"}
+
+
+def peers(rows):
+    [row] = rows
+    assert (row["clients"], len(row["psgdsim_round_s"]), "ratio" in row) == (2, 1, False)
+
+
+def plan_quality(results):
+    found = results["digits"]
+    assert found["plan"][0].startswith("local SGD 4")
+    assert found["sweep"][0] == "local SGD 4, rate 0.3"
+    assert all(0.5 < regret < 1.1 for regret in found["regret"])  # simulated times; the plan tries more rates
+    assert list(found["emulated"]) == found["plan"][:1]
+
+
+def pytorch_loop(results):
+    assert results["diloco_transformer"]["wall"].keys() == {"ratio", "psgdsim", "pytorch"}
+
+
+def ranking(text):
+    assert re.findall(r"^  (.+): [\d.]+ s", text, re.MULTILINE) == ["all-reduce", "PowerSGD", "local SGD", "DiLoCo"]
+
+
+def real(results):
+    measured = {row: list(sides) for row, sides in results["2 ranks"].items()}
+    assert measured == {"perceptron": ["psgdsim", "pytorch"], "1 MiB": ["psgdsim", "pytorch"]}
+
+
+def recording(results):
+    assert 0 == results["without"]["nbytes"] < results["order"]["nbytes"] < results["hashes"]["nbytes"]
+
+
+def storm(results):
+    for mode in ("sim", "real"):
+        found = results[mode]
+        assert (found["steps_committed"], found["largest_replica_distance"]) == (20, 0)
+        assert found["test_loss"] == pytest.approx(found["test_loss_without_faults_at_equal"]["steps"])
+
+
+def sweep_of_networks(results):
+    assert (results["many"]["runs"], results["many"]["trained"]) == (2, 1)
+
+
+def sync_sgd(rows):
+    assert [(row["workers"], list(row["ratio"])) for row in rows] == [(3, ["parameter_server", "all_reduce"])]
+
+
+def ten_thousand(results):
+    assert [results[run]["samples"] for run in ("one_round", "all_rounds")] == [40 * 32, 2 * 40 * 32]
+
+
+TINY = {
+    "engines.py": ("--workers 40 --gradients 80 --models softmax", engines),
+    "large_tables.py": ("--rows 100 --columns 3", large_tables),
+    # The gate does not install FedJAX, pfl-research and Flower (3 GB), so only psgdsim's side runs.
+    "peers/run.py": ("fedjax --without-peers --clients 2 --pairs 1 --rounds 2", peers),
+    "plan_quality.py": ("digits --variant 'local SGD 4' --seeds 1 --rates 1 --target 0.5 --emulate 1", plan_quality),
+    "pytorch_loop.py": (
+        "diloco_transformer --turns 1 --set model.width=8 --set model.depth=1 --set data.context=8",
+        pytorch_loop,
+    ),
+    "ranking/run.py": ("8 --steps 2", ranking),
+    # Nor does it install mpi4py.
+    "real/run.py": ("--ranks 2 --turns 1 --rows perceptron,sums --mebibytes 1 --steps 3 --peers pytorch", real),
+    "real/storm.py": ("--workers 2 --steps 20 --step-time 0.01", storm),
+    "recording.py": ("--hidden 4 --workers 1 --steps 3 --turns 1", recording),
+    "sweep_of_networks.py": ("--width 4 --steps 10 --bandwidths 2", sweep_of_networks),
+    "sync_sgd.py": ("--workers 3 --steps 2 --seconds 0", sync_sgd),
+    "ten_thousand.py": ("--workers 40 --rounds 2", ten_thousand),
+}
+REAL = {"plan_quality.py", "real/run.py", "real/storm.py", "recording.py"}
+WITH_PYTORCH = {"pytorch_loop.py", "real/run.py"}
+
+
+def row_of(script):
+    marks = [pytest.mark.real] * (script in REAL) + [pytest.mark.extra] * (script in WITH_PYTORCH)
+    return pytest.param(script, marks=marks)
+
+
+def test_every_benchmark_has_a_tiny_size_and_a_figure():
+    assert sorted(TINY) == SCRIPTS
+    page = (FOLDER / "README.md").read_text(encoding="utf-8")
+    assert set(re.findall(r"python benchmarks/(\S+\.py)", page)) == set(SCRIPTS)
+
+
+@pytest.mark.parametrize("script", [*map(row_of, SCRIPTS)])
+def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
+    if script in WITH_PYTORCH:
+        environment = runpy.run_path(str(FOLDER / "peers" / "environment.py"))
+        if not all(map(environment["is_installed"], environment["TORCH"])):
+            pytest.skip(f"needs {environment['TORCH'][0]}, which the benchmark would download")
+    arguments, check = TINY[script]
+    command = [bin_folder / "python", "-c", AS_SCRIPT, FOLDER / script, *shlex.split(arguments)]
+    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert ended.returncode == 0, ended.stderr
+    check(ended.stdout if check is ranking else json.loads(ended.stdout)["results"])
