@@ -15,8 +15,8 @@ class UpdateContext(NamedTuple):
     """The origin of an update.
 
     Attributes:
-        rank: the worker; it may be a traced integer.
-        step: the step; likewise.
+        rank: the worker; with several servers, a number that also differs for each server. It may be a traced integer.
+        step: a number that grows with each update of this worker, in lock step the run's step; it may be traced too.
         is_model: whether the worker sends its parameters, as in gossip, instead of a gradient or a change.
         seed: the scenario's seed.
         piece: tells apart the pieces of an update that is sent in buckets or fragments; otherwise empty.
