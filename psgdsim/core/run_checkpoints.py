@@ -24,6 +24,34 @@ FOLDER: Final = "checkpoints"
 FORMAT: Final = 1
 """The format version of a run's checkpoint."""
 
+FORMER_KEYS: Final = {
+    "_average": "average",
+    "_average_gradients": "average_gradients",
+    "_base": "base",
+    "_buffers": "buffers",
+    "_channel": "channel",
+    "_channels": "channels",
+    "_copies": "copies",
+    "_decoder": "decoder",
+    "_decoder_memories": "uplink_decoders",
+    "_decoders": "decoders",
+    "_downlink_memory": "downlink",
+    "_dropped": "dropped",
+    "_encoder": "encoder",
+    "_fresh": "fresh_opt_state",
+    "_model": "model",
+    "_momenta": "momenta",
+    "_number": "number",
+    "_parts": "fragments",
+    "_residual": "residual",
+    "_ride": "coder",
+    "_roster": "workers",
+    "_state": "state",
+    "_synced": "synced",
+    "_version": "version",
+}
+"""The keys that the states of built-in strategies had up to version 0.2.0, and their present names."""
+
 _NAME: Final = re.compile(r"step-(\d+)\.safetensors")
 
 
@@ -114,7 +142,7 @@ def loads(name: object, data: bytes) -> Any:
 def restored(saved: Any, like: Any) -> Any:
     """Convert a loaded state back to the program's types, using its initial state `like` as the template."""
     plain, arrays = outline(saved)
-    return named_like(filled(plain, [jax.numpy.asarray(array) for array in arrays]), like)
+    return named_like(filled(plain, [jax.numpy.asarray(array) for array in arrays]), like, FORMER_KEYS)
 
 
 def _name(array: Any) -> str:

@@ -21,7 +21,7 @@ from psgdsim.core.codec_kernels import UPLINK
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.summable_payloads import SummableCodec, Weights, tagged
 
 Algorithm = Literal[
@@ -206,7 +206,7 @@ def _check_settings(algorithm: str, world_size: int, group_size: int | None, seg
 class _Broadcast(Stateful):
     """Every rank with samples sends its update to all others, and each rank averages them in rank order."""
 
-    kept = ("_encoder", "_decoders")
+    kept = saved_as(encoder="_encoder", decoders="_decoders")
 
     def __init__(self, node: Node, task: Task, name: str, rows: Sequence[int], encoder: Any) -> None:
         self._node, self._task, self._name = node, task, name
@@ -231,7 +231,7 @@ class _Broadcast(Stateful):
 class _Sum(Stateful):
     """A collective sums the payloads in transit, and the sum is decoded once."""
 
-    kept = ("_ride",)
+    kept = saved_as(coder="_ride")
 
     def __init__(self, node: Node, name: str, total: Sum, coder: SummableCodec) -> None:
         self._node, self._name, self._total, self._ride = node, name, total, coder
@@ -252,7 +252,7 @@ _ReductionKernels = tuple[tuple[Kernel, ...], Kernel]
 class _Rounds(Stateful):
     """A codec's multi-round reduction: each round's payload depends on the sums of the earlier rounds."""
 
-    kept = ("_state",)
+    kept = saved_as(state="_state")
 
     def __init__(self, node: Node, task: Task, name: str, total: Sum, rows: Sequence[int], state: Any) -> None:
         self._node, self._name, self._total, self._state = node, name, total, state

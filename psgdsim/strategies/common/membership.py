@@ -19,7 +19,7 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
 from psgdsim.strategies.capabilities import Recovery, Steps, Updates
 from psgdsim.strategies.common.local_step import local_step
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 
 OnPeerLoss = Literal["fail", "drop"]
 
@@ -75,7 +75,7 @@ class Roster(Stateful):
         steps: the local steps reported by each member.
     """
 
-    kept = ("steps",)
+    kept = saved_as(steps="steps")
 
     def __init__(self, node: Node, task: Task, members: Iterable[int], on_peer_loss: OnPeerLoss) -> None:
         self._node, self._survives = node, on_peer_loss == "drop"

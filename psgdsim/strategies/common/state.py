@@ -2,38 +2,44 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, ClassVar
+
+
+def saved_as(**attributes: str) -> Mapping[str, str]:
+    """Return a component's `kept`. Attributes may be renamed; a renamed key needs `run_checkpoints.FORMER_KEYS`."""
+    return attributes
 
 
 class Stateful:
     """A program component that keeps state from one step to the next.
 
     Attributes:
-        kept: the names of the attributes that hold the state: values, plain data, `Stateful` components, or lists of
-            these.
+        kept: the attributes that hold the state, by their keys in a checkpoint (see `saved_as`): values, plain data,
+            `Stateful` components, or lists of these.
 
     Example:
         >>> class Counter(Stateful):
-        ...     kept = ("num",)
+        ...     kept = saved_as(count="num")
         ...     num = 0
         >>> one, other = Counter(), Counter()
         >>> one.num = 3
         >>> other.memory = one.memory
-        >>> other.num
-        3
+        >>> other.num, other.memory
+        (3, {'count': 3})
     """
 
-    kept: ClassVar[tuple[str, ...]] = ()
+    kept: ClassVar[Mapping[str, str]] = {}
 
     @property
     def memory(self) -> Any:
         """The complete state, in the form that a program passes to `Node.checkpoint`."""
-        return {name: _memory(getattr(self, name)) for name in self.kept}
+        return {key: _memory(getattr(self, name)) for key, name in self.kept.items()}
 
     @memory.setter
     def memory(self, memory: Any) -> None:
-        for name in self.kept:
-            setattr(self, name, _restored(getattr(self, name), memory[name]))
+        for key, name in self.kept.items():
+            setattr(self, name, _restored(getattr(self, name), memory[key]))
 
 
 def _has_parts(value: Any) -> bool:

@@ -13,7 +13,7 @@ from psgdsim.core.codec_kernels import Coding
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.ops import placeholder
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 
 _WEIGHTED_LATER: Final = placeholder("weighted_sum")
 """Holds the weighting's place, so that the timeline is the same in all engines and for both models of `timed_as`."""
@@ -34,7 +34,7 @@ class SummableCodec(Stateful):
         is_weighted: if false, float payloads are summed as they are, and the caller weights the result.
     """
 
-    kept = ("_encoder", "_decoder")
+    kept = saved_as(encoder="_encoder", decoder="_decoder")
 
     def __init__(
         self, node: Node, task: Task, coding: Coding, rows: Sequence[int], *, is_weighted: bool = True
@@ -73,7 +73,7 @@ class SummableCodec(Stateful):
 class Gathered(Stateful):
     """Like `SummableCodec`, but for any codec: payloads are gathered, and each rank decodes them all."""
 
-    kept = ("_encoder", "_decoders")
+    kept = saved_as(encoder="_encoder", decoders="_decoders")
 
     def __init__(self, node: Node, task: Task, coding: Coding, rows: Sequence[int]) -> None:
         self._node, self._task, self._coding = node, task, coding

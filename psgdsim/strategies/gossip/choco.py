@@ -15,7 +15,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.gossip.d_psgd import Extent, Mix, Rank, Weight
 from psgdsim.strategies.gossip.graphs import GraphName, MixingGraph
 
@@ -98,7 +98,7 @@ class _Copies(Stateful):
         row: its row of the mixing matrix, by rank.
     """
 
-    kept = ("_copies", "_encoder", "_decoders")
+    kept = saved_as(copies="_copies", encoder="_encoder", decoders="_decoders")
 
     def __init__(self, node: Node, task: Task, row: dict[int, float]) -> None:
         self._node, self._task = node, task

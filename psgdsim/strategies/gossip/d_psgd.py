@@ -19,7 +19,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
 from psgdsim.strategies.common.gradients import own_gradient
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.gossip.graphs import DirectedName, GraphName, Mixing, MixingGraph, directed
 
 Rank = Annotated[int, Field(ge=0)]
@@ -124,7 +124,7 @@ class _Mixer(Stateful):
         row: the weights of its own parameters and its neighbours', by rank.
     """
 
-    kept = ("_encoder", "_decoders")
+    kept = saved_as(encoder="_encoder", decoders="_decoders")
 
     def __init__(self, node: Node, task: Task, row: dict[int, float]) -> None:
         self._node, self._task, self._row = node, task, row
@@ -264,7 +264,7 @@ class _Push(Stateful):
         in_flight: the shares that no rank has used yet, each with its step. A resumed run sends them again.
     """
 
-    kept = ("_encoder", "_decoders")
+    kept = saved_as(encoder="_encoder", decoders="_decoders")
 
     def __init__(self, node: Node, task: Task, cycle: list[_Peers], tau: int) -> None:
         self._node, self._task, self._cycle, self._tau = node, task, cycle, tau

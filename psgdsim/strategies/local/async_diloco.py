@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Annotated, Any, ClassVar, Final
+from typing import Annotated, Any, Final
 
 from pydantic import Field
 
@@ -30,7 +30,7 @@ from psgdsim.strategies.common.membership import (
 )
 from psgdsim.strategies.common.ops import DIFFERENCE, ZEROS
 from psgdsim.strategies.common.parameters import Momentum, Period, Positive
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 
 Count = Annotated[int, Field(ge=1)]
 
@@ -140,7 +140,7 @@ class DelayedNesterov(Stateful):
         version: the number of updates applied.
     """
 
-    kept: ClassVar[tuple[str, ...]] = ("params", "version", "_buffers")
+    kept = saved_as(params="params", version="version", buffers="_buffers")
 
     rate: float
     momentum: float
@@ -173,7 +173,7 @@ class AsyncServer(Stateful):
         grace: how long a reply waits for more updates [s], or None.
     """
 
-    kept = ("_roster", "_model")
+    kept = saved_as(workers="_roster", model="_model")
 
     def __init__(
         self, node: Node, task: Task, roster: Roster, model: DelayedNesterov, pace: Pace, grace: float | None

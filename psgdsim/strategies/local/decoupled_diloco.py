@@ -34,7 +34,7 @@ from psgdsim.strategies.common.membership import (
 )
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Momentum, Period, Positive
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.local.async_diloco import Count
 from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, optimizer_rule
 from psgdsim.strategies.local.streaming_diloco import deal
@@ -131,7 +131,7 @@ class _Plan:
 class _Fragmented(Stateful):
     """A model's `params`, read and written by fragment. There are `num` fragments, at most one per array."""
 
-    kept = ("params",)
+    kept = saved_as(params="params")
 
     def __init__(self, params: Params, num: int) -> None:
         self._places = deal([leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in jax.tree.leaves(params)], num)
@@ -216,7 +216,7 @@ class _Answer(NamedTuple):
 class _Syncer(Stateful):
     """The program of the server."""
 
-    kept = ("_roster", "_model", "_momenta", "_number", "_dropped")
+    kept = saved_as(workers="_roster", model="_model", momenta="_momenta", number="_number", dropped="_dropped")
 
     def __init__(self, node: Node, task: Task, plan: _Plan, roster: Roster) -> None:
         self._node, self._task, self._plan, self._roster = node, task, plan, roster

@@ -20,7 +20,7 @@ from psgdsim.strategies.capabilities import Needs, Steps, Updates
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import factor_kernel
 from psgdsim.strategies.common.parameters import Period, Positive
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.uncoded_means import without_codec
 from psgdsim.strategies.local.chunked_top_k import TopOfChunks
 from psgdsim.strategies.local.local_sgd import Rounds, Synced
@@ -158,7 +158,7 @@ class _Sparse:
 class _SparseMean(Stateful):
     """Averages the components that the workers extract from their residuals."""
 
-    kept = ("_residual",)
+    kept = saved_as(residual="_residual")
 
     def __init__(self, node: Node, task: Task, sparse: _Sparse, like: PyTree, name: str) -> None:
         self._node, self._decay, self._name = node, sparse.decay, name

@@ -18,11 +18,12 @@ from psgdsim.strategies.base import Program, Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
+from psgdsim.strategies.common.elastic.state import with_wire_keys
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, add_change
 from psgdsim.strategies.common.parameters import Period
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 
 Buffers = Literal["maintain", "reset", "average"]
 
@@ -100,7 +101,7 @@ class Rounds:
             return step > self.post_local and not self.is_end(step, task.schedule.last_step)
 
         def shared(memory: Any) -> Any:
-            return memory | dict.fromkeys(("_fresh", "_average", "_average_gradients"), ANEW)
+            return with_wire_keys(memory | dict.fromkeys(("fresh_opt_state", "average", "average_gradients"), ANEW))
 
         return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=shared)
 
@@ -169,7 +170,14 @@ class _Worker(Stateful):
         outer: the outer step.
     """
 
-    kept = ("_state", "_synced", "_base", "_fresh", "_average", "_average_gradients")
+    kept = saved_as(
+        state="_state",
+        synced="_synced",
+        base="_base",
+        fresh_opt_state="_fresh",
+        average="_average",
+        average_gradients="_average_gradients",
+    )
 
     def __init__(self, node: Node, task: Task, rounds: Rounds, outer: OuterStep) -> None:
         self._node, self._task, self._rounds, self._outer = node, task, rounds, outer

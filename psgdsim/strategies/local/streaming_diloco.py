@@ -23,10 +23,11 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Steps
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
+from psgdsim.strategies.common.elastic.state import with_wire_keys
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.summable_payloads import Gathered, SummableCodec
 from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, optimizer_rule
 from psgdsim.strategies.sync.overlap import Channel
@@ -127,7 +128,9 @@ def _first_step(fragment: int, num: int, period: int) -> int:
 def _without_codecs(saved: Any) -> Any:
     """Return a worker's state for a new view, in which the exchanges in flight begin again."""
     state, model = saved
-    return state, {"_parts": [part | {"channel": part["channel"] | {"_ride": ANEW}} for part in model["_parts"]]}
+    [fragments] = model.values()  # under either key, because this function also gets its own result
+    without = [part | {"channel": with_wire_keys(part["channel"] | {"coder": ANEW})} for part in fragments]
+    return state, with_wire_keys({"fragments": without})
 
 
 def _fitted(reducer: Reducer, codec: Codec) -> Reducer:
@@ -157,7 +160,7 @@ class _Fragment(Stateful):
         momentum: the outer optimizer's state.
     """
 
-    kept = ("channel", "shared", "momentum")
+    kept = saved_as(channel="channel", shared="shared", momentum="momentum")
 
     places: Sequence[int]
     channel: Channel
@@ -176,7 +179,7 @@ class _Fragments(Stateful):
         mixing: the weight of the worker's own parameters.
     """
 
-    kept = ("_parts",)
+    kept = saved_as(fragments="_parts")
 
     def __init__(self, node: Node, task: Task, reducer: Reducer, outer: OuterRule, mixing: float) -> None:
         self._node, self._task, self._reducer, self._outer, self._mixing = node, task, reducer, outer, mixing

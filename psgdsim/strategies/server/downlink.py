@@ -7,7 +7,7 @@ gives error feedback without a separate residual.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any
 
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
@@ -15,7 +15,7 @@ from psgdsim.core.codec_kernels import DOWNLINK, Coding
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 
 
 @dataclass(frozen=True, eq=False)
@@ -110,7 +110,7 @@ class Held(Stateful):
         decoder: the codec state on the worker.
     """
 
-    kept: ClassVar[tuple[str, ...]] = ("params", "decoder")
+    kept = saved_as(params="params", decoder="decoder")
 
     node: Node
     coding: Coding | None

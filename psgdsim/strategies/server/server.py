@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psgdsim.base.per_rank import ByRank
 from psgdsim.base.types import Params
@@ -25,7 +25,7 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.aggregator import Aggregator
 from psgdsim.strategies.common.attacks import Attackers
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.workers import PUSH, Tolerated, Workers
 from psgdsim.strategies.delay_compensation import DelayCompensation
 from psgdsim.strategies.server.downlink import Holdings
@@ -107,7 +107,7 @@ class Server(Stateful):
         tolerated: the errors that do not end the run.
     """
 
-    kept: ClassVar[tuple[str, ...]] = ("_state", "_version")
+    kept = saved_as(state="_state", version="_version")
 
     def __init__(self, node: Node, task: Task, rule: Rule, tolerated: Tolerated) -> None:
         self._node, self._task, self._rule = node, task, rule
@@ -289,7 +289,9 @@ class Server(Stateful):
 class SynchronousServer(Server):
     """A server that waits for all workers in every step and cannot continue without one."""
 
-    kept = ("_state", "_version", "_decoder_memories", "_downlink_memory")
+    kept = saved_as(
+        state="_state", version="_version", uplink_decoders="_decoder_memories", downlink="_downlink_memory"
+    )
 
     async def _update(self, step: int) -> list[int]:
         """Update the model once; return the staleness, which is always 0."""

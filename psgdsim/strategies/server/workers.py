@@ -6,13 +6,13 @@ import contextlib
 import itertools
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any
 
 from psgdsim.base.types import Params, Payload
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.workers import LEAVE, PUSH, Tolerated
 from psgdsim.strategies.server.downlink import Held, hold
 from psgdsim.strategies.server.server import QUESTION_TAG, Outcome, answer_tag
@@ -73,7 +73,7 @@ async def _ask(node: Node) -> Any:
 class _Ends(Stateful):
     """A worker's uplink and downlink codec state for each server's shard."""
 
-    kept: ClassVar[tuple[str, ...]] = ("encoders", "held")
+    kept = saved_as(encoders="encoders", held="held")
 
     encoders: list[Any]
     held: list[Held]

@@ -19,7 +19,7 @@ from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic, refuse_beside
 from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.sync.overlap import Buckets, DoubleBuffer
 
 
@@ -227,7 +227,7 @@ class _InTurn(Stateful):
         is_sum: whether calls return the sum of the gradients instead, to be weighted in the optimizer's step.
     """
 
-    kept = ("_average",)
+    kept = saved_as(average="_average")
     is_sum = False
 
     def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:

@@ -16,7 +16,7 @@ from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.averaging import Reducer, Sum
 from psgdsim.strategies.common.gradients import Contribution
-from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.summable_payloads import Gathered, SummableCodec, tagged
 
 
@@ -33,7 +33,7 @@ class Channel(Stateful):
     """
 
     def __init__(self, node: Node, coder: SummableCodec | Gathered, total: Sum, name: str) -> None:
-        self._node, self._ride, self._total, self._name = node, coder, total, name
+        self._node, self._coder, self._total, self._name = node, coder, total, name
         self.job: Job | None = None
         self._begun: dict[str, Any] | None = None
 
@@ -45,17 +45,17 @@ class Channel(Stateful):
     @property
     def memory(self) -> Any:
         """The codec state. While a sum is in flight, the state from before it began, plus its input."""
-        return self._begun or {"_ride": self._ride.memory}
+        return self._begun or {"coder": self._coder.memory}
 
     @memory.setter
     def memory(self, memory: Any) -> None:
-        self._ride.memory = memory["_ride"]
+        self._coder.memory = memory["coder"]
         self._begun = memory if "own" in memory else None
 
     async def start(self, like: PyTree) -> None:
         """Initialize the codec state for pytrees shaped like `like`."""
         self._structure: Any = jax.tree.structure(like)
-        await self._ride.start(like)
+        await self._coder.start(like)
 
     async def begin(self, own: PyTree, step: int, after: Job | None = None) -> None:
         """Encode this rank's contribution and start the sum.
@@ -65,8 +65,8 @@ class Channel(Stateful):
             step: the current step.
             after: a job that must finish before anything is sent.
         """
-        self._begun = {"_ride": self._ride.memory, "own": _leaves(own), "step": step}
-        vectors = await self._ride.encode(own, step)
+        self._begun = {"coder": self._coder.memory, "own": _leaves(own), "step": step}
+        vectors = await self._coder.encode(own, step)
         self.job = self._node.spawn(self._add(vectors, f"{self._name} {step}", after))
 
     async def _add(self, vectors: Sequence[Array], tag: str, after: Job | None) -> list[Any]:
@@ -82,7 +82,7 @@ class Channel(Stateful):
             await self.begin(self._structure.unflatten(self._begun["own"]), self._begun["step"])
         assert self.job is not None
         job, self.job, self._begun = self.job, None, None
-        return await self._ride.decode(await job.wait())
+        return await self._coder.decode(await job.wait())
 
 
 class DoubleBuffer(Stateful):
@@ -95,7 +95,7 @@ class DoubleBuffer(Stateful):
         contribution: computes this rank's gradient.
     """
 
-    kept = ("_channel",)
+    kept = saved_as(channel="_channel")
 
     def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:
         self._contribution = contribution
@@ -137,7 +137,7 @@ class Buckets(Stateful):
         bucket_size: the minimum size of every bucket but the last [byte].
     """
 
-    kept = ("_channels",)
+    kept = saved_as(channels="_channels")
 
     def __init__(self, node: Node, task: Task, reducer: Reducer, bucket_size: float) -> None:
         self._node, self._task = node, task

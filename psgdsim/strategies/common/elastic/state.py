@@ -10,6 +10,7 @@ from typing import Any, Final
 from psgdsim.base.io.treedef import filled, named_like, outline
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Payload
+from psgdsim.core.run_checkpoints import FORMER_KEYS
 
 ANEW: Final = "start anew"
 """In a state, the placeholder for a part that takes its initial value."""
@@ -25,7 +26,7 @@ def renewed(state: Any, initial: Any) -> Any:
         >>> renewed({"step": 7, "codec": ANEW}, {"step": 0, "codec": [0.0]})
         {'step': 7, 'codec': [0.0]}
     """
-    return named_like(_merged(state, initial), initial)
+    return named_like(_merged(named_like(state, initial, FORMER_KEYS), initial), initial)
 
 
 def _merged(state: Any, initial: Any) -> Any:
@@ -36,6 +37,15 @@ def _merged(state: Any, initial: Any) -> Any:
         others = itertools.chain(initial if isinstance(initial, list | tuple) else (), itertools.repeat(None))
         return (list if isinstance(state, list) else tuple)(map(_merged, state, others))
     return initial if isinstance(state, str) and state == ANEW else state
+
+
+def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:
+    """Return a component's state under the keys with which it is copied to a new member; `renewed` reads those too.
+
+    They are its former keys, because the size of a frame and its checksum in a record depend on them.
+    """
+    former = {new: old for old, new in FORMER_KEYS.items()}
+    return {former.get(key, key): value for key, value in entries.items()}
 
 
 def packed(state: Any) -> list[Payload]:
