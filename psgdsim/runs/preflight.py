@@ -60,8 +60,9 @@ def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
 
 
 def _refuse_simulation_only(resolved: Scenario) -> None:
-    for key in ("changes", "faults"):
-        if any(spec.kind != "byzantine" for spec in getattr(resolved, key)) and resolved.real.emulate == "none":
+    needs_driver = {"changes": resolved.changes, "faults": any(spec.build().needs_driver for spec in resolved.faults)}
+    for key, is_needed in needs_driver.items():
+        if is_needed and resolved.real.emulate == "none":
             raise ScenarioError(
                 f"{key}: real mode cannot carry these out; got {len(getattr(resolved, key))} in scenario "
                 f"{resolved.name!r}: use --emulate user, --mode sim, or --set {key}=[]"

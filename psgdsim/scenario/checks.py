@@ -188,7 +188,7 @@ def _misfits_of_criteria(scenario: Scenario) -> Iterator[tuple[Path, str]]:
 def fitting_state(scenario: Scenario) -> StateKept:
     """Resolve a model's `auto` state: follow the strategy, unless another part prevents sharing."""
     is_averaged = scenario.strategy.build().averages_state and scenario.codec.build().is_identity
-    is_honest = all(fault.build().falsification is None for fault in scenario.faults)
+    is_honest = all(fault.build().is_honest for fault in scenario.faults)
     return "shared" if is_averaged and is_honest and not _against_sharing(scenario) else "recomputed"
 
 

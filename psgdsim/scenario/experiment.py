@@ -21,7 +21,7 @@ from psgdsim.core.trace import MAX_EVENTS, Level, RankLog, RankReport
 from psgdsim.scenario.calibration import Clock, resolve_compute
 from psgdsim.scenario.changes import Change
 from psgdsim.scenario.checks import goals_of, measures_of
-from psgdsim.scenario.faults import Fault, with_byzantine_workers
+from psgdsim.scenario.faults import Fault, with_faults
 from psgdsim.scenario.memory import check_memory
 from psgdsim.scenario.model_building import build_model
 from psgdsim.scenario.schema import Interval, Scenario
@@ -192,7 +192,7 @@ def _assembled(
         scenario=scenario,
         world_size=scenario.world_size,
         task=task,
-        strategy=with_byzantine_workers(strategy, (spec.build() for spec in scenario.faults)),
+        strategy=with_faults(strategy, (spec.build() for spec in scenario.faults)),
         topology=network(scenario),
         compute=compute,
         changes=_changes(scenario),

@@ -1,19 +1,22 @@
 """The `fault` family: failures injected during a run.
 
-A fault names ranks or links and says when it occurs; the driver decides how to make a rank crash. A fault occurs once
-(`at` a time, or `at_step`, when a rank begins a step) or repeatedly at random (`mtbf` and `mttr`, the mean time between
-failures and the mean time to repair). Byzantine workers do not involve the driver: they are part of the strategy, so
-they behave the same in both modes.
+A fault occurs once (`at` a time, or `at_step`, when a rank begins a step) or repeatedly at random (`mtbf` and `mttr`,
+the mean time between failures and the mean time to repair).
+
+Each kind is a subclass of `Fault` with a registered factory. It lists its primitive effects, which are all that the
+drivers know. Byzantine workers do not involve the driver: they are part of the strategy, so they behave the same in
+both modes.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeVar
 
 from pydantic import Field
+from typing_extensions import override
 
 from psgdsim.base.lazy import np
 from psgdsim.base.registry import Family
@@ -73,130 +76,192 @@ NEVER: Final = When(None, None, None, math.inf, None)
 
 
 @dataclass(frozen=True)
+class Kill:
+    """A rank loses its memory. It starts again when the fault ends, and takes part from `restart_at_step` if given."""
+
+    restart_at_step: int | None = None
+
+
+@dataclass(frozen=True)
+class Suspend:
+    """A rank stops answering, and is lost if that outlasts `real.heartbeat_timeout`."""
+
+
+@dataclass(frozen=True)
+class Throttle:
+    """A rank's computations take `factor` times as long."""
+
+    factor: float
+
+
+@dataclass(frozen=True)
+class Disconnect:
+    """No traffic crosses the links that match `links`; without any, none passes between the ranks and the rest."""
+
+    links: tuple[str, ...] = ()
+
+
+Primitive = Kill | Suspend | Throttle | Disconnect
+_P = TypeVar("_P", bound=Primitive)
+
+
+class Draw(NamedTuple):
+    """Random values from which `search_faults` lets a kind make a fault; times are written with their unit.
+
+    Attributes:
+        ranks: one or two workers.
+        at: the start.
+        length: a duration, or None for the rest of the run.
+        silence: the same, but half of the draws outlast `real.heartbeat_timeout`, however short the run is.
+        whole: the duration of the run without faults.
+        is_elastic: whether the strategy admits workers later.
+    """
+
+    ranks: list[int]
+    at: str
+    length: str | None
+    silence: str | None
+    whole: str
+    is_elastic: bool
+
+
+@dataclass(frozen=True)
 class Fault:
     """A fault to inject.
 
-    Args:
-        kind: `crash`: ranks stop immediately and restart after the repair; `freeze`: ranks stop answering; `slow`:
-            ranks compute more slowly; `cut`: no traffic crosses some links, or passes between some ranks and the rest;
-            `join`: a worker takes no part until then; `byzantine`: workers send wrong updates.
+    Attributes:
+        kind: the name of its factory.
+        rank_key: the factory's parameter that names the ranks.
+        search_weight: how often `search_faults` draws this kind, relative to the other direct subclasses.
+        is_honest: whether all workers still send their true updates; see `applied_to`.
         when: the start and duration.
-        ranks: the affected ranks, or None for every rank independently, each with its own times. For a cut, the ranks
-            on one side.
-        links: patterns of the affected links; only for a cut.
-        factor: the factor on a slow rank's compute time.
-        falsification: how byzantine workers falsify their updates.
-        restart_at_step: the step from which a crashed worker takes part again, or None.
-        read: `(world_size) -> Outages`, for a fault whose times are in a file.
-        outages: those times, once `load` has read them.
+        ranks: the affected ranks, or None for all. Each has its own times, unless the fault disconnects them.
     """
 
-    kind: Literal["crash", "freeze", "slow", "cut", "join", "byzantine"]
+    kind: ClassVar[str]
+    rank_key: ClassVar[str] = "rank"
+    search_weight: ClassVar[int] = 0
+    is_honest: ClassVar[bool] = True
+
     when: When
-    ranks: tuple[int, ...] | None = None
-    links: tuple[str, ...] = ()
-    factor: float = 1.0
-    falsification: Falsification | None = None
-    restart_at_step: int | None = None
-    read: Callable[[int], Outages] | None = None
-    outages: Outages | None = None
+    ranks: tuple[int, ...] | None
 
     @property
-    def may_restart(self) -> bool:
-        """Whether a rank may lose its memory and start again."""
-        is_finite = self.when.length < math.inf or self.when.mttr is not None or self.read is not None
-        return self.kind in ("crash", "freeze") and is_finite
+    def effects(self) -> tuple[Primitive, ...]:
+        """The primitive effects, at most one of each type. They begin and end together."""
+        return ()
+
+    def effect(self, primitive: type[_P]) -> _P | None:
+        """Return the effect of this type, if there is one."""
+        return next((each for each in self.effects if isinstance(each, primitive)), None)
+
+    @property
+    def links(self) -> tuple[str, ...]:
+        """The patterns of the links that go down."""
+        return (self.effect(Disconnect) or Disconnect()).links
+
+    @property
+    def is_partition(self) -> bool:
+        """Whether it separates its ranks from the rest."""
+        return Disconnect() in self.effects
+
+    @property
+    def may_lose_ranks(self) -> bool:
+        """Whether a rank may lose its memory."""
+        return bool(self.effect(Kill) or self.effect(Suspend))
+
+    @property
+    def latecomers(self) -> tuple[int, ...]:
+        """The workers that take no part before `when`."""
+        return ()
+
+    @property
+    def needs_driver(self) -> bool:
+        """Whether only a simulated or emulated run can carry it out."""
+        return bool(self.effects or self.latecomers)
+
+    @property
+    def outages(self) -> Outages | None:
+        """The times for each worker, if they replace `when`."""
+        return None
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether it may end."""
+        return self.when.length < math.inf or self.when.mttr is not None or self.outages is not None
 
     @property
     def begin(self) -> float:
         """The earliest time at which it may occur [s]."""
         return self.when.at or min((own[0].start for own in (self.outages or {}).values() if own), default=0.0)
 
-    def load(self, world_size: int) -> Fault:
+    def load(self, _world_size: int, /) -> Fault:
         """Return the fault with its file read; raise `ValueError` if that is not valid."""
-        return self if self.read is None else replace(self, outages=self.read(world_size))
+        return self
+
+    def applied_to(self, strategy: Strategy) -> Strategy:
+        """Return the strategy as the workers run it under this fault."""
+        return strategy
+
+    @staticmethod
+    def drawn(_draw: Draw, /) -> dict[str, Any] | None:
+        """Return the factory's parameters for a random fault, or None if the kind does not suit the run."""
+        return None
+
+    @property
+    def _who(self) -> str:
+        return f"rank{'s' if len(self.ranks) > 1 else ''} {', '.join(map(str, self.ranks))}" if self.ranks else "ranks"
 
     def __str__(self) -> str:
-        if self.read is not None:
-            return "an outage in the availability trace"
-        who = f"rank{'s' if len(self.ranks) > 1 else ''} {', '.join(map(str, self.ranks))}" if self.ranks else "ranks"
-        if self.falsification is not None:
-            return f"byzantine {who} from step {self.falsification.first_step} on"
-        return f"{self.kind} of {', '.join(self.links) or who} {self.when}"
+        return f"{self.kind} of {', '.join(self.links) or self._who} {self.when}"
 
     def check(self, topology: Topology, num_ranks: int) -> None:
         """Raise `ValueError` if a rank or link does not exist; the message begins with the offending key."""
-        beyond = [rank for rank in self.ranks or () if rank >= num_ranks]
-        key = "ranks" if self.kind == "cut" else "rank"
-        if beyond:
-            raise ValueError(f"{key}: expected ranks of 0 to {num_ranks - 1}; got {beyond[0]}")
+        if beyond := [rank for rank in self.ranks or () if rank >= num_ranks]:
+            raise ValueError(f"{self.rank_key}: expected ranks of 0 to {num_ranks - 1}; got {beyond[0]}")
         links_matching("links", self.links, topology)
-        if self.kind == "cut" and not self.links:
-            self._check_sides(topology, num_ranks)
+        if self.is_partition:
+            _check_sides(self.rank_key, set(self.ranks or ()), topology, num_ranks)
 
     def check_training(self, scenario: Scenario) -> None:
-        """Raise `ValueError` if the strategy admits no worker, or byzantine ranks would have nothing to falsify."""
-        if self.kind == "join" or self.restart_at_step is not None:
-            self._check_admission(scenario)
-        if self.falsification is None:
-            return
-        strategy, codec, last = scenario.strategy.build(), scenario.codec.build(), max(self.ranks or ())
-        if last >= scenario.world_size:
-            raise ValueError(f"ranks: expected workers, 0 to {scenario.world_size - 1}; got {last}")
-        if self.falsification.attack is not None:
-            _check_attack(self.falsification.attack, scenario)
-            return
-        if not strategy.is_falsifiable:
-            raise ValueError(
-                "byzantine workers need a strategy that passes its updates to the scenario's codec, such as "
-                f"all_reduce, parameter_server, local_sgd or fedavg; got {scenario.strategy.kind!r}"
-            )
-        if strategy.is_summed and codec.reduction is not None and not codec.is_summable:
-            raise ValueError(
-                f"byzantine workers need strategy.algorithm 'broadcast' with codec {scenario.codec.kind!r}, which all "
-                "ranks compute together otherwise"
-            )
-
-    def _check_admission(self, scenario: Scenario) -> None:
-        if scenario.strategy.build().elasticity is None:
-            raise ValueError(
-                f"{'rank' if self.kind == 'join' else 'restart_at_step'}: expected a strategy without a server that "
-                f"has on_peer_loss drop or wait; got {scenario.strategy.kind!r} without that"
-            )
-        late = {spec.parameters["rank"] for spec in scenario.faults if spec.kind == "join"}
-        if len(late) >= scenario.world_size:
-            raise ValueError("rank: expected a worker that is there from the start; all of them join later")
-
-    def _check_sides(self, topology: Topology, num_ranks: int) -> None:
-        inside = set(self.ranks or ())
-        if len(inside) == num_ranks:
-            raise ValueError("ranks: expected some of the ranks, so that there is a rest; got all of them")
-        hosts = {topology.host_of(rank): rank for rank in inside}
-        for rank in range(num_ranks):
-            if rank not in inside and topology.host_of(rank) in hosts:
-                host = topology.hosts[topology.host_of(rank)]
-                raise ValueError(
-                    f"ranks: expected whole hosts; got rank {hosts[topology.host_of(rank)]} without rank {rank}, which "
-                    f"is on {host}, too"
-                )
+        """Raise `ValueError` if the scenario's training does not allow this fault; the message is as in `check`."""
+        if self.latecomers:
+            _check_admission(self.rank_key, scenario)
+        elif (kill := self.effect(Kill)) and kill.restart_at_step is not None:
+            _check_admission("restart_at_step", scenario)
 
 
 faults = Family("fault", product=Fault)
 register_fault = faults.register
 
 
-def _check_attack(attack: Attack, scenario: Scenario) -> None:
-    strategy, model = scenario.strategy.build(), scenario.model.build()
-    if attack.forge is not None and not strategy.is_attackable:
+def with_faults(strategy: Strategy, among: Iterable[Fault]) -> Strategy:
+    """Return a strategy as the workers run it under these faults."""
+    for fault in among:
+        strategy = fault.applied_to(strategy)
+    return strategy
+
+
+def _check_admission(key: str, scenario: Scenario) -> None:
+    if scenario.strategy.build().elasticity is None:
         raise ValueError(
-            "attack: it sees the honest updates, so it needs a strategy that takes an aggregation: fedavg, "
-            "bidirectional, or parameter_server with sync bsp, backup, k_sync or k_async; "
-            f"got {scenario.strategy.kind!r}"
+            f"{key}: expected a strategy without a server that has on_peer_loss drop or wait; "
+            f"got {scenario.strategy.kind!r} without that"
         )
-    if attack.relabel is not None and (model.is_correct is None or model.is_language):
-        raise ValueError(f"attack: wrong labels need a model that classifies; got {scenario.model.kind!r}")
-    if attack.relabel is not None and strategy.is_bitwise:
-        raise ValueError(f"attack: with wrong labels, the workers of {scenario.strategy.kind!r} could not decode")
+    if len({rank for spec in scenario.faults for rank in spec.build().latecomers}) >= scenario.world_size:
+        raise ValueError("rank: expected a worker that is there from the start; all of them join later")
+
+
+def _check_sides(key: str, inside: set[int], topology: Topology, num_ranks: int) -> None:
+    if len(inside) == num_ranks:
+        raise ValueError(f"{key}: expected some of the ranks, so that there is a rest; got all of them")
+    hosts = {topology.host_of(rank): rank for rank in inside}
+    for rank in range(num_ranks):
+        if rank not in inside and (host := topology.host_of(rank)) in hosts:
+            raise ValueError(
+                f"{key}: expected whole hosts; got rank {hosts[host]} without rank {rank}, which is on "
+                f"{topology.hosts[host]}, too"
+            )
 
 
 def _when(
@@ -224,7 +289,25 @@ def _one(rank: int | None, mtbf: float | None) -> tuple[int, ...] | None:
     return None if rank is None else (rank,)
 
 
-@register_fault("crash")
+@dataclass(frozen=True)
+class Crash(Fault):
+    """A rank stops immediately, and restarts after the repair."""
+
+    kind, search_weight = "crash", 3
+    restart_at_step: int | None = None
+
+    @property
+    @override
+    def effects(self) -> tuple[Primitive, ...]:
+        return (Kill(self.restart_at_step),)
+
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any]:
+        return {"rank": draw.ranks[0], "at": draw.at, "restart_after": draw.length}
+
+
+@register_fault(Crash.kind)
 def crash(
     rank: Rank | None = None,
     at: Duration | None = None,
@@ -248,13 +331,26 @@ def crash(
     """
     when = _when(at, at_step, mtbf, restart_after, mttr, length_key="restart_after")
     if restart_at_step is None:
-        return Fault("crash", when, _one(rank, mtbf))
+        return Crash(when, _one(rank, mtbf))
     if at_step is None or restart_at_step <= at_step or restart_after is not None:
         raise ValueError(f"restart_at_step: expected a step after at_step, and no restart_after; got {restart_at_step}")
-    return Fault("crash", replace(when, length=0.0), _one(rank, mtbf), restart_at_step=restart_at_step)
+    return Crash(replace(when, length=0.0), _one(rank, mtbf), restart_at_step)
 
 
-@register_fault("freeze")
+@dataclass(frozen=True)
+class Freeze(Fault):
+    """A rank stops answering."""
+
+    kind, search_weight = "freeze", 1
+    effects = (Suspend(),)
+
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any]:
+        return {"rank": draw.ranks[0], "at": draw.at, "for": draw.silence}
+
+
+@register_fault(Freeze.kind)
 def freeze(
     rank: Rank | None = None,
     at: Duration | None = None,
@@ -276,66 +372,28 @@ def freeze(
         mtbf: mean time between failures, exponentially distributed, instead of `at` and `at_step`.
         mttr: mean duration, exponentially distributed, instead of `for`.
     """
-    return Fault("freeze", _when(at, at_step, mtbf, for_, mttr), _one(rank, mtbf))
+    return Freeze(_when(at, at_step, mtbf, for_, mttr), _one(rank, mtbf))
 
 
-@register_fault("join")
-def join(rank: Rank, at: Duration | None = None, at_step: Step | None = None) -> Fault:
-    """Let a worker take no part at first, and join later; `world_size` counts it.
+@dataclass(frozen=True)
+class Cut(Fault):
+    """Links go down, or ranks are separated from the rest."""
 
-    It needs a strategy without a server that has `on_peer_loss: drop` or `wait`. The worker copies the state of
-    another one. Under local steps, it joins when the next round begins.
+    kind, rank_key, search_weight = "cut", "ranks", 1
+    patterns: tuple[str, ...] = ()
 
-    Args:
-        rank: the worker.
-        at: time from which it may join.
-        at_step: its first step, instead of `at`; the others wait for it there.
-    """
-    if (at is None) == (at_step is None):
-        raise ValueError(f"at: expected either at or at_step; got {'neither' if at is None else 'both'}")
-    return Fault("join", When(at, at_step, None, math.inf, None), (rank,))
+    @property
+    @override
+    def effects(self) -> tuple[Primitive, ...]:
+        return (Disconnect(self.patterns),)
 
-
-@register_fault("availability")
-def availability(path: TracePath, *, down: Literal["crash", "freeze"] = "crash", from_first_row: bool = False) -> Fault:
-    """Take workers down and up again as a file says, such as a log of spot machines or of federated clients.
-
-    Each row has a time, a worker's rank, and 1 or 0 for up or down. A worker is up until a row says otherwise.
-
-    Args:
-        path: a table with the columns `t,worker,up`; times without a unit are seconds.
-        down: `crash`, the others learn of an outage at once; `freeze`, they learn of it by `real.heartbeat_timeout`,
-            and a shorter one only delays the worker.
-        from_first_row: whether the earliest row is time 0, for a trace with the times of a clock.
-    """
-    return Fault(down, NEVER, read=lambda world_size: read_outages(path, world_size, from_first_row=from_first_row))
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any]:
+        return {"ranks": draw.ranks, "at": draw.at, "for": draw.silence}
 
 
-@register_fault("slow")
-def slow(
-    factor: Annotated[float, Field(gt=0)],
-    rank: Rank | None = None,
-    at: Duration | None = None,
-    at_step: Step | None = None,
-    for_: PositiveDuration | None = None,
-    mtbf: PositiveDuration | None = None,
-    mttr: PositiveDuration | None = None,
-) -> Fault:
-    """Slow down a rank's computations for some time, including the current one.
-
-    Args:
-        factor: how many times longer computations take.
-        rank: the rank; null, with `mtbf` only, for every rank independently.
-        at: start of the slowdown.
-        at_step: step at whose start the slowdown begins, instead of `at`.
-        for_: duration; null for the rest of the run.
-        mtbf: mean time between failures, exponentially distributed, instead of `at` and `at_step`.
-        mttr: mean duration, exponentially distributed, instead of `for`.
-    """
-    return Fault("slow", _when(at, at_step, mtbf, for_, mttr), _one(rank, mtbf), factor=factor)
-
-
-@register_fault("cut")
+@register_fault(Cut.kind)
 def cut(
     links: Patterns | None = None,
     ranks: Ranks | None = None,
@@ -363,11 +421,164 @@ def cut(
         raise ValueError(f"links: expected either links or ranks; got {'neither' if links is None else 'both'}")
     when = _when(at, at_step, mtbf, for_, mttr)
     if links is None:
-        return Fault("cut", when, tuple(dict.fromkeys(ranks or ())))
-    return Fault("cut", when, links=(links,) if isinstance(links, str) else tuple(links))
+        return Cut(when, tuple(dict.fromkeys(ranks or ())))
+    return Cut(when, None, (links,) if isinstance(links, str) else tuple(links))
 
 
-@register_fault("byzantine")
+@dataclass(frozen=True)
+class Slow(Fault):
+    """A rank computes more slowly."""
+
+    kind, search_weight = "slow", 1
+    factor: float
+
+    @property
+    @override
+    def effects(self) -> tuple[Primitive, ...]:
+        return (Throttle(self.factor),)
+
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any]:
+        # Lasting slowdowns would multiply without bound.
+        return {"rank": draw.ranks[0], "at": draw.at, "factor": 8, "for": draw.length or draw.whole}
+
+
+@register_fault(Slow.kind)
+def slow(
+    factor: Annotated[float, Field(gt=0)],
+    rank: Rank | None = None,
+    at: Duration | None = None,
+    at_step: Step | None = None,
+    for_: PositiveDuration | None = None,
+    mtbf: PositiveDuration | None = None,
+    mttr: PositiveDuration | None = None,
+) -> Fault:
+    """Slow down a rank's computations for some time, including the current one.
+
+    Args:
+        factor: how many times longer computations take.
+        rank: the rank; null, with `mtbf` only, for every rank independently.
+        at: start of the slowdown.
+        at_step: step at whose start the slowdown begins, instead of `at`.
+        for_: duration; null for the rest of the run.
+        mtbf: mean time between failures, exponentially distributed, instead of `at` and `at_step`.
+        mttr: mean duration, exponentially distributed, instead of `for`.
+    """
+    return Slow(_when(at, at_step, mtbf, for_, mttr), _one(rank, mtbf), factor)
+
+
+@dataclass(frozen=True)
+class Join(Fault):
+    """A worker takes no part at first."""
+
+    kind, search_weight = "join", 1
+
+    @property
+    @override
+    def latecomers(self) -> tuple[int, ...]:
+        return self.ranks or ()
+
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any] | None:
+        return {"rank": draw.ranks[0], "at": draw.at} if draw.is_elastic else None
+
+
+@register_fault(Join.kind)
+def join(rank: Rank, at: Duration | None = None, at_step: Step | None = None) -> Fault:
+    """Let a worker take no part at first, and join later; `world_size` counts it.
+
+    It needs a strategy without a server that has `on_peer_loss: drop` or `wait`. The worker copies the state of
+    another one. Under local steps, it joins when the next round begins.
+
+    Args:
+        rank: the worker.
+        at: time from which it may join.
+        at_step: its first step, instead of `at`; the others wait for it there.
+    """
+    if (at is None) == (at_step is None):
+        raise ValueError(f"at: expected either at or at_step; got {'neither' if at is None else 'both'}")
+    return Join(When(at, at_step, None, math.inf, None), (rank,))
+
+
+@dataclass(frozen=True)
+class Availability(Fault):
+    """Workers go down at the times in a file; `load` reads them into `rows`."""
+
+    kind = "availability"
+    down: Primitive
+    path: str
+    from_first_row: bool
+    rows: Outages | None = None
+
+    @property
+    @override
+    def effects(self) -> tuple[Primitive, ...]:
+        return (self.down,)
+
+    @property
+    @override
+    def outages(self) -> Outages:
+        return self.rows or {}
+
+    @override
+    def load(self, world_size: int) -> Fault:
+        return replace(self, rows=read_outages(self.path, world_size, from_first_row=self.from_first_row))
+
+    def __str__(self) -> str:
+        return "an outage in the availability trace"
+
+
+@register_fault(Availability.kind)
+def availability(path: TracePath, *, down: Literal["crash", "freeze"] = "crash", from_first_row: bool = False) -> Fault:
+    """Take workers down and up again as a file says, such as a log of spot machines or of federated clients.
+
+    Each row has a time, a worker's rank, and 1 or 0 for up or down. A worker is up until a row says otherwise.
+
+    Args:
+        path: a table with the columns `t,worker,up`; times without a unit are seconds.
+        down: `crash`, the others learn of an outage at once; `freeze`, they learn of it by `real.heartbeat_timeout`,
+            and a shorter one only delays the worker.
+        from_first_row: whether the earliest row is time 0, for a trace with the times of a clock.
+    """
+    return Availability(NEVER, None, Kill() if down == "crash" else Suspend(), path, from_first_row)
+
+
+@dataclass(frozen=True)
+class Byzantine(Fault):
+    """Workers send wrong updates."""
+
+    kind, rank_key, is_honest = "byzantine", "ranks", False
+    falsification: Falsification
+
+    @override
+    def applied_to(self, strategy: Strategy) -> Strategy:
+        return self.falsification.by(frozenset(self.ranks or ()), strategy)
+
+    def __str__(self) -> str:
+        return f"byzantine {self._who} from step {self.falsification.first_step} on"
+
+    @override
+    def check_training(self, scenario: Scenario) -> None:
+        strategy, codec, last = scenario.strategy.build(), scenario.codec.build(), max(self.ranks or ())
+        if last >= scenario.world_size:
+            raise ValueError(f"ranks: expected workers, 0 to {scenario.world_size - 1}; got {last}")
+        if self.falsification.attack is not None:
+            _check_attack(self.falsification.attack, scenario)
+        elif not strategy.is_falsifiable:
+            raise ValueError(
+                "byzantine workers need a strategy that passes its updates to the scenario's codec, such as "
+                f"all_reduce, parameter_server, local_sgd or fedavg; got {scenario.strategy.kind!r}"
+            )
+        elif strategy.is_summed and codec.reduction is not None and not codec.is_summable:
+            raise ValueError(
+                f"byzantine workers need strategy.algorithm 'broadcast' with codec {scenario.codec.kind!r}, which all "
+                "ranks compute together otherwise"
+            )
+
+
+@register_fault(Byzantine.kind)
 def byzantine(
     ranks: Ranks,
     factor: Annotated[float, Field(ge=-1e30, le=1e30)] = -1.0,
@@ -397,13 +608,18 @@ def byzantine(
         raise ValueError("attack: expected either an attack, or factor and noise; got both")
     if attack is not None and attack.relabel is not None and at_step > 1:
         raise ValueError(f"at_step: expected 1 with wrong labels, which hold from the start; got {at_step}")
-    falsification = Falsification(factor, noise, at_step, attack)
-    return Fault("byzantine", NEVER, tuple(dict.fromkeys(ranks)), falsification=falsification)
+    return Byzantine(NEVER, tuple(dict.fromkeys(ranks)), Falsification(factor, noise, at_step, attack))
 
 
-def with_byzantine_workers(strategy: Strategy, among: Iterable[Fault]) -> Strategy:
-    """Return a strategy whose workers apply the byzantine faults in `among`."""
-    for fault in among:
-        if fault.falsification is not None:
-            strategy = fault.falsification.by(frozenset(fault.ranks or ()), strategy)
-    return strategy
+def _check_attack(attack: Attack, scenario: Scenario) -> None:
+    strategy, model = scenario.strategy.build(), scenario.model.build()
+    if attack.forge is not None and not strategy.is_attackable:
+        raise ValueError(
+            "attack: it sees the honest updates, so it needs a strategy that takes an aggregation: fedavg, "
+            "bidirectional, or parameter_server with sync bsp, backup, k_sync or k_async; "
+            f"got {scenario.strategy.kind!r}"
+        )
+    if attack.relabel is not None and (model.is_correct is None or model.is_language):
+        raise ValueError(f"attack: wrong labels need a model that classifies; got {scenario.model.kind!r}")
+    if attack.relabel is not None and strategy.is_bitwise:
+        raise ValueError(f"attack: with wrong labels, the workers of {scenario.strategy.kind!r} could not decode")

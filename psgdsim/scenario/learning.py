@@ -68,7 +68,7 @@ def _guesses(experiment: Experiment, evaluation: dict[str, float | None]) -> boo
 def _likely_cause(experiment: Experiment, outcome: Outcome, *, has_risen: bool) -> str:
     scenario, strategy, task = experiment.scenario, experiment.strategy, experiment.task
     kind, rate = scenario.strategy.kind, task.optimizer.learning_rate
-    if any(fault.falsification is not None for fault in experiment.faults):
+    if not all(fault.is_honest for fault in experiment.faults):
         return "the byzantine workers; strategy.aggregation can resist them"
     if strategy.takes_signed_steps and rate > ADAM_RATE:
         return (

@@ -10,7 +10,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.views.protocol import View
 from psgdsim.core.views.quorum import Quorum
 from psgdsim.core.views.rules import Elasticity, State
-from psgdsim.scenario.faults import Fault
+from psgdsim.scenario.faults import Fault, Kill
 from psgdsim.scenario.schema import Scenario
 
 
@@ -30,23 +30,24 @@ def start_quorum(
     if saved is not None:
         state.from_step = dict.fromkeys(everyone.difference(saved.ranks), step + 1)
     for fault in faults:
-        _keep_out(state, fault, () if saved is None else saved.ranks)
+        for rank in fault.ranks or ():
+            _keep_out(state, fault, rank, () if saved is None else saved.ranks)
     state.members = everyone.difference(state.from_step, state.from_time)
     state.awaited = state.from_step.keys() - state.gone
     return Quorum(state)
 
 
-def _keep_out(state: State, fault: Fault, saved: Collection[int]) -> None:
+def _keep_out(state: State, fault: Fault, rank: int, saved: Collection[int]) -> None:
     """Record when a worker may first take part: it joins late, or had crashed at a fixed step before a checkpoint."""
-    rank, step = (fault.ranks or (0,))[0], fault.when.at_step
-    if fault.kind == "join" and rank not in saved:
+    step, kill = fault.when.at_step, fault.effect(Kill)
+    if rank in fault.latecomers and rank not in saved:
         if step is None:
             state.from_step.pop(rank, None)
             state.from_time[rank] = fault.begin
         elif step > 1:
             state.from_step[rank] = max(step, state.from_step.get(rank, 0))
-    elif fault.kind == "crash" and saved and step is not None and step <= state.committed + 1:
-        back = fault.restart_at_step
+    elif kill and saved and step is not None and step <= state.committed + 1:
+        back = kill.restart_at_step
         if back is not None and (back > state.committed or rank not in saved):
             state.from_step[rank] = max(back, state.from_step.get(rank, 0))
         elif fault.when.length == math.inf:

@@ -14,6 +14,7 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.user_cache import user_cache_folder
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.faults import Draw, Fault
 from psgdsim.scenario.yaml.writer import write
 from psgdsim.testing.fault_laws import Observed, flaws, observe
 from psgdsim.testing.schedules import Spec, tiny_scenario
@@ -31,7 +32,7 @@ class Event(NamedTuple):
     """One fault of a script.
 
     Attributes:
-        kind: as in a scenario.
+        kind: the class of the fault.
         rank: the worker, modulo their number.
         gap: the ticks since the previous event; None for the last moment of the recovery from that event, which random
             times would rarely hit.
@@ -39,7 +40,7 @@ class Event(NamedTuple):
         is_pair: whether a cut separates two workers from the rest, instead of one.
     """
 
-    kind: str
+    kind: type[Fault]
     rank: int
     gap: int | None
     length: int | None
@@ -83,8 +84,9 @@ class _Subject:
         try:
             for event in script:
                 now = self._end_of_recovery(faults, now) if event.gap is None else now + event.gap * self._tick
-                if event.kind != "join" or self._experiment.strategy.elasticity is not None:
-                    faults.append(self._fault(event, now))
+                if (drawn := event.kind.drawn(self._draw(event, now))) is not None:
+                    given = {key: value for key, value in drawn.items() if value is not None}
+                    faults.append({"kind": event.kind.kind, **given})
             run = self._run(faults)
         except ScenarioError:  # such as a cut through the middle of a host
             return None
@@ -104,18 +106,15 @@ class _Subject:
                 return change.time - min(change.recover_s, self._tick) / 4
         return now
 
-    def _fault(self, event: Event, now: float) -> Data:
-        kind, size = event.kind, self._experiment.world_size
+    def _draw(self, event: Event, now: float) -> Draw:
+        experiment, size = self._experiment, self._experiment.world_size
         ranks = [event.rank % size, *[(event.rank + 1) % size] * (event.is_pair and size > 2)]
-        who = {"ranks": ranks} if kind == "cut" else {"rank": ranks[0]}
-        fault = {"kind": kind, **who, "at": f"{now:.6g} s", **({"factor": 8} if kind == "slow" else {})}
-        length = event.length or (TICKS if kind == "slow" else None)  # lasting slowdowns would multiply without bound
-        if length is None or kind == "join":
-            return fault
-        # Half of the freezes and cuts outlast the timeout, however short the run is.
-        is_long = kind in ("freeze", "cut") and length % 2 == 0
-        seconds = length * self._tick + is_long * self._experiment.scenario.real.heartbeat_timeout
-        return {**fault, "restart_after" if kind == "crash" else "for": f"{seconds:.4g} s"}
+        length = silence = None
+        if event.length is not None:
+            seconds, timeout = event.length * self._tick, experiment.scenario.real.heartbeat_timeout
+            length, silence = f"{seconds:.4g} s", f"{seconds + (event.length % 2 == 0) * timeout:.4g} s"
+        is_elastic = experiment.strategy.elasticity is not None
+        return Draw(ranks, f"{now:.6g} s", length, silence, f"{TICKS * self._tick:.4g} s", is_elastic)
 
 
 def search_faults(
@@ -152,7 +151,7 @@ def search_faults(
     subjects = [_Subject(each, on_end) for each in scenarios]
     events = st.builds(
         Event,
-        kind=st.sampled_from(["crash", "crash", "crash", "freeze", "cut", "slow", "join"]),
+        kind=st.sampled_from([kind for kind in Fault.__subclasses__() for _ in range(kind.search_weight)]),
         rank=st.integers(0, max(each["world_size"] for each in scenarios) - 1),
         gap=st.integers(0, TICKS * 3 // 4) | st.integers(0, 4) | st.none(),
         length=st.integers(1, 4) | st.integers(1, TICKS // 2) | st.none(),

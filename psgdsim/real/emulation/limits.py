@@ -6,6 +6,7 @@ from typing import Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.real.launchers import namespaces
+from psgdsim.scenario.faults import Kill
 from psgdsim.scenario.schema import Scenario
 
 KERNEL_CHANGES: Final = ("bandwidth_trace", "periodic", "link_down")
@@ -21,7 +22,7 @@ def check(scenario: Scenario, *, has_hosts: bool) -> None:
         raise ScenarioError(f"real.emulate: expected processes that the run starts on this machine; got {got}")
     strategy = scenario.strategy.build()
     for i, fault in enumerate(spec.build() for spec in scenario.faults):
-        returns = fault.may_restart and (fault.kind == "crash" or strategy.survives_loss)
+        returns = fault.is_temporary and fault.may_lose_ranks and (fault.effect(Kill) or strategy.survives_loss)
         if returns and strategy.elasticity is None and (strategy.is_lock_step or not strategy.num_servers):
             raise ScenarioError(
                 f"faults.{i}: in real mode only workers of servers that survive their loss can come back, and those of "

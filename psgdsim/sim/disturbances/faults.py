@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator, Sequence
@@ -13,7 +14,7 @@ from psgdsim.base import rng
 from psgdsim.base.units import TIME
 from psgdsim.scenario.availability import Outage
 from psgdsim.scenario.changes import AS_USUAL, Effect
-from psgdsim.scenario.faults import Fault
+from psgdsim.scenario.faults import Disconnect, Fault, Kill, Suspend, Throttle
 from psgdsim.scenario.link_rows import links_matching
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.disturbances.link_changes import LinkConditions
@@ -46,25 +47,25 @@ class Faults:
             virtual.get(i) or links_matching("links", fault.links, simulation.bare) for i, fault in enumerate(faults)
         ]
         self._slowness: dict[int, dict[int, float]] = {}
-        self._awaited: dict[int, dict[int, Fault]] = defaultdict(dict)  # by the step that triggers them
+        self._awaited: dict[int, list[tuple[int, int]]] = defaultdict(list)  # faults and places, by their step
 
     def start(self) -> None:
         """Schedule all faults; those at time 0 happen immediately."""
         for i, fault in enumerate(self._faults):
-            if fault.kind == "join":  # the coordinator keeps the worker out until then
+            if not fault.effects:
                 continue
             if fault.outages is not None:
                 for rank, outages in fault.outages.items():
                     self._follow(i, rank, iter(outages))
             elif fault.when.at_step is not None:
-                self._awaited[fault.when.at_step][i] = fault
+                self._awaited[fault.when.at_step] += [(i, place) for place in self._places(fault)]
             else:
                 for place in self._places(fault):
                     self._await(i, place)
 
     def _places(self, fault: Fault) -> Sequence[int]:
         """Return the ranks that a fault affects, each independently."""
-        if fault.kind == "cut":
+        if fault.effect(Disconnect):
             return [EVERYWHERE]
         return range(len(self._simulation.nodes)) if fault.ranks is None else fault.ranks
 
@@ -104,13 +105,12 @@ class Faults:
 
     def begin_step(self, rank: int, step: int) -> None:
         """Trigger the faults that are due when a rank begins this step."""
-        awaited = self._awaited.get(step, {})
-        for i, fault in list(awaited.items()):
-            if fault.kind == "cut" or rank in (fault.ranks or ()):
-                del awaited[i]
-                place = EVERYWHERE if fault.kind == "cut" else rank
+        awaited = self._awaited.get(step, [])
+        for i, place in list(awaited):
+            if place in (rank, EVERYWHERE):
+                awaited.remove((i, place))
                 # The rank's program is running right now, so the fault takes effect at its next await.
-                self._env.timeout(0, (i, place, fault.when.length)).callbacks.append(self._happen_now)
+                self._env.timeout(0, (i, place, self._faults[i].when.length)).callbacks.append(self._happen_now)
 
     def _happen_now(self, timer: simpy.Event) -> None:
         event: tuple[int, int, float] = timer.value  # type: ignore[assignment]
@@ -121,8 +121,16 @@ class Faults:
     def _happen(self, i: int, place: int, length: float) -> None:
         fault = self._faults[i]
         cause = f"faults.{i}: {fault}"
-        effects = {"crash": self._crash, "freeze": self._freeze, "slow": self._slow, "cut": self._cut}
-        effects[fault.kind](i, place, length, cause)
+        if fault.effect(Disconnect):
+            self._cut(i, length, cause)
+        for rank, effect in itertools.product(fault.ranks or () if place == EVERYWHERE else [place], fault.effects):
+            match effect:
+                case Kill(at_step):
+                    self._crash(rank, length, cause, at_step)
+                case Suspend():
+                    self._freeze(rank, length, cause)
+                case Throttle(factor):
+                    self._slow(i, rank, length, factor)
         self._simulation.look()
 
     def _end_later(self, length: float, key: Hashable, end: Callable[[], None]) -> None:
@@ -133,9 +141,9 @@ class Faults:
 
         self._after(length, finish)
 
-    def _crash(self, i: int, rank: int, length: float, cause: str) -> None:
+    def _crash(self, rank: int, length: float, cause: str, at_step: int | None) -> None:
         if self._simulation.is_running(rank):
-            fate, at_step = f"it crashed at {_time(self._env.now)} ({cause})", self._faults[i].restart_at_step
+            fate = f"it crashed at {_time(self._env.now)} ({cause})"
             self._stop(rank, "crash", fate, returns=math.isfinite(length), at_step=at_step)
             self._after(length, lambda: self._restart(rank))
 
@@ -158,7 +166,7 @@ class Faults:
         self._simulation.restart(rank)
         self._simulation.look()
 
-    def _freeze(self, _i: int, rank: int, length: float, cause: str) -> None:
+    def _freeze(self, rank: int, length: float, cause: str) -> None:
         simulation, node = self._simulation, self._simulation.nodes[rank]
         if not simulation.is_running(rank) or node.thaw is not None:
             return
@@ -183,23 +191,23 @@ class Faults:
 
         self._after(min(length, timeout), end)
 
-    def _slow(self, i: int, rank: int, length: float, _cause: str) -> None:
+    def _slow(self, i: int, rank: int, length: float, factor: float) -> None:
         node, factors = self._simulation.nodes[rank], self._slowness.setdefault(rank, {})
-        factors[i] = self._faults[i].factor
+        factors[i] = factor
 
         def recover() -> None:
             del factors[i]
             self._set_speed(rank)
 
         self._set_speed(rank)
-        self._simulation.notes.begin((i, rank), "fault", f"{self._faults[i].factor:g}x slower", [node.log])
+        self._simulation.notes.begin((i, rank), "fault", f"{factor:g}x slower", [node.log])
         self._end_later(length, (i, rank), recover)
 
     def _set_speed(self, rank: int) -> None:
         node = self._simulation.nodes[rank]
         node.processor.slow_down(math.prod(self._slowness.get(rank, {}).values()) if node.thaw is None else math.inf)
 
-    def _cut(self, i: int, _place: int, length: float, cause: str) -> None:
+    def _cut(self, i: int, length: float, cause: str) -> None:
         fault, source = self._faults[i], self._source + i
         logs = [self._simulation.nodes[rank].log for rank in fault.ranks or ()]
         self._simulation.notes.begin((i, EVERYWHERE), "fault", f"cut {', '.join(fault.links)}".strip(), logs)

@@ -44,17 +44,13 @@ def with_virtual_links(experiment: Experiment) -> VirtualTopology:
     """Build an experiment's network, with the virtual links that its changes and faults need."""
     bare = experiment.topology.build(experiment.num_ranks)
     builder = _Builder(bare)
-    of_fault = {i: builder.add_sides(fault) for i, fault in enumerate(experiment.faults) if _is_partition(fault)}
+    of_fault = {i: builder.add_sides(fault) for i, fault in enumerate(experiment.faults) if fault.is_partition}
     for i, change in enumerate(experiment.changes):
         if isinstance(change, Loss):
             builder.add_limits(i, change)
     return VirtualTopology(
         bare, builder.topology(builder.sides + builder.limits), builder.topology(builder.sides), of_fault
     )
-
-
-def _is_partition(fault: Fault) -> bool:
-    return fault.kind == "cut" and not fault.links
 
 
 def ways(topology: Topology) -> Iterator[tuple[Ends, tuple[int, ...]]]:
