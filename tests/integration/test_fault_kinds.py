@@ -10,7 +10,7 @@ from fault_cases import BASE, faults_of, simulate
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.real.control import emulation
-from psgdsim.runs.emulated_cluster import SimulatedCluster
+from psgdsim.runs.emulation.cluster import SimulatedCluster
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.faults import Disconnect, Fault, Ranks, Step, Suspend, Throttle, When, register_fault

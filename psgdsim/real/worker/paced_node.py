@@ -20,8 +20,8 @@ from psgdsim.core.node import Kernel
 from psgdsim.core.views.protocol import Request, View
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.control.channel import Channel
-from psgdsim.real.lag import Lag
 from psgdsim.real.net.frames import Frame, Sending
+from psgdsim.real.worker.lag import Lag
 from psgdsim.real.worker.node import RealNode
 from psgdsim.scenario.experiment import Experiment
 

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from psgdsim.real.emulation.kernel_links import MTU
 from psgdsim.real.launchers.cores import num_cores
 from psgdsim.real.launchers.launch import some_template
 from psgdsim.report.explain import what_if
 from psgdsim.report.fidelity.calibration import calibrate
 from psgdsim.report.fidelity.pairs import Comparison, Emulation, Quantity, compare, folder_for, pair
+from psgdsim.runs.emulation.kernel_links import MTU
 from psgdsim.runs.results import write_text
 from psgdsim.runs.run import run
 

@@ -14,8 +14,8 @@ from collections.abc import Callable, Mapping
 from ipaddress import IPv4Address
 from typing import Final
 
-from psgdsim.real.lag import Lag
 from psgdsim.real.launchers.namespaces import TUN
+from psgdsim.real.worker.lag import Lag
 
 GRACE: Final = 1e-3
 """A packet delayed by less than this counts as on time [s]."""

@@ -1,4 +1,9 @@
-"""The bridge between the two drivers: an emulated real run takes its timing from the simulator's models."""
+"""Real runs on one machine, with the scenario's links, compute times and faults.
+
+This is the coordinator's side, which needs both drivers. Ranks (`real.worker.paced_node`) tell it (`group`) what they
+start, and continue when the simulated `cluster` has finished it. With `kernel`, messages cross real links instead
+(`kernel_links`).
+"""
 
 from __future__ import annotations
 
@@ -17,9 +22,9 @@ def group_factory(experiment: Experiment, *, has_hosts: bool) -> Callable[..., P
     """
     if experiment.scenario.real.emulate == "none":
         return ProcessGroup
-    from psgdsim.real.emulation import limits
-    from psgdsim.real.emulation.group import EmulatedGroup
-    from psgdsim.runs.emulated_cluster import SimulatedCluster
+    from psgdsim.runs.emulation import limits
+    from psgdsim.runs.emulation.cluster import SimulatedCluster
+    from psgdsim.runs.emulation.group import EmulatedGroup
 
     limits.check(experiment.scenario, has_hosts=has_hosts)
     return partial(EmulatedGroup, SimulatedCluster(experiment))

@@ -13,10 +13,11 @@ from psgdsim.real.coordinator.group import ProcessGroup
 from psgdsim.real.coordinator.launching import Commands
 from psgdsim.real.coordinator.members import Member
 from psgdsim.real.coordinator.membership import Layout
-from psgdsim.real.emulation.faults import FaultInjector
-from psgdsim.real.emulation.kernel_links import COORDINATOR, KernelLinks
-from psgdsim.real.emulation.pacer import Cluster, Pacer
 from psgdsim.real.net.tcp import Listener
+from psgdsim.runs.emulation.cluster import SimulatedCluster
+from psgdsim.runs.emulation.faults import FaultInjector
+from psgdsim.runs.emulation.kernel_links import COORDINATOR, KernelLinks
+from psgdsim.runs.emulation.pacer import Pacer
 
 ADVICE: Final = "its seconds are too long: ask for fewer ranks, a smaller model, slower links or a longer compute time"
 
@@ -26,7 +27,7 @@ class EmulatedGroup(ProcessGroup):
 
     supervisor: FaultInjector
 
-    def __init__(self, cluster: Cluster, layout: Layout, **options: Any) -> None:
+    def __init__(self, cluster: SimulatedCluster, layout: Layout, **options: Any) -> None:
         self._cluster, self._pacer = cluster, Pacer(cluster, self._deliver, self._follow_links)
         self._links: KernelLinks | None = None
         self._closing = contextlib.ExitStack()

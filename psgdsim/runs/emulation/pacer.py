@@ -6,42 +6,14 @@ import asyncio
 import math
 import time
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 from psgdsim.real.clock import Clock
 from psgdsim.real.control.emulation import Notice
-from psgdsim.topologies.base import Topology
+from psgdsim.runs.emulation.cluster import OnNotice, SimulatedCluster
 
 TIMER_GRAIN: Final = 1.2e-3
 """The maximum lateness of an asyncio timer, whose timeouts are rounded to whole milliseconds [s]."""
-
-OnNotice = Callable[[int, Notice, float], None]
-"""A callback that receives a rank, a notice for it, and the time when the notice was due [s]."""
-
-
-class Cluster(Protocol):
-    """The scenario's machines and links, on a simulated clock that the caller advances.
-
-    Attributes:
-        topology: the network, with a link for each partition.
-    """
-
-    topology: Topology
-
-    def start(self, on_notice: OnNotice, at: float = 0.0) -> None:
-        """Begin at a time [s]; of the faults before it, only those that still last are reported."""
-
-    def advance(self, until: float) -> float:
-        """Process all events that are due by a time [s]; return the time of the next event."""
-
-    def hear(self, rank: int, notice: Notice, at: float) -> None:
-        """Record a rank's action at a time [s], or at the time of the last event if that is later."""
-
-    def finish(self, rank: int) -> None:
-        """Record that a rank's program has ended, so that it no longer crashes."""
-
-    def bandwidths(self) -> list[float]:
-        """Return the capacity of each link now [bit/s]."""
 
 
 class Pacer:
@@ -55,7 +27,7 @@ class Pacer:
         look: called whenever the model may have changed.
     """
 
-    def __init__(self, cluster: Cluster, on_notice: OnNotice, look: Callable[[], None]) -> None:
+    def __init__(self, cluster: SimulatedCluster, on_notice: OnNotice, look: Callable[[], None]) -> None:
         self._cluster, self._on_notice, self._look = cluster, on_notice, look
         self._clock = Clock()
         self._timer: asyncio.Handle | None = None

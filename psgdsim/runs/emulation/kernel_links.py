@@ -18,8 +18,8 @@ from typing import Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.core.network_model import FRAME
-from psgdsim.real.emulation.delay_line import DelayLine
 from psgdsim.real.launchers.namespaces import NAMESPACE_VARIABLE, Namespace
+from psgdsim.runs.emulation.delay_line import DelayLine
 from psgdsim.topologies.base import Topology
 
 COORDINATOR: Final = "198.18.0.1"

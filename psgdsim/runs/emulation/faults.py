@@ -11,7 +11,8 @@ from psgdsim.base.log import logger
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.coordinator.members import Left, Member, Said
 from psgdsim.real.coordinator.supervisor import Comeback, Supervisor
-from psgdsim.real.emulation.pacer import Cluster, Pacer
+from psgdsim.runs.emulation.cluster import SimulatedCluster
+from psgdsim.runs.emulation.pacer import Pacer
 
 
 class FaultInjector(Supervisor):
@@ -25,7 +26,7 @@ class FaultInjector(Supervisor):
         killed: the members that were told to crash and are not known to be lost yet.
     """
 
-    def __init__(self, cluster: Cluster, pacer: Pacer, *arguments: Any) -> None:
+    def __init__(self, cluster: SimulatedCluster, pacer: Pacer, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._cluster, self._pacer = cluster, pacer
         self.killed: dict[Member, emulation.Crash] = {}

@@ -12,11 +12,13 @@ from psgdsim.base.errors import PeerLost
 from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.real.control import emulation
-from psgdsim.real.emulation.pacer import OnNotice
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.node import SimNode
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
+
+OnNotice = Callable[[int, emulation.Notice, float], None]
+"""A callback that receives a rank, a notice for it, and the time when the notice was due [s]."""
 
 _GROUP, _SINGLE = "group", "single"
 
@@ -81,7 +83,7 @@ class StandIn(SimNode):
 
 
 class SimulatedCluster(Simulation):
-    """The machines, links, changes and faults of an experiment, without its programs (see `pacer.Cluster`)."""
+    """The machines, links, changes and faults of an experiment, without its programs; the caller advances its clock."""
 
     def __init__(self, experiment: Experiment) -> None:
         num_servers = experiment.strategy.num_servers
@@ -129,7 +131,7 @@ class SimulatedCluster(Simulation):
         self.advance(at)  # immediately, so that no later notice of the rank can precede it
 
     def finish(self, rank: int) -> None:
-        """Record that the program of a real rank has ended."""
+        """Record that the program of a real rank has ended, so that it no longer crashes."""
         self._finished.add(rank)
 
     def bandwidths(self) -> list[float]:

@@ -5,10 +5,10 @@ import pytest
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.real.control.emulation import Arrived, Beginning, Coding, Computing, Done, GivenUp, Sending
-from psgdsim.real.emulation import kernel_links, limits
-from psgdsim.real.lag import Lag
 from psgdsim.real.launchers import namespaces
-from psgdsim.runs.emulated_cluster import SimulatedCluster
+from psgdsim.real.worker.lag import Lag
+from psgdsim.runs.emulation import kernel_links, limits
+from psgdsim.runs.emulation.cluster import SimulatedCluster
 from psgdsim.scenario.experiment import build, network
 
 ROUND = {
