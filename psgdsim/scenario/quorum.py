@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.views.protocol import View
 from psgdsim.core.views.quorum import Quorum
-from psgdsim.core.views.rules import Elasticity, State
+from psgdsim.core.views.rules import Elasticity, QuorumState
 from psgdsim.scenario.faults import Fault, Kill
 from psgdsim.scenario.schema import Scenario
 
@@ -26,7 +26,7 @@ def start_quorum(
         saved: the checkpoint from which the workers start, if any. Those that are not in it join at once.
     """
     everyone, step = set(range(scenario.world_size)), 0 if saved is None else saved.step
-    state = State(len(everyone), elasticity, scenario.real.join_timeout, View(0, (), step), set(), committed=step)
+    state = QuorumState(len(everyone), elasticity, scenario.real.join_timeout, View(0, (), step), set(), committed=step)
     if saved is not None:
         state.from_step = dict.fromkeys(everyone.difference(saved.ranks), step + 1)
     for fault in faults:
@@ -37,7 +37,7 @@ def start_quorum(
     return Quorum(state)
 
 
-def _keep_out(state: State, fault: Fault, rank: int, saved: Collection[int]) -> None:
+def _keep_out(state: QuorumState, fault: Fault, rank: int, saved: Collection[int]) -> None:
     """Record when a worker may first take part: it joins late, or had crashed at a fixed step before a checkpoint."""
     step, kill = fault.when.at_step, fault.effect(Kill)
     if rank in fault.latecomers and rank not in saved:

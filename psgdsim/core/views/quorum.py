@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from psgdsim.base.errors import RankFailed
 from psgdsim.core.views.history import History
 from psgdsim.core.views.protocol import CHANGING, COMMITTED, FAILED, Request, View
-from psgdsim.core.views.rules import Commit, Evict, Fail, Pause, State, decide
+from psgdsim.core.views.rules import Commit, Evict, Fail, Pause, QuorumState, decide
 
 
 class Answer(NamedTuple):
@@ -28,7 +28,7 @@ class Quorum:
         is_over: whether the run has ended, so that no further view begins.
     """
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: QuorumState) -> None:
         self.state, self.history = state, History(state.size, state.committed)
         self.paused_until: float | None = None
         self.is_over = False

@@ -22,13 +22,13 @@ class Elasticity(NamedTuple):
 
 
 @dataclass
-class State:
+class QuorumState:
     """The facts about the workers of a run.
 
     Attributes:
         size: the largest number of workers.
         elasticity: the strategy's conditions.
-        patience: the longest pause [s].
+        timeout: the longest pause [s].
         view: the latest view.
         members: those of its members that are not lost.
         is_revoked: whether the view has ended, so that no further step counts in it.
@@ -45,7 +45,7 @@ class State:
 
     size: int
     elasticity: Elasticity
-    patience: float
+    timeout: float
     view: View
     members: set[int]
     is_revoked: bool = True
@@ -89,12 +89,12 @@ class Fail(NamedTuple):
 Decision = View | Commit | Evict | Pause | Fail | None
 
 
-def decide(state: State, now: float) -> Decision:
+def decide(state: QuorumState, now: float) -> Decision:
     """Return what happens next at time `now` [s]; None while a member has yet to vote or to ask for a view.
 
     Example:
         >>> waiting = {0: Request("regroup", 1, step=8), 2: Request("regroup", 0)}
-        >>> state = State(3, Elasticity(), 60.0, View(1, (0, 1)), {0}, committed=8, waiting=waiting)
+        >>> state = QuorumState(3, Elasticity(), 60.0, View(1, (0, 1)), {0}, committed=8, waiting=waiting)
         >>> decide(state, now=5.0)
         View(number=2, members=(0, 2), step=8, copies=((0, 2),))
     """
@@ -108,11 +108,11 @@ def decide(state: State, now: float) -> Decision:
     return Commit(step, is_changing=bool(_ready(state, step, now) or _due(state, step)))
 
 
-def _no_state(state: State) -> str:
+def _no_state(state: QuorumState) -> str:
     return f"no worker is left that has the model of step {max(state.committed, state.view.step)}"
 
 
-def _regroup(state: State, now: float) -> Decision:
+def _regroup(state: QuorumState, now: float) -> Decision:
     steps = {rank: request.step for rank, request in state.waiting.items()}
     step = max(steps[rank] for rank in state.members)
     if step < max(state.committed, state.view.step):  # the last donor was lost during a copy
@@ -129,7 +129,7 @@ def _regroup(state: State, now: float) -> Decision:
     return View(state.view.number + 1, tuple(sorted(members)), step, tuple(zip(itertools.cycle(holders), receivers)))
 
 
-def _ready(state: State, step: int, now: float) -> set[int]:
+def _ready(state: QuorumState, step: int, now: float) -> set[int]:
     """Return the workers that wait to be admitted after a step, and may be."""
     outside = state.waiting.keys() - state.members
     return {
@@ -137,16 +137,16 @@ def _ready(state: State, step: int, now: float) -> set[int]:
     }
 
 
-def _due(state: State, step: int) -> set[int]:
+def _due(state: QuorumState, step: int) -> set[int]:
     """Return the workers that must be admitted after a step."""
     return {rank for rank in state.awaited if state.from_step[rank] <= step + 1}
 
 
-def _is_enough(state: State, members: set[int]) -> bool:
+def _is_enough(state: QuorumState, members: set[int]) -> bool:
     return len(members) >= state.elasticity.min_workers and (not state.elasticity.waits or state.former <= members)
 
 
-def _eviction(state: State, holders: list[int]) -> Evict | None:
+def _eviction(state: QuorumState, holders: list[int]) -> Evict | None:
     """Choose a member to evict while some cannot reach each other; repeated, this leaves the larger side of a cut."""
     accused = {(rank, peer) for rank in state.members for peer in state.waiting[rank].lost if peer in state.members}
     apart: dict[int, set[int]] = {}
@@ -161,7 +161,7 @@ def _eviction(state: State, holders: list[int]) -> Evict | None:
     return None if worst is None else Evict(worst, min(apart[worst]))
 
 
-def _pause(state: State, members: set[int], step: int, now: float) -> Pause | Fail:
+def _pause(state: QuorumState, members: set[int], step: int, now: float) -> Pause | Fail:
     everyone, least = set(range(state.size)), state.elasticity.min_workers
     absent = _named(everyone - members)
     later = {rank for rank, first in state.from_step.items() if first > step + 1}
@@ -173,9 +173,9 @@ def _pause(state: State, members: set[int], step: int, now: float) -> Pause | Fa
             else f"{_named(later)} may only join at a later step"
         )
         return Fail(f"{needs}, and {why}")
-    deadline = (now if state.paused_since is None else state.paused_since) + state.patience
+    deadline = (now if state.paused_since is None else state.paused_since) + state.timeout
     if now >= deadline:
-        return Fail(f"training has paused for {state.patience:g} s (real.join_timeout) without {absent}")
+        return Fail(f"training has paused for {state.timeout:g} s (real.join_timeout) without {absent}")
     return Pause(min([deadline, *(time for time in state.from_time.values() if time > now)]))
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import fmean, median
 from typing import Any, Final
 
-from psgdsim.core.membership import view
+from psgdsim.core.process_group import status
 from psgdsim.real.control.messages import Heartbeat
 from psgdsim.real.coordinator.barriers import Training
 from psgdsim.real.coordinator.members import Member
@@ -52,7 +52,7 @@ class Findings:
 
     def _troubles(self, ranks: Mapping[int, Member], now: float) -> Iterator[tuple[str, str]]:
         """Yield each rank that is lost, silent or slow, with a description."""
-        silent = view(self._membership.state, now).silent
+        silent = status(self._membership.state, now).silent
         seconds = {rank: computing_time(member.rows) for rank, member in ranks.items() if not member.is_server}
         for rank, member in ranks.items():
             others = median(value for other, value in seconds.items() if other != rank) if len(seconds) > 1 else 0.0

@@ -1,4 +1,4 @@
-"""The coordinator's record of the processes of a run; `psgdsim.core.membership` makes the decisions."""
+"""The coordinator's record of the processes of a run; `psgdsim.core.process_group` makes the decisions."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 
-from psgdsim.core import membership
+from psgdsim.core import process_group
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.members import Event, Left, Member, name_of
 from psgdsim.scenario.hosts import Host
@@ -114,11 +114,11 @@ class Membership:
         return bool(self.awaited) or any(member.is_returning for member in self.present)
 
     @property
-    def state(self) -> membership.State:
-        """A snapshot for the functions of `psgdsim.core.membership`."""
+    def state(self) -> process_group.GroupState:
+        """A snapshot for the functions of `psgdsim.core.process_group`."""
         layout = self.layout
         joined = [*self.workers.values(), *([] if self.relay is None else [self.relay])]
-        return membership.State(
+        return process_group.GroupState(
             size=layout.num_ranks + layout.has_relay,
             last_heartbeat={member.rank: member.last_heartbeat for member in joined},
             lost={member.rank for member in joined if member.is_lost},
@@ -130,9 +130,9 @@ class Membership:
             join_timeout=self._join_timeout,
         )
 
-    def view(self) -> membership.View:
+    def status(self) -> process_group.GroupStatus:
         """Return the membership at this moment."""
-        return membership.view(self.state, asyncio.get_running_loop().time())
+        return process_group.status(self.state, asyncio.get_running_loop().time())
 
     def expect_join(self, timeout: float) -> None:
         """Give the next missing or awaited process `timeout` seconds from now to join."""
@@ -146,11 +146,11 @@ class Membership:
     async def next_event(self) -> Event | None:
         """Return the next event; None if a missing or awaited process has not joined in time."""
         while self.events.empty():
-            view = self.view()
-            if view.is_timed_out:
+            status = self.status()
+            if status.is_timed_out:
                 return None
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(view.deadline):
+                async with asyncio.timeout_at(status.deadline):
                     return await self.events.get()
         return self.events.get_nowait()
 

@@ -46,7 +46,7 @@ class Rendezvous:
         membership, layout = self._membership, self._layout
         timeout = layout.settings.join_timeout
         membership.expect_join(timeout)
-        while not membership.view().is_complete or not membership.events.empty():
+        while not membership.status().is_complete or not membership.events.empty():
             event = await membership.next_event()
             if event is None:
                 raise self._timeout_error(timeout)
@@ -67,7 +67,7 @@ class Rendezvous:
         membership, layout = self._membership, self._layout
         if layout.is_launched_here:
             cause = f"its process runs, but has not joined within {timeout:g} s"
-            return RankFailed(layout.name(membership.view().missing[0]), "start-up", cause)
+            return RankFailed(layout.name(membership.status().missing[0]), "start-up", cause)
         joined = ", ".join(f"{member.name} at {member.place}" for member in membership.members) or "none"
         return PsgdsimError(
             f"{len(membership.workers)} of {layout.num_ranks} ranks have joined, and no others within {timeout:g} s "
@@ -128,7 +128,7 @@ class Rendezvous:
     def _choose_rank(self, claim: Claim, hello: messages.Hello) -> int:
         """Return the rank that a process asks for, or the first vacant one if it was started by hand."""
         workers, num_ranks = self._membership.workers, self._layout.num_ranks
-        vacant = [rank for rank in self._membership.view().vacant if rank < num_ranks]
+        vacant = [rank for rank in self._membership.status().vacant if rank < num_ranks]
         if claim.role != Role.WORKER or not vacant or (hello.rank is None and self._layout.is_launched):
             raise PsgdsimError(f"all {num_ranks} places of this run are taken")
         if hello.rank is None:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from psgdsim.base.errors import RankFailed
 from psgdsim.base.log import logger
-from psgdsim.core.membership import Recovery, can_replace, recovery
+from psgdsim.core.process_group import Recovery, can_replace, recovery
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.failures import find_reason, loss, weight
 from psgdsim.real.coordinator.launching import ProcessManager

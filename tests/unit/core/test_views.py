@@ -7,12 +7,12 @@ import pytest
 from psgdsim.base.errors import RankFailed
 from psgdsim.core.views.protocol import CHANGING, COMMITTED, FAILED, Request, View, is_older, tag_in
 from psgdsim.core.views.quorum import Quorum
-from psgdsim.core.views.rules import Elasticity, Evict, State
+from psgdsim.core.views.rules import Elasticity, Evict, QuorumState
 
 
 def started(size=3, **elasticity):
     """Return a quorum whose first view has committed step 1."""
-    quorum = Quorum(State(size, Elasticity(**elasticity), 60.0, View(0, ()), set(range(size))))
+    quorum = Quorum(QuorumState(size, Elasticity(**elasticity), 60.0, View(0, ()), set(range(size))))
     assert set(ask(quorum, range(size), Request("regroup", 0)).values()) == {View(1, tuple(range(size)))}
     assert set(ask(quorum, range(size), Request("commit", 1, 1)).values()) == {COMMITTED}
     return quorum

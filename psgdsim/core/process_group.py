@@ -1,6 +1,6 @@
-"""Membership decisions as pure functions of state and time: no clock, no I/O and no processes.
+"""Decisions about the processes of a real run, as pure functions of state and time: no clock and no I/O.
 
-The driver records what has happened in a `State`, and acts on the results of `view` and `recovery`.
+The driver records what has happened in a `GroupState`, and acts on the results of `status` and `recovery`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ SILENT_SECONDS: Final = 2.0
 
 
 @dataclass(frozen=True)
-class State:
+class GroupState:
     """The facts about the members of a run, which are numbered from 0.
 
     Attributes:
@@ -42,7 +42,7 @@ class State:
 
 
 @dataclass(frozen=True)
-class View:
+class GroupStatus:
     """The membership at one time. Numbers are in ascending order.
 
     Attributes:
@@ -67,13 +67,13 @@ class View:
         return not self.missing
 
 
-def view(state: State, now: float) -> View:
+def status(state: GroupState, now: float) -> GroupStatus:
     """Return the membership at time `now` [s].
 
     Example:
-        >>> state = State(3, last_heartbeat={0: 9.5, 2: 4.0}, waiting_since=4.0, join_timeout=60.0)
-        >>> view(state, now=10.0)
-        View(present=(0, 2), missing=(1,), vacant=(1,), silent={2: 6.0}, deadline=64.0, is_timed_out=False)
+        >>> state = GroupState(3, last_heartbeat={0: 9.5, 2: 4.0}, waiting_since=4.0, join_timeout=60.0)
+        >>> status(state, now=10.0)
+        GroupStatus(present=(0, 2), missing=(1,), vacant=(1,), silent={2: 6.0}, deadline=64.0, is_timed_out=False)
     """
     heard = state.last_heartbeat
     present = tuple(number for number in sorted(heard) if number not in state.lost)
@@ -84,7 +84,9 @@ def view(state: State, now: float) -> View:
     if state.join_timeout is not None and (missing or state.awaited):
         deadline = state.waiting_since + state.join_timeout
     vacant = tuple(sorted([*missing, *replaceable]))
-    return View(present, missing, vacant, silent, deadline, is_timed_out=deadline is not None and now >= deadline)
+    return GroupStatus(
+        present, missing, vacant, silent, deadline, is_timed_out=deadline is not None and now >= deadline
+    )
 
 
 class Recovery(enum.Enum):
@@ -96,12 +98,12 @@ class Recovery(enum.Enum):
     INVITE = "let a process that is started by others replace the member"
 
 
-def can_replace(state: State) -> bool:
+def can_replace(state: GroupState) -> bool:
     """Return whether an expendable member could be replaced if it were lost now."""
     return state.allows_rejoin and (state.restarts_left is None or state.restarts_left > 0)
 
 
-def recovery(state: State, number: int, *, is_needed: bool) -> Recovery:
+def recovery(state: GroupState, number: int, *, is_needed: bool) -> Recovery:
     """Return the response to the loss of a member.
 
     Args:
