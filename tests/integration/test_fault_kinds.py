@@ -62,7 +62,7 @@ def test_each_of_its_ranks_meets_it_at_its_step():
 def test_an_emulated_rank_is_told_of_it():
     cluster, told = SimulatedCluster(build(from_dict({**BASE, "faults": [SWAPPING]}))), []
     cluster.start(lambda rank, notice, due: told.append((due, rank, notice)))
-    cluster.hear(2, emulation.Beginning(2), 1.0)
+    cluster.receive(2, emulation.Beginning(2), 1.0)
     cluster.advance(10.0)
     assert told == [(1.0, 2, emulation.Freeze(returns=True)), (1.5, 2, emulation.Thaw())]
 

@@ -37,7 +37,7 @@ class Quorum:
         self._asked_at: dict[int, float] = {}  # when members asked for the next view [s]
         self._last_loss = "the workers", "too few are there"
 
-    def hear(self, rank: int, request: Request) -> None:
+    def on_request(self, rank: int, request: Request) -> None:
         """Record a worker's request."""
         state = self.state
         if request.kind == "regroup":

@@ -147,7 +147,7 @@ class Training:
 
     async def _handle(self, event: Said | Left) -> None:
         if isinstance(event, Said):
-            await self._hear(event)
+            await self._handle_message(event)
             return
         membership, member, comeback = self._membership, event.member, Comeback(returns=False)
         membership.send_all(membership.members, messages.Lost(member.rank, event.cause, member.incarnation))
@@ -179,13 +179,13 @@ class Training:
         """Record the time at which the run failed."""
         self.time = max(self.time, self._clock())
 
-    async def _hear(self, said: Said) -> None:
+    async def _handle_message(self, said: Said) -> None:
         rank, message = said.member.rank, said.message
         if isinstance(message, messages.Finished):
             self._finished[rank] = message.time
             self._note_cuts(said.member, message.lost if self.views is None else {})
         elif isinstance(message, messages.Ask) and self.views is not None:
-            self.views.hear(said.member, message)
+            self.views.on_ask(said.member, message)
         elif isinstance(message, messages.Ready) and said.member.is_returning:
             said.member.stage = "training"
             self._compare_newcomer(said.member, message.arithmetic)

@@ -100,7 +100,7 @@ class ProcessManager:
             await cancel(self._launching, *self._restarting)
         for rank in unresponsive:
             self.kill(rank)
-        await launch.stop(self.children, patience=timeout)
+        await launch.stop(self.children, timeout=timeout)
         self._launcher.close()
         await gather([machine.close() for machine in self._machines])
 

@@ -26,7 +26,7 @@ class Proxies:
         self._ends: dict[int, list[Connection]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def hear(self, number: int, unreached: messages.Unreached) -> None:
+    def on_unreached(self, number: int, unreached: messages.Unreached) -> None:
         """Ask the unreachable peer to connect in the other direction; if that has failed too, proxy the pair."""
         peer, pair = unreached.peer, frozenset((number, unreached.peer))
         if pair not in self._refused:

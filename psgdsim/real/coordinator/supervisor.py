@@ -108,7 +108,7 @@ class Supervisor:
             membership.on_return(event.member)
         elif isinstance(event, Said) and isinstance(event.message, messages.Unreached):
             if not event.member.is_lost and event.message.peer not in membership.state.lost:
-                self._proxies.hear(event.member.rank, event.message)
+                self._proxies.on_unreached(event.member.rank, event.message)
         elif weight(event) > 0 and not self._is_known(event):
             raise await find_reason(event, membership.events, self._is_known, membership.members)
 

@@ -25,9 +25,9 @@ class Views:
         self.quorum, self._supervisor, self._clock = quorum, supervisor, clock
         self._membership = supervisor.membership
 
-    def hear(self, member: Member, ask: messages.Ask) -> None:
+    def on_ask(self, member: Member, ask: messages.Ask) -> None:
         """Pass on a worker's request."""
-        self.quorum.hear(member.rank, ask.request)
+        self.quorum.on_request(member.rank, ask.request)
         self.settle()
 
     def lose(self, left: Left, comeback: Comeback) -> None:

@@ -80,13 +80,13 @@ class _Line:
 
     def __init__(self, process: Process) -> None:
         self._process = process
-        self._complaints = asyncio.create_task(self._hear_complaints())
+        self._complaints = asyncio.create_task(self._read_complaints())
 
-    async def _hear_complaints(self) -> str:
+    async def _read_complaints(self) -> str:
         assert self._process.stderr is not None
         return (await self._process.stderr.read()).decode(errors="replace").strip()
 
-    async def hear(self, kind: type[Answer]) -> Answer:
+    async def receive(self, kind: type[Answer]) -> Answer:
         """Return the next answer, skipping other output such as a login banner.
 
         Raises:
@@ -110,7 +110,7 @@ class _Line:
         assert self._process.stdin is not None
         self._process.stdin.write(msgspec.json.encode(order) + b"\n")
         async with asyncio.timeout(ANSWER_SECONDS):
-            return await self.hear(kind)
+            return await self.receive(kind)
 
     async def close(self) -> None:
         """Disconnect from the machine."""
@@ -191,7 +191,7 @@ class Examination:
             line = _Line(process)
             try:
                 async with asyncio.timeout(ANSWER_SECONDS):
-                    patient.facts = await line.hear(Facts)
+                    patient.facts = await line.receive(Facts)
             except BaseException as error:
                 pause = next(pauses, None) if isinstance(error, Unreachable) and await line.is_dropped() else None
                 await line.close()

@@ -34,7 +34,7 @@ class Start(msgspec.Struct, tag=True):
         residents: all ranks that live here, so that one that is started again gets its device.
         arguments: of the Python interpreter, the same for all but for the coordinator's address, which is added.
         address: where the coordinator is found, as `HOST:PORT`.
-        patience: how long to try to reach it before that is reported [s].
+        timeout: how long to try to reach it before that is reported [s].
         devices: what they compute on, in turn; nothing for whatever there is.
     """
 
@@ -42,7 +42,7 @@ class Start(msgspec.Struct, tag=True):
     residents: list[int]
     arguments: list[str]
     address: str
-    patience: float
+    timeout: float = msgspec.field(name="patience")  # the key that agents of other versions read
     devices: list[str]
 
 
@@ -117,7 +117,7 @@ class Agent:
             await asyncio.wait({*tasks, self._has_ended}, return_when=asyncio.FIRST_COMPLETED)
         finally:
             await cancel(*tasks)
-            await launch.stop(self._children.values(), patience=0.0, grace=lifetime.LAST_WILL_TIMEOUT)
+            await launch.stop(self._children.values(), timeout=0.0, grace=lifetime.LAST_WILL_TIMEOUT)
             self._launcher.close()
 
     async def _listen(self, orders: asyncio.StreamReader, queue: asyncio.Queue[Order]) -> None:
@@ -157,7 +157,7 @@ class Agent:
         """Raise `ProtocolError` if the coordinator cannot be reached, or another program is there."""
         host, _, port = order.address.rpartition(":")
         secret, anonymous = self._token.encode(), Claim(Role.PROXY)
-        connection = await wait_for(host.strip("[]"), int(port), secret, anonymous, timeout=order.patience)
+        connection = await wait_for(host.strip("[]"), int(port), secret, anonymous, timeout=order.timeout)
         await connection.close()
 
     def _note_end(self, child: Child) -> None:

@@ -212,8 +212,8 @@ def asked_rank() -> int | None:
     return int(text) if text.isdecimal() else None
 
 
-async def stop(children: Iterable[Child], *, patience: float = STOP_TIMEOUT, grace: float = STOP_TIMEOUT) -> None:
-    """End processes: SIGTERM after `patience`, SIGKILL after `grace` more [s]; returns when all have ended."""
+async def stop(children: Iterable[Child], *, timeout: float = STOP_TIMEOUT, grace: float = STOP_TIMEOUT) -> None:
+    """End processes: SIGTERM after `timeout`, SIGKILL after `grace` more [s]; returns when all have ended."""
     running = list(children)
     for signum in (None, signal.SIGTERM, signal.SIGKILL):
         for child in running:
@@ -221,8 +221,8 @@ async def stop(children: Iterable[Child], *, patience: float = STOP_TIMEOUT, gra
                 child.send_signal(signum)
         waits = [asyncio.create_task(child.wait()) for child in running if child.is_running]
         if waits:
-            timeout = {None: patience, signal.SIGTERM: grace}.get(signum)
-            _, pending = await asyncio.wait(waits, timeout=timeout)
+            limit = {None: timeout, signal.SIGTERM: grace}.get(signum)
+            _, pending = await asyncio.wait(waits, timeout=limit)
             for task in pending:
                 task.cancel()
     for child in running:

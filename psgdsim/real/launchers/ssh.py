@@ -133,17 +133,17 @@ class Machine:
             self._host, agent.__name__, self._head, is_here=self._is_here, room=self._room
         )
         assert process.stdout is not None
-        complaining = asyncio.create_task(self._hear_complaints(process))
+        complaining = asyncio.create_task(self._read_complaints(process))
         try:
             while line := await process.stdout.readline():
-                self._hear(line)
+                self._handle_line(line)
             code = await process.wait()
             await complaining
         finally:
             await cancel(complaining)
         return code
 
-    async def _hear_complaints(self, process: Process) -> None:
+    async def _read_complaints(self, process: Process) -> None:
         assert process.stderr is not None
         while line := await process.stderr.readline():
             if not self._python:
@@ -156,7 +156,7 @@ class Machine:
             self._last_words = text
             logger.info(f"[{self._host.name}] {text}")
 
-    def _hear(self, line: bytes) -> None:
+    def _handle_line(self, line: bytes) -> None:
         try:
             report = msgspec.json.decode(line, type=agent.Report)
         except msgspec.MsgspecError:

@@ -143,7 +143,7 @@ class Participant:
         elif isinstance(message, messages.Lost):
             self._lose(message)
         elif isinstance(message, messages.Reply):
-            self._views.hear(message)
+            self._views.on_reply(message)
         elif isinstance(message, messages.Stop) and isinstance(self._ends, AsyncStop):
             self._ends.must_end = True
         elif isinstance(message, messages.Save) and self._checkpoints is not None:

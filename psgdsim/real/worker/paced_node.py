@@ -54,13 +54,13 @@ class PacedNode(RealNode):
         self._device_lock = asyncio.Lock()
         self._coded: dict[str, int] = {}  # the smallest output of each kernel so far [byte]
         self._lag = Lag(lambda text: self._notify(emulation.Behind(text)))
-        channel.on_notice = self._hear
+        channel.on_notice = self._handle_notice
         super().__init__(*arguments, **settings)
 
     def _notify(self, notice: emulation.Notice, at: float | None = None) -> None:
         self._channel.post(messages.Emulated(notice, time.monotonic() if at is None else at))
 
-    def _hear(self, notice: emulation.Notice, due: float) -> None:
+    def _handle_notice(self, notice: emulation.Notice, due: float) -> None:
         match notice:
             case emulation.Done(number, loss):
                 answer = self._answers.pop(number, None)
@@ -199,10 +199,10 @@ class ShapedNode(PacedNode):
             sending.write.has_begun = True  # it must go even if this is cancelled: the receiver counts frames
             await super()._finish(sending)
 
-    def _hear(self, notice: emulation.Notice, due: float) -> None:
+    def _handle_notice(self, notice: emulation.Notice, due: float) -> None:
         self._overslept = min(time.monotonic() - due, MAX_MADE_UP)
         if not isinstance(notice, emulation.Arrived):
-            super()._hear(notice, due)
+            super()._handle_notice(notice, due)
         elif notice.src not in self._mesh.lost and self._mesh.is_attached(self):
             self._due[notice.src, notice.is_group].append(due)
             self._release((notice.src, notice.is_group))

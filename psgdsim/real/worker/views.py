@@ -39,7 +39,7 @@ class ViewRequests:
             self._clock.start(reply.time)  # the members' clocks have paused for evaluations meanwhile
         return reply.view or reply.verdict
 
-    def hear(self, reply: messages.Reply) -> None:
+    def on_reply(self, reply: messages.Reply) -> None:
         """Take a reply; its request may have been cancelled."""
         future = self._replies.get((reply.kind, reply.number))
         if future is not None and not future.done():

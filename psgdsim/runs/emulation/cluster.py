@@ -124,7 +124,7 @@ class SimulatedCluster(Simulation):
             self.env.step()
         return float(self.env.peek())
 
-    def hear(self, rank: int, notice: emulation.Notice, at: float) -> None:
+    def receive(self, rank: int, notice: emulation.Notice, at: float) -> None:
         """Schedule a rank's action at time `at` [s], or at the time of the last event if that is later."""
         node = self.nodes[rank]
         self.env.at(at, lambda: node.repeat(notice) if node.is_up else None)

@@ -32,7 +32,7 @@ class FaultInjector(Supervisor):
         self.killed: dict[Member, emulation.Crash] = {}
         self._down: set[int] = set()
         self._frozen: dict[Member, emulation.Freeze] = {}
-        self._parted: dict[int, list[messages.Emulated]] = {}  # for ranks that are not ready to hear it
+        self._parted: dict[int, list[messages.Emulated]] = {}  # for ranks that are not ready to receive it
         self._early: dict[int, Said] = {}  # ranks that are ready before they are due back
         self._due_back: dict[int, float] = {}  # ranks that are due back but not ready yet
 
@@ -74,7 +74,7 @@ class FaultInjector(Supervisor):
 
     def evict(self, member: Member, peer: int) -> None:
         """Let the cluster stop a rank, and start it again when the cut has ended."""
-        self._pacer.hear(member.rank, emulation.Evicted(peer), time.monotonic())
+        self._pacer.receive(member.rank, emulation.Evicted(peer), time.monotonic())
 
     @property
     def can_replace(self) -> bool:

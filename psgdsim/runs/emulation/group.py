@@ -83,13 +83,13 @@ class EmulatedGroup(ProcessGroup):
 
     def _attach(self, member: Member) -> None:
         member.host = ""  # whatever its address, it is on this machine
-        member.channel.on_notice = partial(self._hear, member)
+        member.channel.on_notice = partial(self._handle_notice, member)
 
-    def _hear(self, member: Member, notice: emulation.Notice, at: float) -> None:
+    def _handle_notice(self, member: Member, notice: emulation.Notice, at: float) -> None:
         if isinstance(notice, emulation.Behind):
             self._fall_behind(f"{member.name} was", notice.text)
         elif member not in self.supervisor.killed:
-            self._pacer.hear(member.rank, notice, at)
+            self._pacer.receive(member.rank, notice, at)
 
     def _deliver(self, rank: int, notice: emulation.Notice, due: float) -> None:
         self.supervisor.deliver(rank, notice, due)

@@ -60,10 +60,10 @@ class Pacer:
             self._is_held = False
             self._wake_after(0.0)
 
-    def hear(self, rank: int, notice: Notice, at: float) -> None:
+    def receive(self, rank: int, notice: Notice, at: float) -> None:
         """Record work that a rank has started."""
         age = time.monotonic() - at
-        self._cluster.hear(rank, notice, self.now - age)
+        self._cluster.receive(rank, notice, self.now - age)
         self._wake_after(0.0)  # deferred: earlier notices from other ranks may still be in their sockets
 
     def _wake_after(self, seconds: float) -> None:

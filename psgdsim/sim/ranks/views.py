@@ -40,7 +40,7 @@ class Views:
     async def consult(self, node: SimNode, request: Request) -> Any:
         """Pass on a worker's request, and wait for the answer."""
         answer = self._answers[node.rank, request.kind, request.view] = self._env.event()
-        self.quorum.hear(node.rank, request._replace(lost=tuple(self._simulation.transport.lost_by(node.rank))))
+        self.quorum.on_request(node.rank, request._replace(lost=tuple(self._simulation.transport.lost_by(node.rank))))
         self._settle()
         if request.kind == "watch":
             return await wait(answer)

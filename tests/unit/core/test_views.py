@@ -20,7 +20,7 @@ def started(size=3, **elasticity):
 
 def ask(quorum, ranks, request, now=0.0):
     for rank in ranks:
-        quorum.hear(rank, request)
+        quorum.on_request(rank, request)
     return {effect.rank: effect if isinstance(effect, Evict) else effect.value for effect in quorum.settle(now)}
 
 
@@ -60,7 +60,7 @@ def test_a_newcomer_waits_for_the_end_of_a_round_and_gets_a_donor():
 def test_the_run_fails_if_the_last_donor_is_lost_during_the_copy():
     quorum = started(2)
     quorum.lose(1, "it crashed", returns=True)
-    quorum.hear(1, Request("regroup", 0))
+    quorum.on_request(1, Request("regroup", 0))
     assert ask(quorum, [0], Request("regroup", 1, 1))[1].copies == ((0, 1),)
     quorum.lose(0, "it crashed", returns=True)
     with pytest.raises(RankFailed, match=r"rank 0: .*no worker is left that has the model of step 1"):
@@ -71,7 +71,7 @@ def test_the_run_fails_if_the_last_donor_is_lost_during_the_copy():
 def test_only_the_larger_side_of_a_partition_continues(side, evicted):
     quorum, everyone = started(5), set(range(5))
     for rank in everyone:
-        quorum.hear(rank, Request("regroup", 1, 1, lost=tuple(everyone - side if rank in side else side)))
+        quorum.on_request(rank, Request("regroup", 1, 1, lost=tuple(everyone - side if rank in side else side)))
     effects = ask(quorum, [], None)
     assert {rank for rank, effect in effects.items() if isinstance(effect, Evict)} == evicted
     assert quorum.state.view.members == tuple(sorted(everyone - evicted))

@@ -145,7 +145,7 @@ def test_a_rank_that_the_run_needs_is_awaited_until_the_timeout():
         membership.expendable, membership.on_return = {0, 1}, print
         loop.call_later(5.0, membership.events.put_nowait, Left(membership.workers[1], "its connection ended"))
         supervisor.recover(await supervisor.next(), is_needed=True)
-        assert (membership.view().vacant, membership.is_incomplete) == ((1,), True)
+        assert (membership.status().vacant, membership.is_incomplete) == ((1,), True)
         with pytest.raises(RankFailed, match="its connection ended; no process has replaced it within 60 s"):
             await supervisor.next()
         assert loop.time() == pytest.approx(5.0 + 60.0)

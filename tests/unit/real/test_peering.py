@@ -43,7 +43,7 @@ class Run:
                 coordinator=addresses[-1],
                 token=TOKEN,
                 take=self.taken[number].__setitem__,
-                on_unreachable=lambda unreached, number=number: self.detours.hear(number, unreached),
+                on_unreachable=lambda unreached, number=number: self.detours.on_unreached(number, unreached),
             )
             for number in range(num)
         ]

@@ -28,7 +28,7 @@ def told(tiny):
         cluster, found = SimulatedCluster(build(scenario.from_dict(tiny | ROUND, overrides))), []
         cluster.start(lambda rank, notice, due: found.append((round(due, 6), rank, notice)))
         for at, rank, notice in said:
-            cluster.hear(rank, notice, at)
+            cluster.receive(rank, notice, at)
         cluster.advance(100.0)
         return found
 
