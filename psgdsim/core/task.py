@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from psgdsim.base import rng, trees
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Key, Params, PyTree
-from psgdsim.base.xla import host_arrays, rounding
+from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jit import Held, jit_of, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.core.backward import Backward
@@ -379,14 +379,11 @@ class Task:
             return trees.weighted_sum((np if is_plain else jnp).asarray(weights, np.float32), list(addends))
 
         def on_host(weights: Sequence[float], addends: Sequence[PyTree]) -> Any:
-            leaves = [np.asarray(leaf) for leaf in jax.tree.leaves(addends)]
-            is_product = len(addends) == 1 and all(leaf.dtype == np.float32 for leaf in leaves)
-            if not is_product or not rounding.is_like_jax():  # jax may round a sum of products once
+            if len(addends) != 1:  # jax may round a sum of products once
                 return NotImplemented
-            factors = [np.float32(weights[0])] * len(leaves)
-            places = host_arrays.side_by_side(leaves)  # contiguous, so that they also form one vector
-            products = [host_arrays.computed(np.multiply, *each) for each in zip(leaves, factors, places, strict=True)]
-            return jax.tree.unflatten(jax.tree.structure(addends[0]), products)
+            leaves, structure = jax.tree.flatten(addends[0])
+            products = host_arrays.scaled(leaves, weights[0])
+            return products if products is NotImplemented else structure.unflatten(products)
 
         return Kernel("weighted_sum", call, is_weighted_sum=True, is_linear=True, on_host=on_host)
 

@@ -1,4 +1,4 @@
-"""Host arrays aligned to `ALIGNMENT` bytes, which jax can use without a copy."""
+"""Host arrays aligned to `ALIGNMENT` bytes, which jax can use without a copy, and arithmetic with its bits."""
 
 from __future__ import annotations
 
@@ -8,9 +8,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
-from psgdsim.base.xla import rounding
 
 ALIGNMENT: Final = 64
+
+_TINY: Final = (127 - 100) << 23
+"""The bits of 2^-100 in float32. A sum at least this large is the same with or without a subnormal addend."""
+
+_BLOCK: Final = 2**16
+"""The number of values that are computed and checked together, so that they stay in the CPU cache."""
 
 
 def empty(nbytes: int) -> Any:
@@ -72,14 +77,38 @@ def side_by_side(arrays: Sequence[Any]) -> list[Any]:
     ]
 
 
-def computed(function: Callable[..., Any], one: Any, other: Any, result: Any = None) -> Any:
-    """Apply an elementwise numpy function to float32 values, with a result that is bit-identical to jax's.
+def added(one: Any, other: Any) -> Any:
+    """Return the sum of two arrays with the bits of jax's, or `NotImplemented` if numpy cannot vouch for them."""
+    one, other = np.asarray(one), np.asarray(other)
+    if not (one.dtype == other.dtype == np.float32 and one.shape == other.shape):
+        return NotImplemented
+    total = empty(one.nbytes).view(np.float32).reshape(one.shape)
+    return total if _is_like_jax(np.add, one, other, total) else NotImplemented
 
-    Args:
-        function: one that rounds once, such as `numpy.add`.
-        one: an array; numpy must be able to do so on this machine (see `rounding.is_like_jax`).
-        other: one of the same shape, or a number.
-        result: where to put it; new memory if None.
+
+def scaled(arrays: Sequence[Any], factor: float) -> Any:
+    """Return arrays times a number, adjacent so that they also form one vector; or `NotImplemented`, as in `added`."""
+    arrays, factor = [np.asarray(array) for array in arrays], np.float32(factor)
+    # A larger factor could lift a subnormal number above `_TINY`.
+    if not (2.0**-100 <= abs(factor) <= 2.0**20 and all(array.dtype == np.float32 for array in arrays)):
+        return NotImplemented
+    products = side_by_side(arrays)
+    is_same = all(_is_like_jax(np.multiply, one, factor, out) for one, out in zip(arrays, products, strict=True))
+    return products if is_same else NotImplemented
+
+
+def _is_like_jax(function: Callable[..., Any], one: Any, other: Any, result: Any) -> bool:
+    """Compute `function(one, other)` into `result`, and return whether jax would give the same bits.
+
+    jax flushes subnormal numbers to zero and numpy does not. That can only show in a result that is tiny but not zero.
     """
-    result = empty(one.nbytes).view(np.float32).reshape(one.shape) if result is None else result
-    return rounding.as_jax(function, one, other, result)
+    one, other, result = one.reshape(-1), other.reshape(-1), result.reshape(-1)
+    with np.errstate(all="ignore"):
+        for start in range(0, one.size, _BLOCK):
+            block = slice(start, start + _BLOCK)
+            function(one[block], other if other.size == 1 else other[block], out=result[block])
+            doubled = result[block].view(np.uint32) * 2  # without the sign
+            doubled -= 1  # zero becomes the largest
+            if doubled.min() < 2 * _TINY - 1:
+                return False
+    return True

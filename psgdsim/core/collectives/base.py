@@ -10,7 +10,7 @@ from psgdsim.base import trees
 from psgdsim.base.errors import CodecError, ProgramError
 from psgdsim.base.lazy import flatten_util, jax, jnp, np
 from psgdsim.base.types import Array, Payload, PyTree
-from psgdsim.base.xla import host_arrays, rounding
+from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel, Node
 
@@ -58,12 +58,6 @@ def _unravel(vector: Array, like: PyTree) -> Any:
     return flatten_util.ravel_pytree(like)[1](vector)
 
 
-def _add_on_host(a: Any, b: Any) -> Any:
-    a, b = np.asarray(a), np.asarray(b)
-    is_plain = a.dtype == b.dtype == np.float32 and a.shape == b.shape and rounding.is_like_jax()
-    return host_arrays.computed(np.add, a, b) if is_plain else NotImplemented
-
-
 def _views(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a function of a vector and a number to run on a numpy array, whose slices are views."""
     return lambda vector, number: function(np.asarray(vector), number)
@@ -73,7 +67,7 @@ def _from_vectors(vectors: Sequence[Array], like: PyTree) -> Any:
     return jax.tree.map(host_arrays.aligned, trees.from_vectors(trees.numbers(vectors), like))
 
 
-ADD = Kernel("add", lazy_jit(lambda a, b: a + b), is_concurrent=True, on_host=_add_on_host)
+ADD = Kernel("add", lazy_jit(lambda a, b: a + b), is_concurrent=True, on_host=host_arrays.added)
 CUT = Kernel("cut", lazy_jit(_cut, static=("parts",)), is_concurrent=True, on_host=_views(_cut))
 SPLIT = Kernel("split", lazy_jit(_split, static=("place",)), is_concurrent=True, on_host=_views(_split))
 JOIN = Kernel("join", lazy_jit(_join), is_concurrent=True, on_host=host_arrays.join)

@@ -1,14 +1,14 @@
-"""host_arrays and rounding: memory that jax takes as it is, and numpy arithmetic with the bits of jax."""
+"""host_arrays: memory that jax takes as it is, and numpy arithmetic with the bits of jax."""
 
 from __future__ import annotations
 
-import platform
+import itertools
 
 import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from psgdsim.base.xla import host_arrays, rounding
+from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.collectives.base import ADD, CUT, FROM_VECTORS, JOIN, SPLIT, VECTORS
 
@@ -28,30 +28,39 @@ def test_an_array_that_lies_right_is_not_copied():
     assert copy.tolist() == array[1:].tolist()
 
 
-@pytest.mark.parametrize(("function", "other"), [("add", -1.4e-38), ("multiply", 0.5)])
-def test_the_smallest_numbers_come_out_as_jax_has_them(function, other):
-    one = np.full(100, 1.5e-38, np.float32)
-    other = np.full(100, other, np.float32)
-    if rounding.is_like_jax():
-        expected = lazy_jit(getattr(jnp, function))(one, other)
-        assert np.array_equal(host_arrays.computed(getattr(np, function), one, other), expected)
-    assert getattr(np, function)(one, other)[0] > 0  # as before
+def floats(rng, exponent):
+    """Return a few numbers of both signs with this exponent field; 0 is that of zero and the subnormal numbers."""
+    fractions = rng.choice([0, 1, 2**22, 2**23 - 1, *rng.integers(0, 2**23, 4)], 4)
+    return (rng.integers(0, 2, 4) << 31 | exponent << 23 | fractions).astype(np.uint32).view(np.float32)
 
 
-def test_the_flags_are_set_where_their_offset_is_known_and_restored_after_an_error():
-    is_known = platform.system() == "Linux" and platform.machine() in ("x86_64", "aarch64")
-    assert rounding.is_like_jax() == is_known
-    tiny = np.full(64, 1.5e-38, np.float32)
-    with pytest.raises(ValueError, match="broadcast"):
-        host_arrays.computed(np.add, tiny, tiny[:3])
-    assert (tiny * 0.5).all()
+def test_a_sum_has_the_bits_of_jax_or_is_left_to_it():
+    rng, add, outcomes = np.random.default_rng(0), lazy_jit(jnp.add), set()
+    for first, second, _ in itertools.product([*range(32), 127, 254], [0, 1, 26, 27], range(20)):
+        one, other = floats(rng, first), floats(rng, second)
+        found = host_arrays.added(one, other)
+        outcomes.add(found is NotImplemented)
+        assert found is NotImplemented or found.tobytes() == np.asarray(add(one, other)).tobytes()
+    assert outcomes == {False, True}
 
 
-def test_jax_adds_on_other_platforms(monkeypatch):
-    monkeypatch.setattr(platform, "machine", lambda: "riscv64")
-    monkeypatch.setattr(rounding, "_control", rounding._control.__wrapped__)
-    monkeypatch.setattr(rounding, "is_like_jax", rounding.is_like_jax.__wrapped__)
-    assert ADD.on_host(np.ones(3, np.float32), np.ones(3, np.float32)) is NotImplemented
+def test_a_product_has_the_bits_of_jax_or_is_left_to_it():
+    rng, multiply, outcomes = np.random.default_rng(0), lazy_jit(jnp.multiply), set()
+    factors = [0.0, 1e-40, 2.0**-100, 1e-9, -0.3, 1.0, 2.0**20, 1e30]
+    for exponent, factor, _ in itertools.product([*range(32), 127, 254], factors, range(10)):
+        one = floats(rng, exponent)
+        found = host_arrays.scaled([one], factor)
+        outcomes.add(found is NotImplemented)
+        assert found is NotImplemented or found[0].tobytes() == np.asarray(multiply(one, np.float32(factor))).tobytes()
+    assert outcomes == {False, True}
+
+
+def test_zeros_are_added_on_the_host_and_one_subnormal_number_anywhere_is_not():
+    values = np.zeros((3, 100_000), np.float32)
+    values[0] = 1.5
+    assert np.array_equal(host_arrays.added(values, values), 2 * values)
+    values[-1, -1] = 1e-40
+    assert host_arrays.added(values, values) is NotImplemented
 
 
 def test_arrays_side_by_side_are_joined_without_a_copy():
