@@ -383,7 +383,7 @@ class Task:
                 return NotImplemented
             leaves, structure = jax.tree.flatten(addends[0])
             products = host_arrays.scaled(leaves, weights[0])
-            return products if products is NotImplemented else structure.unflatten(products)
+            return products if products is NotImplemented else jax.tree.unflatten(structure, products)
 
         return Kernel("weighted_sum", call, is_weighted_sum=True, is_linear=True, on_host=on_host)
 

@@ -88,12 +88,12 @@ def added(one: Any, other: Any) -> Any:
 
 def scaled(arrays: Sequence[Any], factor: float) -> Any:
     """Return arrays times a number, adjacent so that they also form one vector; or `NotImplemented`, as in `added`."""
-    arrays, factor = [np.asarray(array) for array in arrays], np.float32(factor)
-    # A larger factor could lift a subnormal number above `_TINY`.
-    if not (2.0**-100 <= abs(factor) <= 2.0**20 and all(array.dtype == np.float32 for array in arrays)):
+    arrays, number = [np.asarray(array) for array in arrays], np.float32(factor)
+    # Beyond these bounds, a subnormal operand could have a product above `_TINY`.
+    if not (2.0**-100 <= abs(number) <= 2.0**20 and all(array.dtype == np.float32 for array in arrays)):
         return NotImplemented
     products = side_by_side(arrays)
-    is_same = all(_is_like_jax(np.multiply, one, factor, out) for one, out in zip(arrays, products, strict=True))
+    is_same = all(_is_like_jax(np.multiply, one, number, out) for one, out in zip(arrays, products, strict=True))
     return products if is_same else NotImplemented
 
 
