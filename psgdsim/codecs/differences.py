@@ -64,21 +64,21 @@ def _differences(codec: Codec, alpha: float) -> Codec:
     def init(like: PyTree) -> tuple[Any, Any, Any]:
         return jax.tree.map(jnp.zeros_like, like), codec.init(like), codec.init(like)
 
-    def learn(memory: Any, received: Any) -> Any:
-        return jax.tree.map(lambda h, m: h + (m if alpha == 1 else alpha * m), memory, received)
+    def learn(shift: Any, received: Any) -> Any:
+        return jax.tree.map(lambda h, m: h + (m if alpha == 1 else alpha * m), shift, received)
 
     def encode(update: PyTree, state: tuple[Any, Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any, Any]]:
-        memory, encoder, echo = state
-        difference = jax.tree.map(lambda x, h: x - h, update, memory)
+        shift, encoder, echo = state
+        difference = jax.tree.map(lambda x, h: x - h, update, shift)
         payload, encoder = codec.encode(difference, encoder, key)
         received, echo = codec.decode(payload, echo, update)
-        return payload, (learn(memory, received), encoder, echo)
+        return payload, (learn(shift, received), encoder, echo)
 
     def decode(payload: Payload, state: tuple[Any, Any, Any], like: PyTree) -> tuple[Any, tuple[Any, Any, Any]]:
-        memory, encoder, decoder = state
+        shift, encoder, decoder = state
         received, decoder = codec.decode(payload, decoder, like)
-        update = jax.tree.map(lambda h, m: h + m, memory, received)
-        return update, (learn(memory, received), encoder, decoder)
+        update = jax.tree.map(lambda h, m: h + m, shift, received)
+        return update, (learn(shift, received), encoder, decoder)
 
     return replace(
         codec,

@@ -210,8 +210,8 @@ class RankLog:
         self.step = step + 1
         return row
 
-    def memory(self, read: Callable[[Any], Any]) -> dict[str, Any]:
-        """Return the state needed to resume this log in another process, without events; see `take_up`."""
+    def snapshot(self, read: Callable[[Any], Any]) -> dict[str, Any]:
+        """Return the state needed to resume this log in another process, without events; see `restore`."""
         return {
             "step": self.step,
             "rows": plain_rows(self.rows, read),
@@ -220,13 +220,13 @@ class RankLog:
             **{name: getattr(self, name) for name in _COUNTS},
         }
 
-    def take_up(self, memory: dict[str, Any]) -> None:
+    def restore(self, snapshot: dict[str, Any]) -> None:
         """Resume from the state of another process's log."""
-        self.step, self.rows = memory["step"], memory["rows"]
-        self.staleness = Counter(memory["staleness"])
-        self._seconds, self._at_step_start = memory["seconds"][:], memory["seconds"][:]
+        self.step, self.rows = snapshot["step"], snapshot["rows"]
+        self.staleness = Counter(snapshot["staleness"])
+        self._seconds, self._at_step_start = snapshot["seconds"][:], snapshot["seconds"][:]
         for name in _COUNTS:
-            setattr(self, name, memory.get(name, 0))  # checkpoints of release bba5c55 have no samples
+            setattr(self, name, snapshot.get(name, 0))  # checkpoints of release bba5c55 have no samples
         self._samples_in_rows = self.samples
         self.nbytes_before, self._since = self.sent_nbytes, self.clock()
 

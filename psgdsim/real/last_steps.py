@@ -56,7 +56,7 @@ class LastSteps:
             self._held = deque(maxlen=1 if self._num_ranks == 1 else min(max(2, fitting), MAX_STEPS))
         counts = copy.copy(self._log)
         counts.rows = []  # they are saved once for all steps
-        self._held.append((step, (plain, leaves, counts.memory(trees.numbers), self._log.rows[-1])))
+        self._held.append((step, (plain, leaves, counts.snapshot(trees.numbers), self._log.rows[-1])))
 
     @contextlib.asynccontextmanager
     async def guarded(self) -> AsyncIterator[None]:

@@ -17,7 +17,7 @@ from psgdsim.core.metrics.base import metrics
 from psgdsim.core.optimizers import optimizers, schedules
 from psgdsim.data.base import datasets, partitions
 from psgdsim.models.base import models
-from psgdsim.scenario import change_kinds  # noqa: F401 - registers the built-in changes
+from psgdsim.scenario import change_kinds, fault_kinds  # noqa: F401 - they register the built-in kinds
 from psgdsim.scenario.changes import changes
 from psgdsim.scenario.faults import faults
 from psgdsim.strategies.base import strategies

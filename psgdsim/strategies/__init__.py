@@ -20,7 +20,7 @@ from psgdsim.strategies.common.aggregation import Aggregation as Aggregation
 from psgdsim.strategies.common.aggregation import register_aggregation as register_aggregation
 from psgdsim.strategies.common.attacks import Attack as Attack
 from psgdsim.strategies.common.attacks import register_attack as register_attack
-from psgdsim.strategies.common.elastic import ANEW as ANEW
+from psgdsim.strategies.common.elastic import RESET as RESET
 from psgdsim.strategies.common.elastic import elastic as elastic
 from psgdsim.strategies.common.postprocessing import postprocessed as postprocessed
 from psgdsim.strategies.federated.fedavg import fedavg as fedavg
@@ -58,3 +58,6 @@ from psgdsim.strategies.sync.all_reduce import all_reduce as all_reduce
 from psgdsim.strategies.sync.bidirectional import bidirectional as bidirectional
 from psgdsim.strategies.sync.marina import marina as marina
 from psgdsim.strategies.sync.one_bit_adam import one_bit_adam as one_bit_adam
+
+ANEW = RESET
+"""The former name of `RESET`."""

@@ -58,8 +58,8 @@ def constant(lambda0: Strength = 0.04) -> DelayCompensation:
         lambda0: strength of the correction; 0 for none.
     """
 
-    def correct(gradient: Params, params: Params, read: Any, memory: Any) -> tuple[Any, Any]:
-        return jax.tree.map(lambda g, now, then: g + lambda0 * g * g * (now - then), gradient, params, read), memory
+    def correct(gradient: Params, params: Params, read: Any, state: Any) -> tuple[Any, Any]:
+        return jax.tree.map(lambda g, now, then: g + lambda0 * g * g * (now - then), gradient, params, read), state
 
     return DelayCompensation(lambda _like: (), correct)
 
@@ -89,8 +89,8 @@ def adaptive(
     def init(like: PyTree) -> Any:
         return jax.tree.map(jnp.zeros_like, like)
 
-    def correct(gradient: Params, params: Params, read: Any, memory: Any) -> tuple[Any, Any]:
-        squares = jax.tree.map(lambda m, g: decay * m + (1 - decay) * g * g, memory, gradient)
+    def correct(gradient: Params, params: Params, read: Any, state: Any) -> tuple[Any, Any]:
+        squares = jax.tree.map(lambda m, g: decay * m + (1 - decay) * g * g, state, gradient)
         corrected = jax.tree.map(
             lambda g, now, then, m: g + lambda0 / (m + eps) ** 0.5 * g * g * (now - then),
             gradient,

@@ -13,7 +13,8 @@ from psgdsim.real.control import emulation
 from psgdsim.runs.emulation.cluster import SimulatedCluster
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.faults import Disconnect, Fault, Ranks, Step, Suspend, Throttle, When, register_fault
+from psgdsim.scenario.fault_kinds import Ranks, Step
+from psgdsim.scenario.faults import Disconnect, Fault, Suspend, Throttle, When, register_fault
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ from fault_cases import BASE
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, loads
-from psgdsim.scenario.faults import crash, cut, slow
+from psgdsim.scenario.fault_kinds import crash, cut, slow
 
 # --- what a scenario may say ----------------------------------------------------------------------------------
 

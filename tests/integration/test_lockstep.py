@@ -123,7 +123,7 @@ def assert_same_events(events: list[Event], others: list[Event]) -> None:
         assert (event.start, event.end) == pytest.approx((same.start, same.end), rel=1e-9)
 
 
-def test_rounds_take_up_what_the_rounds_before_them_have_left() -> None:
+def test_rounds_restore_what_the_rounds_before_them_have_left() -> None:
     """Copies of each rank, buffers of its own, and a step that its learning rate depends on."""
     optimizer = {"kind": "momentum", "learning_rate": 0.1, "schedule": {"kind": "step_decay", "every_steps": 5}}
     one, other = run_both_ways(experiment_of(strategy={**LOCAL, "period": 9}, optimizer=optimizer, max_steps=24))

@@ -15,7 +15,7 @@ import psgdsim
 from psgdsim.cli import main
 from psgdsim.scenario import loads
 from psgdsim.scenario.yaml.writer import write
-from psgdsim.strategies import ANEW, all_reduce, register_strategy
+from psgdsim.strategies import RESET, all_reduce, register_strategy
 from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
 from psgdsim.testing import check_strategy, search_faults
 from psgdsim.testing.faults import churn_scenario
@@ -51,7 +51,7 @@ class RestartsSchedule(ElasticWorker):
 def _plant(name, flawed):
     def planted() -> psgdsim.strategies.Strategy:
         """Average gradients, with a flaw in the recovery."""
-        plan = Plan(all_reduce(), lambda *_: False, lambda state: (state[0], ANEW))
+        plan = Plan(all_reduce(), lambda *_: False, lambda state: (state[0], RESET))
 
         async def worker(node, task):
             await flawed(node, task, plan).run()

@@ -126,9 +126,9 @@ class CompileClock:
     def __init__(self) -> None:
         self.seconds = 0.0
         self.num_programs = 0
-        jax.monitoring.register_event_duration_secs_listener(self._hear)
+        jax.monitoring.register_event_duration_secs_listener(self._on_duration)
 
-    def _hear(self, event: str, duration_secs: float, **_: Any) -> None:
+    def _on_duration(self, event: str, duration_secs: float, **_: Any) -> None:
         if event.startswith("/jax/core/compile/"):
             self.seconds += duration_secs
             self.num_programs += event.endswith("/backend_compile_duration")

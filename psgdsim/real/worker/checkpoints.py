@@ -51,7 +51,7 @@ class CheckpointSender:
             raise ProtocolError(f"expected Start of the coordinator; got {type(message).__name__}")
         if data:
             self._saved = run_checkpoints.loads("what was saved", bytes(data))
-            log.take_up(self._saved["log"])
+            log.restore(self._saved["log"])
         return message
 
     def restored(self, state: Any) -> Any:
@@ -84,7 +84,7 @@ class CheckpointSender:
         if is_end or step in self.asked or self._schedule.is_checkpoint(step):
             await self.finish()
             plain, leaves = outline(state)  # the program may change its containers
-            self._sending = asyncio.create_task(self._send(step, plain, leaves, log.memory(trees.numbers)))
+            self._sending = asyncio.create_task(self._send(step, plain, leaves, log.snapshot(trees.numbers)))
 
     async def _send(self, step: int, plain: Any, leaves: list[Any], log: dict[str, Any]) -> None:
         rank = {"step": step, "state": filled(plain, leaves), "log": log}

@@ -21,7 +21,8 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Recovery
 from psgdsim.strategies.coded.codes import CodeName, make_code
 from psgdsim.strategies.coded.codes_base import GradientCode
-from psgdsim.strategies.common.workers import LEAVE, PUSH, Tolerated, Workers
+from psgdsim.strategies.common.peer_loss import Tolerated
+from psgdsim.strategies.common.workers import LEAVE, PUSH, Workers
 
 MODEL: Final = "model"
 """The tag of the server's calls: the parameters (None to end), the step, whether the worker's last sum was used."""

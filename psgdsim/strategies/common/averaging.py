@@ -44,7 +44,7 @@ Sum = Callable[..., Coroutine[Any, Any, Any]]
 class Averager(Protocol):
     """Computes the sample-weighted mean over all ranks. The result is bit-identical on every rank."""
 
-    memory: Any
+    snapshot: Any
 
     async def __call__(self, own: PyTree, step: int) -> Any:
         """Return the mean, given this rank's contribution."""
@@ -101,7 +101,8 @@ class Reducer:
         def choose(world_size: int, codec: Codec) -> dict[str, Any]:
             return {"algorithm": self.fitted(world_size, codec).algorithm}
 
-        given = Strategy(worker, **({"check": self.check, "choose": choose} | declared))
+        declared = {"check": self.check, "choose": choose, **declared}
+        given = Strategy(worker, **declared)
         updates = replace(given.updates, is_summed=self.algorithm != "broadcast")
         return replace(given, updates=updates, steps=replace(given.steps, depends_on_time=False))
 

@@ -24,40 +24,40 @@ class Stateful:
         ...     num = 0
         >>> one, other = Counter(), Counter()
         >>> one.num = 3
-        >>> other.memory = one.memory
-        >>> other.num, other.memory
+        >>> other.snapshot = one.snapshot
+        >>> other.num, other.snapshot
         (3, {'count': 3})
     """
 
     kept: ClassVar[Mapping[str, str]] = {}
 
     @property
-    def memory(self) -> Any:
+    def snapshot(self) -> Any:
         """The complete state, in the form that a program passes to `Node.checkpoint`."""
-        return {key: _memory(getattr(self, name)) for key, name in self.kept.items()}
+        return {key: _snapshot(getattr(self, name)) for key, name in self.kept.items()}
 
-    @memory.setter
-    def memory(self, memory: Any) -> None:
+    @snapshot.setter
+    def snapshot(self, snapshot: Any) -> None:
         for key, name in self.kept.items():
-            setattr(self, name, _restored(getattr(self, name), memory[key]))
+            setattr(self, name, _restored(getattr(self, name), snapshot[key]))
 
 
 def _has_parts(value: Any) -> bool:
     return isinstance(value, list) and bool(value) and all(isinstance(each, Stateful) for each in value)
 
 
-def _memory(value: Any) -> Any:
+def _snapshot(value: Any) -> Any:
     if isinstance(value, Stateful):
-        return value.memory
-    return [each.memory for each in value] if _has_parts(value) else value
+        return value.snapshot
+    return [each.snapshot for each in value] if _has_parts(value) else value
 
 
-def _restored(value: Any, memory: Any) -> Any:
+def _restored(value: Any, snapshot: Any) -> Any:
     if isinstance(value, Stateful):
-        value.memory = memory
+        value.snapshot = snapshot
         return value
     if _has_parts(value):
-        for each, its in zip(value, memory, strict=True):
-            each.memory = its
+        for each, its in zip(value, snapshot, strict=True):
+            each.snapshot = its
         return value
-    return memory
+    return snapshot

@@ -10,15 +10,13 @@ from psgdsim.base.errors import PeerLost
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
+from psgdsim.strategies.common.peer_loss import Tolerated
 
 PUSH: Final = "push"
 """The tag of all messages from workers to their server."""
 
 LEAVE: Final = ()
 """The last message of a worker, sent after it is told to stop."""
-
-Tolerated = tuple[type[PeerLost], ...]
-"""The errors that do not end a run."""
 
 
 class Workers:
@@ -29,18 +27,26 @@ class Workers:
         task: the training task, whose codec the workers use.
         tolerated: the errors that do not end the run.
         on_loss: called by `receive` when a worker is lost; it may raise the error to end the run.
+        ranks: the workers that talk to this server; None for all.
 
     Attributes:
         lost: the workers that are known to be lost and have not rejoined.
+        joined: the workers that have announced themselves, and have not been lost since.
         last_loss: the latest tolerated error, if any.
         fresh: the state of a decoder that has decoded nothing.
     """
 
     def __init__(
-        self, node: Node, task: Task, tolerated: Tolerated = (), on_loss: Callable[[PeerLost], None] = lambda _: None
+        self,
+        node: Node,
+        task: Task,
+        tolerated: Tolerated = (),
+        on_loss: Callable[[PeerLost], None] = lambda _: None,
+        ranks: range | None = None,
     ) -> None:
         self._node, self._task, self._tolerated, self._on_loss = node, task, tolerated, on_loss
-        self.lost: set[int] = set()
+        self.ranks = ranks or range(node.world_size)
+        self.lost, self.joined = set[int](), set[int]()
         self.last_loss: PeerLost | None = None
         self.fresh: Any = None
         self._decoders: dict[int, Any] = {}
@@ -48,11 +54,16 @@ class Workers:
     @property
     def present(self) -> list[int]:
         """The workers that are not known to be lost, ascending."""
-        return [worker for worker in range(self._node.world_size) if worker not in self.lost]
+        return [worker for worker in self.ranks if worker not in self.lost]
+
+    @property
+    def num_present(self) -> int:
+        """Their number."""
+        return len(self.ranks) - len(self.lost)
 
     def require_any(self) -> None:
         """Raise the last loss if no worker is left."""
-        if self.last_loss is not None and len(self.lost) == self._node.world_size:
+        if self.last_loss is not None and not self.num_present:
             raise self.last_loss
 
     async def start(self, like: PyTree) -> None:
@@ -72,6 +83,7 @@ class Workers:
     def rejoin(self, worker: int) -> None:
         """Record that a worker has started, or started again."""
         self.lost.discard(worker)
+        self.joined.add(worker)
         self.reset(worker)
 
     async def send(self, worker: int, payload: Payload, *, tag: str) -> None:
@@ -89,15 +101,20 @@ class Workers:
             return await self._node.recv(tag=PUSH, timeout=timeout)
         except self._tolerated as error:
             self.lost.add(error.peer)
+            self.joined.discard(error.peer)
             self.last_loss = error
             self._on_loss(error)
             return None
 
-    async def drain(self, stop: Callable[[int], object] = lambda _: None) -> None:
-        """Discard late messages until every worker has sent `LEAVE` or is lost.
+    async def drain(
+        self, stop: Callable[[int], object] = lambda _: None, *, hello: Any = None, leave: Any = LEAVE
+    ) -> None:
+        """Discard late messages until every worker has left or is lost.
 
         Args:
-            stop: tells a worker to stop that restarts meanwhile, and announces itself with the payload None.
+            stop: tells a worker to stop that restarts meanwhile.
+            hello: the payload with which a worker announces itself.
+            leave: the payload of its last message.
         """
         left = set(self.present)
         while left:
@@ -106,8 +123,8 @@ class Workers:
             except self._tolerated as error:
                 left.discard(error.peer)
                 continue
-            if message.payload is None:
+            if message.payload == hello:
                 left.add(message.src)
                 stop(message.src)
-            elif message.payload == LEAVE:
+            elif message.payload == leave:
                 left.discard(message.src)

@@ -23,7 +23,8 @@ from psgdsim.core.task import Task, TrainState
 from psgdsim.data.order import split_rows
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, ZEROS
-from psgdsim.strategies.common.workers import LEAVE, PUSH, Tolerated
+from psgdsim.strategies.common.peer_loss import Tolerated
+from psgdsim.strategies.common.workers import LEAVE, PUSH
 from psgdsim.strategies.federated.local_steps import Carry, Settings, correct, train
 from psgdsim.strategies.federated.sharing import Sharing
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 
 from pydantic import Field
 
@@ -17,6 +17,7 @@ from psgdsim.strategies.base import Program, Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Recovery, Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.common.peer_loss import FailOrDrop
 from psgdsim.strategies.federated.client import Clients
 from psgdsim.strategies.federated.selection import ClientSelection
 from psgdsim.strategies.federated.server import Rounds, RoundServer
@@ -25,7 +26,6 @@ from psgdsim.strategies.federated.sharing import Sharing
 Epochs = Annotated[int, Field(ge=1, le=10_000)]
 Strength = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 Fraction = Annotated[float, Field(gt=0, le=1)]
-OnPeerLoss = Literal["fail", "drop"]
 
 EPOCHS: Final = 5
 """The default number of local epochs."""
@@ -35,7 +35,7 @@ EPOCHS: Final = 5
 def fedavg(
     client_fraction: Fraction = 0.1,
     local_epochs: Epochs = EPOCHS,
-    on_peer_loss: OnPeerLoss = "fail",
+    on_peer_loss: FailOrDrop = "fail",
     *,
     full_batch: bool = False,
     timeout: Annotated[Duration, Field(gt=0)] | None = None,
@@ -168,7 +168,7 @@ def _check_work(local_epochs: int, local_steps: int | None, stragglers: float) -
         )
 
 
-def _check_settings(on_peer_loss: OnPeerLoss, timeout: float | None, quorum: float | None) -> None:
+def _check_settings(on_peer_loss: FailOrDrop, timeout: float | None, quorum: float | None) -> None:
     """Raise `ValueError` if a setting is missing or would be ignored."""
     users = {"timeout": timeout is not None, "on_peer_loss": on_peer_loss == "drop"}
     user = next((name for name, is_used in users.items() if is_used), None)

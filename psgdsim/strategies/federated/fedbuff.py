@@ -14,8 +14,9 @@ from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.common.peer_loss import FailOrDrop
 from psgdsim.strategies.federated.client import CORRECT, Call, Clients
-from psgdsim.strategies.federated.fedavg import Epochs, Fraction, OnPeerLoss, Strength, federated
+from psgdsim.strategies.federated.fedavg import Epochs, Fraction, Strength, federated
 from psgdsim.strategies.federated.server import FederatedServer
 
 Staleness = Annotated[int, Field(ge=0)]
@@ -32,7 +33,7 @@ def fedbuff(
     server_optimizer: Optimizer | None = None,
     proximal: Strength = 0.0,
     full_batch: bool = False,
-    on_peer_loss: OnPeerLoss = "fail",
+    on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
     """Keep some clients training at all times, and apply their changes whenever a buffer is full: FedBuff.
 
@@ -79,7 +80,7 @@ def fedasync(
     max_staleness: Staleness | None = None,
     proximal: Strength = 0.0,
     full_batch: bool = False,
-    on_peer_loss: OnPeerLoss = "fail",
+    on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
     """Keep some clients training at all times, and mix each model into the server's on arrival: FedAsync.
 

@@ -33,19 +33,19 @@ class ServerModel:
         sharing: the parameters that the server holds; local ones keep their initial values.
 
     Attributes:
-        memory: the state to checkpoint: the parameters, or a `TrainState` if there is an optimizer.
+        snapshot: the state to checkpoint: the parameters, or a `TrainState` if there is an optimizer.
     """
 
     def __init__(self, node: Node, task: Task, optimizer: Optimizer | None, sharing: Sharing) -> None:
         self._node, self._is_plain, self._sharing = node, optimizer is None, sharing
         self._task = task if optimizer is None else replace(task, optimizer=optimizer)
         self._initial: Any = None
-        self.memory: Any = None
+        self.snapshot: Any = None
 
     @property
     def params(self) -> Any:
         """The shared parameters."""
-        return self.memory if self._is_plain else self.memory.params
+        return self.snapshot if self._is_plain else self.snapshot.params
 
     @property
     def whole(self) -> Any:
@@ -58,15 +58,15 @@ class ServerModel:
         if self._sharing.local:
             self._initial = state.params
             state = await self._node.compute(self._task.start, self._sharing.shared(state.params))
-        self.memory = state.params if self._is_plain else state
+        self.snapshot = state.params if self._is_plain else state
 
     async def move(self, change: PyTree) -> None:
         """Apply the clients' combined update."""
         if self._is_plain:
-            self.memory = await self._node.compute(MOVE, self.memory, change)
+            self.snapshot = await self._node.compute(MOVE, self.snapshot, change)
         else:
             gradient = await self._node.compute(self._task.weighted_sum, [-1.0], [change])
-            self.memory = await self._node.compute(self._task.apply, self.memory, gradient)
+            self.snapshot = await self._node.compute(self._task.apply, self.snapshot, gradient)
 
 
 @register_optimizer("fed_adam")

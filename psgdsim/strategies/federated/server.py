@@ -47,10 +47,10 @@ class FederatedServer(ABC):
         node, task, model = self._node, self._task, self._model
         await model.start()
         await self._workers.start(model.params)
-        model.memory = await self._aggregator.restore(model.memory, model.params)
+        model.snapshot = await self._aggregator.restore(model.snapshot, model.params)
         for number in itertools.count(task.first_step):
             node.record(clients=await self._round(number), dropped=self._dropped)
-            if not await node.checkpoint(number, [model.whole], self._aggregator.saved(model.memory)):
+            if not await node.checkpoint(number, [model.whole], self._aggregator.saved(model.snapshot)):
                 break
         await self._dismiss(number + 1)
 

@@ -67,7 +67,7 @@ def choco_sgd(
         blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
         copies = _Copies(node, task, mixing(node.world_size)[node.rank])
         await copies.start(state.params)
-        state, copies.memory = await node.restore((state, copies.memory))
+        state, copies.snapshot = await node.restore((state, copies.snapshot))
         for step in task.steps():
             beside = [copies.exchange(state.params, step)] if mix == "with_step" else []
             own = own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
@@ -77,7 +77,7 @@ def choco_sgd(
                 await copies.exchange(state.params, step)
             state = state._replace(params=await copies.mixed(state.params, consensus_rate))
             node.record(loss=loss)
-            if not await node.checkpoint(step, [state.params], (state, copies.memory)):
+            if not await node.checkpoint(step, [state.params], (state, copies.snapshot)):
                 return
 
     return Strategy(

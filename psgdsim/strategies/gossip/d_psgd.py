@@ -17,8 +17,9 @@ from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Steps, Updates
-from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
+from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.gossip.graphs import DirectedName, GraphName, Mixing, MixingGraph, directed
 
@@ -91,7 +92,7 @@ def d_psgd(
         state = await node.compute(task.init, 0, None)
         mixer = _Mixer(node, task, mixing(node.world_size)[node.rank])
         await mixer.start(state.params)
-        state, mixer.memory = await node.restore((state, mixer.memory))
+        state, mixer.snapshot = await node.restore((state, mixer.snapshot))
         for step in task.steps():
             own = own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
             if mix == "with_step":
@@ -102,7 +103,7 @@ def d_psgd(
                 state = await node.compute(task.apply, state, gradient)
                 state = state._replace(params=await mixer(state.params, step))
             node.record(loss=loss)
-            if not await node.checkpoint(step, [state.params], (state, mixer.memory)):
+            if not await node.checkpoint(step, [state.params], (state, mixer.snapshot)):
                 return
 
     strategy = Strategy(
@@ -112,7 +113,7 @@ def d_psgd(
         updates=Updates(is_weighted=False, sends_models=True),
         steps=Steps(depends_on_time=False),
     )
-    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], ANEW))
+    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET))
 
 
 class _Mixer(Stateful):
@@ -219,7 +220,9 @@ def sgp(
         weight, estimate = await node.compute(ONE), state.params
         push = _Push(node, task, cycle(node.world_size), tau)
         await push.start(state.params)
-        state, weight, estimate, push.memory, *in_flight = await node.restore((state, weight, estimate, push.memory))
+        state, weight, estimate, push.snapshot, *in_flight = await node.restore(
+            (state, weight, estimate, push.snapshot)
+        )
         for share, step in in_flight:
             push.send(share, step)
         for step in task.steps():
@@ -229,7 +232,7 @@ def sgp(
             state = state._replace(params=params)
             estimate = await node.compute(DIVIDE, params, weight)
             node.record(loss=loss, push_weight=weight)
-            if not await node.checkpoint(step, [estimate], (state, weight, estimate, push.memory, *push.in_flight)):
+            if not await node.checkpoint(step, [estimate], (state, weight, estimate, push.snapshot, *push.in_flight)):
                 await push.end()
                 return
 
@@ -240,7 +243,7 @@ def sgp(
         updates=Updates(is_weighted=False, sends_models=True),
         steps=Steps(depends_on_time=False),
     )
-    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (*state[:3], ANEW))
+    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (*state[:3], RESET))
 
 
 def _reverse(graph: Sequence[Sequence[int]]) -> list[tuple[int, ...]]:

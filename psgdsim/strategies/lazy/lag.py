@@ -15,19 +15,9 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Updates
-from psgdsim.strategies.common.workers import Tolerated
+from psgdsim.strategies.common.peer_loss import FailOrDrop, Tolerated, tolerated_by
 from psgdsim.strategies.lazy.server import LazyServer
-from psgdsim.strategies.lazy.worker import (
-    SIZE,
-    TOLERATED,
-    WAY,
-    History,
-    LazyWorker,
-    OnPeerLoss,
-    Pace,
-    Xi,
-    lazy_strategy,
-)
+from psgdsim.strategies.lazy.worker import SIZE, WAY, History, LazyWorker, Pace, Xi, lazy_strategy
 
 Trigger = Literal["worker", "server"]
 Smoothness = Annotated[float, Field(gt=0, allow_inf_nan=False)]
@@ -42,7 +32,7 @@ def lag(
     xi: Xi | None = None,
     history: History = 10,
     smoothness: Smoothness | tuple[Smoothness, ...] | None = None,
-    on_peer_loss: OnPeerLoss = "fail",
+    on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
     """Let workers send their gradient only if it has changed enough, and reuse the last one otherwise: LAG.
 
@@ -91,7 +81,7 @@ def lag(
                 f"smoothness: expected one number or {world_size} of them (world_size); got {len(smoothness)}"
             )
 
-    tolerated = TOLERATED[on_peer_loss]
+    tolerated = tolerated_by(on_peer_loss)
     rule = functools.partial(Pace, xi=XI[trigger] if xi is None else xi, history=history)
 
     async def worker(node: Node, task: Task) -> None:

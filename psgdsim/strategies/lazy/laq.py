@@ -18,9 +18,9 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Updates
 from psgdsim.strategies.common.ops import MOVE
-from psgdsim.strategies.common.workers import Tolerated
+from psgdsim.strategies.common.peer_loss import FailOrDrop, Tolerated, tolerated_by
 from psgdsim.strategies.lazy.server import LazyServer
-from psgdsim.strategies.lazy.worker import TOLERATED, History, LazyWorker, OnPeerLoss, Pace, Xi, lazy_strategy, size
+from psgdsim.strategies.lazy.worker import History, LazyWorker, Pace, Xi, lazy_strategy, size
 
 
 @register_strategy("laq")
@@ -29,7 +29,7 @@ def laq(
     xi: Xi = 0.08,
     history: History = 10,
     max_staleness: Annotated[int, Field(ge=1)] = 100,
-    on_peer_loss: OnPeerLoss = "fail",
+    on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
     """Let workers send only gradients that have changed enough, and quantise the change: LAQ.
 
@@ -59,7 +59,7 @@ def laq(
         max_staleness: a worker that has not sent for this many steps sends in the next one.
         on_peer_loss: as in `lag`.
     """
-    tolerated = TOLERATED[on_peer_loss]
+    tolerated = tolerated_by(on_peer_loss)
 
     def check(_world_size: int, codec: Codec) -> None:
         if not codec.is_identity:

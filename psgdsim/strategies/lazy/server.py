@@ -12,7 +12,8 @@ from psgdsim.base.types import Params, Payload
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.ops import MOVE, ZEROS
-from psgdsim.strategies.common.workers import Tolerated, Workers
+from psgdsim.strategies.common.peer_loss import Tolerated
+from psgdsim.strategies.common.workers import Workers
 from psgdsim.strategies.lazy.worker import BEGIN, MODEL, WELCOME
 
 

@@ -8,11 +8,10 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import Callable
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final
 
 from pydantic import Field
 
-from psgdsim.base.errors import PeerLost
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
@@ -22,13 +21,13 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
 from psgdsim.strategies.capabilities import Needs, Recovery
 from psgdsim.strategies.common.ops import MOVE, ZEROS, factor_kernel
-from psgdsim.strategies.common.workers import PUSH, Tolerated
+from psgdsim.strategies.common.peer_loss import Tolerated
+from psgdsim.strategies.common.workers import PUSH
 
 Xi = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 History = Annotated[int, Field(ge=1, le=1000)]
-OnPeerLoss = Literal["fail", "drop"]
 
-TOLERATED: Final[dict[OnPeerLoss, Tolerated]] = {"fail": (), "drop": (PeerLost,)}
+
 """The errors that do not end the run."""
 
 MODEL: Final = "model"

@@ -17,20 +17,24 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.common.membership import (
+from psgdsim.strategies.common.async_protocol import (
     CHANGE,
     HELLO,
     MODEL,
     WELCOME,
     Member,
-    OnPeerLoss,
-    Roster,
+    StepCounts,
     Trainer,
+    dismiss,
     led_by_server,
+    next_message,
+    post,
 )
 from psgdsim.strategies.common.ops import DIFFERENCE, ZEROS
 from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
+from psgdsim.strategies.common.workers import Workers
 
 Count = Annotated[int, Field(ge=1)]
 
@@ -45,7 +49,7 @@ def async_diloco(
     outer_momentum: Momentum = 0.9,
     momentum_delay: Count | None = None,
     momentum_share: Annotated[float, Field(ge=0, le=1)] = 0.0,
-    on_peer_loss: OnPeerLoss = "fail",
+    on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
     """Train locally, and let a server apply each pseudo-gradient as it arrives: asynchronous DiLoCo.
 
@@ -85,9 +89,9 @@ def async_diloco(
 
     async def server(node: Node, task: Task) -> None:
         model = DelayedNesterov(outer_learning_rate, outer_momentum, momentum_delay or node.world_size, momentum_share)
-        roster = Roster(node, task, range(node.world_size), on_peer_loss)
+        workers = Workers(node, task, tolerated_by(on_peer_loss))
         pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=dynamic_period)
-        await AsyncServer(node, task, roster, model, pace, grace).run()
+        await AsyncServer(node, task, workers, model, pace, grace).run()
 
     return led_by_server(_work, server, check, period, on_peer_loss)
 
@@ -167,41 +171,41 @@ class AsyncServer(Stateful):
     Args:
         node: its node.
         task: the training task.
-        roster: the members that send updates.
+        workers: the ranks that send updates.
         model: the model and its outer optimizer.
         pace: sets each member's steps per round.
         grace: how long a reply waits for more updates [s], or None.
     """
 
-    kept = saved_as(workers="_roster", model="_model")
+    kept = saved_as(workers="_counts", model="_model")
 
     def __init__(
-        self, node: Node, task: Task, roster: Roster, model: DelayedNesterov, pace: Pace, grace: float | None
+        self, node: Node, task: Task, workers: Workers, model: DelayedNesterov, pace: Pace, grace: float | None
     ) -> None:
-        self._node, self._task, self._roster = node, task, roster
+        self._node, self._task, self._workers = node, task, workers
         self._model, self._pace, self._grace = model, pace, grace
-        self._decoders: dict[int, Any] = {}
+        self._counts = StepCounts(node, task, workers.ranks)
         self._versions: dict[int, int] = {}  # the model version last sent to each member
 
     async def run(self) -> None:
         """Apply updates until the run ends."""
         node, model = self._node, self._model
         await model.start(node, (await node.compute(self._task.init, 0, None)).params)
-        self._fresh = await node.compute(self._task.init_codec, model.params)
-        self.memory = await node.restore(self.memory)
+        await self._workers.start(model.params)
+        self.snapshot = await node.restore(self.snapshot)
         waiting: dict[int, int] = {}
-        while await self._roster.end_steps(model.params, self.memory, version=model.version):
+        while await self._counts.end_steps(model.params, self.snapshot, version=model.version):
             for member, staleness in waiting.items():
                 self._answer(member, MODEL, staleness)
             waiting = await self._collect()
-        await self._roster.dismiss()
+        await dismiss(node, self._workers)
 
     async def _collect(self) -> dict[int, int]:
         """Apply the next update and any within the grace period; return each sender's staleness."""
         waiting: dict[int, int] = {}
         deadline = None
-        while not waiting or (self._grace is not None and self._roster.alive - waiting.keys()):
-            if (message := await self._roster.receive(deadline)) is None:
+        while not waiting or (self._grace is not None and set(self._workers.present) - waiting.keys()):
+            if (message := await next_message(self._node, self._workers, deadline)) is None:
                 break
             member, (kind, *content) = message.src, message.payload
             if kind == CHANGE:
@@ -212,21 +216,19 @@ class AsyncServer(Stateful):
                 waiting.pop(member, None)
                 self._pace.seconds.pop(member, None)
             if kind == HELLO:
-                self._decoders[member] = self._fresh
                 self._answer(member, WELCOME, 0)
         return waiting
 
     async def _take(self, member: int, payload: Payload, steps: int, seconds: float) -> None:
-        decode = self._task.decode, payload, self._decoders[member], self._model.params
-        change, self._decoders[member] = await self._node.compute(*decode)
+        change = await self._workers.decode(member, payload, self._model.params)
         await self._model.apply(self._node, change)
-        self._roster.steps[member] += steps
+        self._counts.steps[member] += steps
         self._pace.seconds[member] = seconds
 
     def _answer(self, member: int, kind: int, staleness: int) -> None:
-        roster, steps = self._roster, self._pace.steps(member)
+        counts, steps = self._counts, self._pace.steps(member)
         self._versions[member] = self._model.version
-        roster.post(member, kind, self._model.params, roster.steps[member], steps, roster.progress, staleness)
+        post(self._node, member, kind, self._model.params, counts.steps[member], steps, counts.progress, staleness)
 
 
 def _delayed(

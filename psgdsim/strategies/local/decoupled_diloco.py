@@ -19,7 +19,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.common.membership import (
+from psgdsim.strategies.common.async_protocol import (
     CALL,
     CHANGE,
     HELLO,
@@ -27,14 +27,18 @@ from psgdsim.strategies.common.membership import (
     STEP,
     WELCOME,
     Member,
-    OnPeerLoss,
-    Roster,
+    StepCounts,
     Trainer,
+    dismiss,
     led_by_server,
+    next_message,
+    post,
 )
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
+from psgdsim.strategies.common.workers import Workers
 from psgdsim.strategies.local.async_diloco import Count
 from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, optimizer_rule
 from psgdsim.strategies.local.streaming_diloco import deal
@@ -52,7 +56,7 @@ def decoupled_diloco(
     outer_momentum: Momentum = 0.9,
     outer_optimizer: Optimizer | None = None,
     max_lead: Count | None = None,
-    on_peer_loss: OnPeerLoss = "drop",
+    on_peer_loss: FailOrDrop = "drop",
 ) -> Strategy:
     """Merge fragments of the model from a quorum of workers, none of which waits for another: Decoupled DiLoCo.
 
@@ -110,7 +114,7 @@ def decoupled_diloco(
         await _Learner(node, task, plan).run()
 
     async def server(node: Node, task: Task) -> None:
-        await _Syncer(node, task, plan, Roster(node, task, range(node.world_size), on_peer_loss)).run()
+        await _Syncer(node, task, plan, Workers(node, task, tolerated_by(on_peer_loss))).run()
 
     return led_by_server(worker, server, check, period, on_peer_loss)
 
@@ -216,10 +220,11 @@ class _Answer(NamedTuple):
 class _Syncer(Stateful):
     """The program of the server."""
 
-    kept = saved_as(workers="_roster", model="_model", momenta="_momenta", number="_number", dropped="_dropped")
+    kept = saved_as(workers="_counts", model="_model", momenta="_momenta", number="_number", dropped="_dropped")
 
-    def __init__(self, node: Node, task: Task, plan: _Plan, roster: Roster) -> None:
-        self._node, self._task, self._plan, self._roster = node, task, plan, roster
+    def __init__(self, node: Node, task: Task, plan: _Plan, workers: Workers) -> None:
+        self._node, self._task, self._plan, self._workers = node, task, plan, workers
+        self._counts = StepCounts(node, task, workers.ranks)
         self._number = self._dropped = 0
         self._steps: Counter[int] = Counter()  # by worker, since the last call
         self._called: set[int] = set()
@@ -228,50 +233,51 @@ class _Syncer(Stateful):
 
     async def run(self) -> None:
         """Merge fragments until the run ends."""
-        node, task, plan, roster = self._node, self._task, self._plan, self._roster
+        node, task, plan, workers = self._node, self._task, self._plan, self._workers
         model = self._model = _Fragmented((await node.compute(task.init, 0, None)).params, plan.fragments)
         self._momenta = [await plan.outer.start(node, model[fragment]) for fragment in range(model.num)]
         self._fresh = await model.each(node, task.init_codec)
-        self.memory = await node.restore(self.memory)
+        self.snapshot = await node.restore(self.snapshot)
         gap = min(plan.period // model.num, plan.max_lead, task.schedule.last_step)
         while True:
-            while sum(steps >= gap for steps in self._steps.values()) < min(plan.quorum, len(roster.alive)):
-                await self._hear()
+            while sum(steps >= gap for steps in self._steps.values()) < min(plan.quorum, workers.num_present):
+                await self._handle_next()
             await self._collect(gap)
             fragment = self._number % model.num
             if self._answers:
                 step = model[fragment], self._momenta[fragment], await self._merged()
                 model[fragment], self._momenta[fragment] = await plan.outer.apply(node, *step)
             self._number += 1
-            if not await roster.end_steps(model.params, self.memory, merged=len(self._answers), dropped=self._dropped):
+            values = {"merged": len(self._answers), "dropped": self._dropped}
+            if not await self._counts.end_steps(model.params, self.snapshot, **values):
                 break
-            for worker in sorted(roster.joined):
-                roster.post(worker, MODEL, fragment, model[fragment], roster.progress)
-        await roster.dismiss()
+            for worker in sorted(workers.joined):
+                post(node, worker, MODEL, fragment, model[fragment], self._counts.progress)
+        await dismiss(node, workers)
 
     async def _collect(self, gap: float) -> None:
         """Request a fragment, then wait for the quorum and the grace period. The next is due after `gap` steps."""
         node, grace, begin = self._node, self._plan.grace, self._node.now
-        self._called, self._answers, self._steps = set(self._roster.joined), {}, Counter()
+        self._called, self._answers, self._steps = set(self._workers.joined), {}, Counter()
         for worker in sorted(self._called):
-            self._roster.post(worker, CALL, self._number)
+            post(node, worker, CALL, self._number)
         while self._called and len(self._answers) < self._plan.quorum:
-            await self._hear()
+            await self._handle_next()
         if grace is None:
             seconds = max((answer.seconds for answer in self._answers.values()), default=0.0)
             grace = (begin + gap * seconds - node.now) / 2
         deadline = node.now + grace
-        while self._called and await self._hear(deadline):
+        while self._called and await self._handle_next(deadline):
             pass
 
-    async def _hear(self, deadline: float | None = None) -> bool:
+    async def _handle_next(self, deadline: float | None = None) -> bool:
         """Handle the next message; return whether one arrived before the deadline."""
-        roster = self._roster
-        if (message := await roster.receive(deadline)) is None:
+        counts = self._counts
+        if (message := await next_message(self._node, self._workers, deadline)) is None:
             return False
         worker, (kind, *content) = message.src, message.payload
         if kind == STEP:
-            roster.steps[worker] += 1
+            counts.steps[worker] += 1
             self._steps[worker] += 1
         elif kind == CHANGE:
             await self._take(worker, *content)
@@ -280,7 +286,7 @@ class _Syncer(Stateful):
             del self._steps[worker]
         if kind == HELLO:
             self._decoders[worker] = list(self._fresh)
-            roster.post(worker, WELCOME, self._model.params, roster.steps[worker], roster.progress)
+            post(self._node, worker, WELCOME, self._model.params, counts.steps[worker], counts.progress)
         return True
 
     async def _take(self, worker: int, number: int, payload: Payload, steps: int, seconds: float) -> None:

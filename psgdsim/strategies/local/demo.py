@@ -73,14 +73,14 @@ def demo(
         blocks, schedule = task.blocks(node.world_size), task.optimizer.schedule
         state = await node.compute(task.init, 0, None)
         average = await averaging.start(node, task, state.params)
-        state, average.memory = await node.restore((state, average.memory))
+        state, average.snapshot = await node.restore((state, average.snapshot))
         for step in task.steps():
             loss, gradient = await own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
             factor = 1.0 if schedule is None else await node.compute(factor_kernel(schedule), step)
             signs = await node.compute(SIGNS, await average(gradient, step, factor))
             state = await node.compute(task.apply, state, signs)
             node.record(loss=loss)
-            if not await node.checkpoint(step, [state.params], (state, average.memory)):
+            if not await node.checkpoint(step, [state.params], (state, average.snapshot)):
                 return
 
     return Strategy(

@@ -12,10 +12,11 @@ from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
-from psgdsim.strategies.common.elastic import MinWorkers, OnPeerLoss, refuse_beside
+from psgdsim.strategies.common.elastic import MinWorkers, refuse_beside
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.uncoded_means import group_mean
 from psgdsim.strategies.local.local_sgd import InnerStep, Rounds
 from psgdsim.strategies.local.outer_optimizers import momentum_rule, optimizer_rule

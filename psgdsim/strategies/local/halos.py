@@ -14,9 +14,10 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.common.membership import CHANGE, DOWN, MODEL, UP, Member, Roster, Trainer, led_by_server
+from psgdsim.strategies.common.async_protocol import CHANGE, DOWN, MODEL, Member, Trainer, led_by_server
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.workers import PUSH, Workers
 from psgdsim.strategies.local.async_diloco import AsyncServer, Count, DelayedNesterov, Pace
 from psgdsim.strategies.local.streaming_diloco import MIX
 
@@ -88,12 +89,12 @@ def halos(
             return
         trainer = Trainer(node, task, task.first_step - 1)
         while (order := (await node.recv(first, tag=DOWN)).payload) is not None:
-            await node.send(first, await _round(node, trainer, *order), tag=UP)
+            await node.send(first, await _round(node, trainer, *order), tag=PUSH)
 
     async def server(node: Node, task: Task) -> None:
-        roster = Roster(node, task, range(0, node.world_size, region_size), "fail")
+        regions = Workers(node, task, ranks=range(0, node.world_size, region_size))
         pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=False)
-        await AsyncServer(node, task, roster, DelayedNesterov(*central), pace, None).run()
+        await AsyncServer(node, task, regions, DelayedNesterov(*central), pace, None).run()
 
     return led_by_server(worker, server, check, period, "fail")
 
@@ -163,7 +164,7 @@ class _Region:
         if rank == self._node.rank:
             return await _round(self._node, self._trainer, *order)
         await self._node.send(rank, order, tag=DOWN)
-        return (await self._node.recv(rank, tag=UP)).payload
+        return (await self._node.recv(rank, tag=PUSH)).payload
 
     @property
     def _step(self) -> int:

@@ -17,12 +17,13 @@ from psgdsim.models.base import split_state
 from psgdsim.strategies.base import Program, Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
-from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
+from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.elastic.state import with_wire_keys
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, add_change
 from psgdsim.strategies.common.parameters import Period
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
 
 Buffers = Literal["maintain", "reset", "average"]
@@ -34,12 +35,12 @@ class Synced(NamedTuple):
     Attributes:
         start: the parameters from which the next round starts.
         model: the parameters of the trained model.
-        memory: the outer optimizer's state; None before the first outer step.
+        outer_state: the outer optimizer's state; None before the first outer step.
     """
 
     start: Any
     model: Params
-    memory: Any
+    outer_state: Any
 
 
 OuterStep = Callable[[Node, Task, TrainState, Synced, Any], Coroutine[Any, Any, Synced]]
@@ -100,8 +101,8 @@ class Rounds:
         def is_local(task: Task, step: int) -> bool:
             return step > self.post_local and not self.is_end(step, task.schedule.last_step)
 
-        def shared(memory: Any) -> Any:
-            return with_wire_keys(memory | dict.fromkeys(("fresh_opt_state", "average", "average_gradients"), ANEW))
+        def shared(state: Any) -> Any:
+            return with_wire_keys(state | dict.fromkeys(("fresh_opt_state", "average", "average_gradients"), RESET))
 
         return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=shared)
 
@@ -190,7 +191,7 @@ class _Worker(Stateful):
         self._fresh = self._state.opt_state
         self._average_gradients = await rounds.reducer.start(node, task, self._state.params)
         await self._begin_rounds()
-        self.memory = await node.restore(self.memory)
+        self.snapshot = await node.restore(self.snapshot)
         for step in task.steps():
             ids = blocks.ids(step, node.rank)
             if step <= rounds.post_local:
@@ -201,7 +202,7 @@ class _Worker(Stateful):
                 if rounds.is_end(step, task.schedule.last_step) or await node.is_last(step):
                     await self._end_round(step)
             node.record(loss=loss)
-            if not await node.checkpoint(step, [self._synced.model], self.memory):
+            if not await node.checkpoint(step, [self._synced.model], self.snapshot):
                 return
 
     async def _step_together(self, gradient: Params, step: int) -> None:
@@ -239,9 +240,9 @@ class _Worker(Stateful):
         if not task.model.has_shared_state:
             return await self._outer(node, task, self._state, before, change)
         start, model, moved = await node.compute(WITHOUT_STATE, before.start, before.model, change)
-        after = await self._outer(node, task, self._state, Synced(start, model, before.memory), moved)
+        after = await self._outer(node, task, self._state, Synced(start, model, before.outer_state), moved)
         start, model = await node.compute(WITH_MEAN_STATE, before.start, change, after.start, after.model)
-        return Synced(start, model, after.memory)
+        return Synced(start, model, after.outer_state)
 
     async def _shared(self) -> Any:
         """Return the values to average."""

@@ -14,9 +14,10 @@ from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
-from psgdsim.strategies.common.elastic import MinWorkers, OnPeerLoss
+from psgdsim.strategies.common.elastic import MinWorkers
 from psgdsim.strategies.common.ops import ZEROS, factor_kernel
 from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.local.local_sgd import Buffers, Rounds, Synced
 
 
@@ -66,10 +67,10 @@ def slow_mo(
         now, schedule = 1.0, task.optimizer.schedule
         if schedule is not None:
             now = await node.compute(factor_kernel(schedule), state.step)
-        memory, then = before.memory or (await node.compute(ZEROS, before.model), now)
+        buffer, then = before.outer_state or (await node.compute(ZEROS, before.model), now)
         settings = now, then, slow_learning_rate, slow_momentum
-        params, memory = await node.compute(SLOW_MOMENTUM, before.model, memory, change, *settings)
-        return Synced(params, params, (memory, now))
+        params, buffer = await node.compute(SLOW_MOMENTUM, before.model, buffer, change, *settings)
+        return Synced(params, params, (buffer, now))
 
     rounds = Rounds(period, buffers, reducer)
     strategy = reducer.strategy(rounds.program(step), steps=Steps(period=period), models=Models(averages_state=True))
@@ -117,9 +118,9 @@ def bmuf(
 
     async def step(node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
         momentum = 1 - 1 / node.world_size if block_momentum is None else block_momentum
-        memory, ahead = await _memory(node, before), momentum if nesterov else 0.0
+        buffer, ahead = await _outer_state(node, before), momentum if nesterov else 0.0
         settings = block_learning_rate, momentum, ahead
-        return Synced(*await node.compute(BLOCK_MOMENTUM, before.model, memory, change, *settings))
+        return Synced(*await node.compute(BLOCK_MOMENTUM, before.model, buffer, change, *settings))
 
     rounds = Rounds(period, buffers, reducer)
     strategy = reducer.strategy(rounds.program(step), steps=Steps(period=period), models=Models(averages_state=True))
@@ -144,15 +145,15 @@ class OuterRule:
         """Return the initial optimizer state."""
         return None if self.fresh is None else await node.compute(self.fresh, model)
 
-    async def apply(self, node: Node, model: Params, memory: Any, change: PyTree) -> Any:
+    async def apply(self, node: Node, model: Params, outer_state: Any, change: PyTree) -> Any:
         """Apply the workers' mean change; return the model and the optimizer state."""
-        return await node.compute(self.kernel, model, memory, change, *self.settings)
+        return await node.compute(self.kernel, model, outer_state, change, *self.settings)
 
     async def step(self, node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
         """The outer step for `Rounds`."""
-        memory = await self.start(node, before.model) if before.memory is None else before.memory
-        params, memory = await self.apply(node, before.model, memory, change)
-        return Synced(params, params, memory)
+        outer_state = await self.start(node, before.model) if before.outer_state is None else before.outer_state
+        params, outer_state = await self.apply(node, before.model, outer_state, change)
+        return Synced(params, params, outer_state)
 
 
 def momentum_rule(rate: float, momentum: float, *, is_nesterov: bool = True) -> OuterRule:
@@ -168,11 +169,11 @@ def optimizer_rule(optimizer: Optimizer, *, is_alone: bool) -> OuterRule:
             "its own settings"
         )
 
-    def outer_update(model: Params, memory: Any, change: PyTree) -> tuple[Any, Any]:
+    def outer_update(model: Params, outer_state: Any, change: PyTree) -> tuple[Any, Any]:
         transform, schedule = optimizer.transform(), optimizer.schedule
         # The state is a flat list of arrays, because a checkpoint cannot restore optax's state classes.
         fresh, structure = jax.tree.flatten((jnp.int32(1), transform.init(model)))
-        number, opt_state = jax.tree.unflatten(structure, memory or fresh)
+        number, opt_state = jax.tree.unflatten(structure, outer_state or fresh)
         direction, opt_state = transform.update(jax.tree.map(jnp.negative, change), opt_state, model)
         rate = optimizer.learning_rate * (1.0 if schedule is None else schedule.factor(number))
         model = jax.tree.map(lambda x, d: (x + rate * d).astype(x.dtype), model, direction)
@@ -181,40 +182,40 @@ def optimizer_rule(optimizer: Optimizer, *, is_alone: bool) -> OuterRule:
     return OuterRule(Kernel("outer_update", jit_of(optimizer, outer_update)))
 
 
-async def _memory(node: Node, before: Synced) -> Any:
+async def _outer_state(node: Node, before: Synced) -> Any:
     """Return the current momentum, initially zeros."""
-    return await node.compute(ZEROS, before.model) if before.memory is None else before.memory
+    return await node.compute(ZEROS, before.model) if before.outer_state is None else before.outer_state
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------
 
 
 def _slow_momentum(
-    model: Params, memory: Any, change: PyTree, now: Any, then: Any, alpha: Any, beta: Any
+    model: Params, buffer: Any, change: PyTree, now: Any, then: Any, alpha: Any, beta: Any
 ) -> tuple[Any, Any]:
     # Either learning rate may be 0. The lower bound makes 0 / 0 evaluate to 0.
     highest = jnp.maximum(jnp.maximum(then, now / 2), SMALLEST)
     kept = beta * now / highest
-    memory = jax.tree.map(lambda v, c: (kept * v).astype(v.dtype) + c, memory, change)
-    return jax.tree.map(lambda x, v: x + alpha * v, model, memory), memory
+    buffer = jax.tree.map(lambda v, c: (kept * v).astype(v.dtype) + c, buffer, change)
+    return jax.tree.map(lambda x, v: x + alpha * v, model, buffer), buffer
 
 
 def _block_momentum(
-    model: Params, memory: Any, change: PyTree, zeta: Any, eta: Any, ahead: Any
+    model: Params, buffer: Any, change: PyTree, zeta: Any, eta: Any, ahead: Any
 ) -> tuple[Any, Any, Any]:
-    memory = jax.tree.map(lambda d, g: eta * d + zeta * g, memory, change)
-    model = jax.tree.map(lambda w, d: w + d, model, memory)
-    return jax.tree.map(lambda w, d: w + ahead * d, model, memory), model, memory
+    buffer = jax.tree.map(lambda d, g: eta * d + zeta * g, buffer, change)
+    model = jax.tree.map(lambda w, d: w + d, model, buffer)
+    return jax.tree.map(lambda w, d: w + ahead * d, model, buffer), model, buffer
 
 
-def _heavy_ball(model: Params, memory: Any, change: PyTree, rate: Any, momentum: Any) -> tuple[Any, Any]:
-    memory = jax.tree.map(lambda b, c: momentum * b - c, memory, change)
-    return jax.tree.map(lambda x, b: x - rate * b, model, memory), memory
+def _heavy_ball(model: Params, buffer: Any, change: PyTree, rate: Any, momentum: Any) -> tuple[Any, Any]:
+    buffer = jax.tree.map(lambda b, c: momentum * b - c, buffer, change)
+    return jax.tree.map(lambda x, b: x - rate * b, model, buffer), buffer
 
 
-def _nesterov(model: Params, memory: Any, change: PyTree, rate: Any, momentum: Any) -> tuple[Any, Any]:
-    memory = jax.tree.map(lambda b, c: momentum * b - c, memory, change)
-    return jax.tree.map(lambda x, b, c: x - rate * (momentum * b - c), model, memory, change), memory
+def _nesterov(model: Params, buffer: Any, change: PyTree, rate: Any, momentum: Any) -> tuple[Any, Any]:
+    buffer = jax.tree.map(lambda b, c: momentum * b - c, buffer, change)
+    return jax.tree.map(lambda x, b, c: x - rate * (momentum * b - c), model, buffer, change), buffer
 
 
 SMALLEST = 2.0**-126

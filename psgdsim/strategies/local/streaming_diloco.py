@@ -22,11 +22,12 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Steps
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
-from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic
+from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.elastic.state import with_wire_keys
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.summable_payloads import Gathered, SummableCodec
 from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, optimizer_rule
@@ -96,14 +97,14 @@ def streaming_diloco(
         state = await node.compute(task.init, 0, None)
         model = _Fragments(node, task, _fitted(reducer, task.codec), outer, mixing)
         await model.start(state.params, fragments)
-        state, model.memory = await node.restore((state, model.memory))
+        state, model.snapshot = await node.restore((state, model.snapshot))
         for step in task.steps():
             loss, state = await local_step(node, task, state, blocks.ids(step, node.rank), step)
             is_last = step >= task.schedule.last_step or await node.is_last(step)
             params = await model.end_step(state.params, step, period, delay, is_last=is_last)
             state = state._replace(params=params)
             node.record(loss=loss)
-            if not await node.checkpoint(step, [model.shared(params)], (state, model.memory)):
+            if not await node.checkpoint(step, [model.shared(params)], (state, model.snapshot)):
                 await model.finish()
                 return
 
@@ -129,7 +130,7 @@ def _without_codecs(saved: Any) -> Any:
     """Return a worker's state for a new view, in which the exchanges in flight begin again."""
     state, model = saved
     [fragments] = model.values()  # under either key, because this function also gets its own result
-    without = [part | {"channel": with_wire_keys(part["channel"] | {"coder": ANEW})} for part in fragments]
+    without = [part | {"channel": with_wire_keys(part["channel"] | {"coder": RESET})} for part in fragments]
     return state, with_wire_keys({"fragments": without})
 
 

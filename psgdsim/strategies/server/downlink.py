@@ -56,14 +56,14 @@ class Holdings:
         self._by_worker = dict.fromkeys(range(self._node.world_size), self._whole)
 
     @property
-    def memory(self) -> Any:
+    def snapshot(self) -> Any:
         """The workers' copy and both codec states. Valid only if all workers have received the same replies."""
         same = self._by_worker[0]
         return self._num_coded, (same.params, same.encoder, same.decoder)
 
-    @memory.setter
-    def memory(self, memory: Any) -> None:
-        self._num_coded, same = memory
+    @snapshot.setter
+    def snapshot(self, snapshot: Any) -> None:
+        self._num_coded, same = snapshot
         self._by_worker = dict.fromkeys(range(self._node.world_size), Holding(*same))
 
     def _begin_version(self, version: int, params: Params) -> None:

@@ -10,7 +10,6 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
-from psgdsim.base.errors import PeerLost
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
@@ -19,6 +18,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Recovery, Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.common.peer_loss import OnPeerLoss, tolerated_by
 from psgdsim.strategies.delay_compensation import DelayCompensation
 from psgdsim.strategies.server.server import Rule, Server, SynchronousServer
 from psgdsim.strategies.server.shards import ShardServer, check_shards
@@ -37,7 +37,6 @@ Sync = Literal[
     "ssp",
     "ringmaster",
 ]
-OnPeerLoss = Literal["fail", "drop", "wait"]
 
 RESTARTING: Final = ("backup", "k_sync", "k_batch_sync")
 """The modes in which all workers restart after every update."""
@@ -172,7 +171,7 @@ def parameter_server(
     )
     _check_losses(sync, on_peer_loss, servers)
     is_led = sync != "bsp" or on_peer_loss != "fail"
-    tolerated = () if on_peer_loss == "fail" else (PeerLost,)
+    tolerated = tolerated_by(on_peer_loss)
 
     def check(world_size: int, codec: Codec) -> None:
         _check_counts(world_size, k, backup, aggregation)

@@ -25,8 +25,9 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.aggregator import Aggregator
 from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import PUSH, Tolerated, Workers
+from psgdsim.strategies.common.workers import PUSH, Workers
 from psgdsim.strategies.delay_compensation import DelayCompensation
 from psgdsim.strategies.server.downlink import Holdings
 
@@ -119,7 +120,7 @@ class Server(Stateful):
         self._due: set[int] = set()  # workers that have pushed and await a reply
         self._terms: Counter[int] = Counter()
         self._read: dict[int, Any] = {}  # these three only for delay compensation
-        self._memories: dict[int, Any] = {}
+        self._compensations: dict[int, Any] = {}
         self._blank: Any = None
         self._holdings = None if rule.downlink is None else Holdings(node, task, rule.downlink)
 
@@ -131,7 +132,7 @@ class Server(Stateful):
             self._blank = await self._node.compute(self._rule.compensation.start, self._state.params)
         if self._holdings is not None:
             await self._holdings.begin(self._state.params)
-        self.memory = await self._aggregator.restore(self.memory, self._state.params)
+        self.snapshot = await self._aggregator.restore(self.snapshot, self._state.params)
         for step in itertools.count(self._task.first_step):
             staleness: list[int] = []
             for _ in range(self._rule.num_updates(step, self._node.world_size)):
@@ -141,7 +142,7 @@ class Server(Stateful):
             self._node.record(version=self._version)
             # If the workers lead too, checkpoint their copy of the model.
             params = self._state.params if is_led else self._params_of(0)
-            if not await self._node.checkpoint(step, [params], self._aggregator.saved(self.memory)):
+            if not await self._node.checkpoint(step, [params], self._aggregator.saved(self.snapshot)):
                 break
         if is_led:
             await self._dismiss()
@@ -207,8 +208,8 @@ class Server(Stateful):
         gradient = await self._workers.decode(worker, payload, like)
         rule = self._rule.compensation
         if rule is not None:
-            gradient, self._memories[worker] = await self._node.compute(
-                rule.compensate, gradient, like, self._read[worker], self._memories[worker]
+            gradient, self._compensations[worker] = await self._node.compute(
+                rule.compensate, gradient, like, self._read[worker], self._compensations[worker]
             )
         return Push(worker, version, gradient, wants)
 
@@ -279,7 +280,7 @@ class Server(Stateful):
     def _welcome(self, worker: int) -> None:
         """Send the model to a worker that joins or rejoins."""
         self._workers.rejoin(worker)
-        self._memories[worker] = self._blank
+        self._compensations[worker] = self._blank
         self._terms[worker] += 1
         if self._holdings is not None:
             self._holdings.hand_over(worker, self._state.params, self._version)
@@ -289,9 +290,7 @@ class Server(Stateful):
 class SynchronousServer(Server):
     """A server that waits for all workers in every step and cannot continue without one."""
 
-    kept = saved_as(
-        state="_state", version="_version", uplink_decoders="_decoder_memories", downlink="_downlink_memory"
-    )
+    kept = saved_as(state="_state", version="_version", uplink_decoders="_decoder_states", downlink="_downlink_state")
 
     async def _update(self, step: int) -> list[int]:
         """Update the model once; return the staleness, which is always 0."""
@@ -316,19 +315,19 @@ class SynchronousServer(Server):
         return ByRank(range(self._node.world_size), self._workers.fresh)
 
     @property
-    def _decoder_memories(self) -> list[Any]:
+    def _decoder_states(self) -> list[Any]:
         return [self._kept[worker] for worker in range(self._node.world_size)]
 
-    @_decoder_memories.setter
-    def _decoder_memories(self, memories: list[Any]) -> None:
-        for worker, memory in enumerate(memories):
-            self._kept[worker] = memory
+    @_decoder_states.setter
+    def _decoder_states(self, states: list[Any]) -> None:
+        for worker, state in enumerate(states):
+            self._kept[worker] = state
 
     @property
-    def _downlink_memory(self) -> Any:
-        return None if self._holdings is None else self._holdings.memory
+    def _downlink_state(self) -> Any:
+        return None if self._holdings is None else self._holdings.snapshot
 
-    @_downlink_memory.setter
-    def _downlink_memory(self, memory: Any) -> None:
+    @_downlink_state.setter
+    def _downlink_state(self, state: Any) -> None:
         if self._holdings is not None:
-            self._holdings.memory = memory
+            self._holdings.snapshot = state

@@ -13,7 +13,7 @@ from collections import Counter
 from psgdsim.base.types import Params
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.common.workers import Tolerated
+from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.server.server import QUESTION_TAG, Outcome, Push, Rule, Server
 
 

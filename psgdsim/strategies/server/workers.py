@@ -12,8 +12,9 @@ from psgdsim.base.types import Params, Payload
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
+from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import LEAVE, PUSH, Tolerated
+from psgdsim.strategies.common.workers import LEAVE, PUSH
 from psgdsim.strategies.server.downlink import Held, hold
 from psgdsim.strategies.server.server import QUESTION_TAG, Outcome, answer_tag
 from psgdsim.strategies.server.shards import Shards
@@ -28,7 +29,7 @@ async def work(node: Node, task: Task, downlink: Codec | None, *, is_led: bool) 
     params, version, term = answer
     ends = await _begin_codecs(node, task, downlink, await shards.cut(params))
     if not is_led:
-        params, version, ends.memory = await node.restore((params, version, ends.memory))
+        params, version, ends.snapshot = await node.restore((params, version, ends.snapshot))
 
     async def push(step: int) -> Any:  # a function, so that its arrays are freed on return
         losses, gradients = await node.compute(
@@ -58,7 +59,7 @@ async def work(node: Node, task: Task, downlink: Codec | None, *, is_led: bool) 
         params, version = await shards.join(taken, params), made
         if is_led:
             node.end_step(step)
-        elif not await node.checkpoint(step, [params], (params, version, ends.memory)):
+        elif not await node.checkpoint(step, [params], (params, version, ends.snapshot)):
             return
 
 
@@ -115,7 +116,7 @@ class CalledWorker:
             params, version, outcomes, lead = (await self._node.recv(self._server, tag=QUESTION_TAG)).payload
             if job is not None:
                 job.cancel()
-            self._hear(outcomes)
+            self._record_outcomes(outcomes)
             if params is None:
                 await self._node.send(self._server, LEAVE, tag=PUSH)
                 return
@@ -123,7 +124,7 @@ class CalledWorker:
                 self._encoder = await self._node.compute(self._task.init_codec, params)
             job = self._begin(params, version, lead)
 
-    def _hear(self, outcomes: Sequence[Outcome]) -> None:
+    def _record_outcomes(self, outcomes: Sequence[Outcome]) -> None:
         """End a step for each applied gradient. A call may report on gradients from before a crash."""
         for (loss, moment), (made, staleness) in zip(self._losses, outcomes, strict=False):
             self._node.record(loss=loss, staleness=staleness, version=made)

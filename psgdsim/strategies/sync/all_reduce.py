@@ -17,8 +17,9 @@ from psgdsim.data.assignment import AssignmentName, assign
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
-from psgdsim.strategies.common.elastic import ANEW, MinWorkers, OnPeerLoss, elastic, refuse_beside
+from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic, refuse_beside
 from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.sync.overlap import Buckets, DoubleBuffer
 
@@ -114,7 +115,7 @@ def all_reduce(
         engines=Engines(vectorized=reducer.is_vectorizable and is_plain),
         models=Models(evaluates_average=True, averages_state=not double_buffer),
     )
-    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], ANEW))
+    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET))
 
 
 def _zeros(num: int) -> Any:
@@ -184,7 +185,7 @@ class _Plan:
         extra = None if self.extra_bytes is None else await node.compute(_ZEROS, round(self.extra_bytes / 4))
         mean = self._mean(node, task)
         await mean.start(state.params)
-        state, mean.memory = await node.restore((state, mean.memory))
+        state, mean.snapshot = await node.restore((state, mean.snapshot))
         for step in task.steps():
             if self.round_time:
                 await node.sleep(self.round_time)
@@ -199,7 +200,7 @@ class _Plan:
                 state = await node.compute(task.apply, state, gradient)
             node.record(loss=loss, staleness=mean.staleness(step))
             model = await task.evaluated(node, state)
-            if not await node.checkpoint(step, [model], (state, mean.memory)):
+            if not await node.checkpoint(step, [model], (state, mean.snapshot)):
                 await mean.end()
                 return
 

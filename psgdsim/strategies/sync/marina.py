@@ -58,7 +58,7 @@ def marina(
         blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
         mean = await reducer.start(node, task, state.params, name="change")
         last: Any  # the previous step's gradient with `full_batch`, otherwise its parameters
-        state, estimate, last, mean.memory = await node.restore((state, state.params, state.params, mean.memory))
+        state, estimate, last, mean.snapshot = await node.restore((state, state.params, state.params, mean.snapshot))
         for step in task.steps():
             is_uncoded = step == 1 or _coin(task.seed, step) < probability
             ids = blocks.shard(node.rank) if is_uncoded or full_batch else blocks.ids(step, node.rank)
@@ -72,7 +72,7 @@ def marina(
             last = gradient if full_batch else state.params
             state = await node.compute(task.apply, state, estimate)
             node.record(loss=loss, uncoded=int(is_uncoded))
-            if not await node.checkpoint(step, [state.params], (state, estimate, last, mean.memory)):
+            if not await node.checkpoint(step, [state.params], (state, estimate, last, mean.snapshot)):
                 return
 
     return reducer.strategy(worker, updates=Updates(is_encoded=False))

@@ -60,17 +60,17 @@ def one_bit_adam(
 
     async def worker(node: Node, task: Task) -> None:
         blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
-        state, memory = await node.restore((state, await node.compute(START, state.params, node.world_size)))
+        state, moments = await node.restore((state, await node.compute(START, state.params, node.world_size)))
         for step in task.steps():
             loss, gradient = await own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
             if step <= warmup_steps:
                 mean = await world_mean(node, task, gradient, RING, tag=f"gradient {step}")
-                memory = await node.compute(WARM_UP, mean, memory, b1, b2)
+                moments = await node.compute(WARM_UP, mean, moments, b1, b2)
             else:
-                memory = await _average_momenta(node, task, gradient, memory, b1, step)
-            state = await node.compute(task.apply, state, await node.compute(DIRECTION, memory, eps, state.params))
+                moments = await _average_momenta(node, task, gradient, moments, b1, step)
+            state = await node.compute(task.apply, state, await node.compute(DIRECTION, moments, eps, state.params))
             node.record(loss=loss)
-            if not await node.checkpoint(step, [state.params], (state, memory)):
+            if not await node.checkpoint(step, [state.params], (state, moments)):
                 return
 
     return Strategy(
@@ -82,7 +82,7 @@ def one_bit_adam(
     )
 
 
-class _Memory(NamedTuple):
+class _Moments(NamedTuple):
     """The state of a rank, in float32. The model is split into N parts of n values.
 
     Attributes:
@@ -98,14 +98,14 @@ class _Memory(NamedTuple):
     mean_residual: Any
 
 
-async def _average_momenta(node: Node, task: Task, gradient: Params, memory: _Memory, b1: float, step: int) -> Any:
+async def _average_momenta(node: Node, task: Task, gradient: Params, moments: _Moments, b1: float, step: int) -> Any:
     """Return the state after a compressed step."""
     group, shares = Group(node), [rows / task.global_rows for rows in task.rows(node.world_size)]
-    parts, residual = await node.compute(ENCODE, gradient, memory, b1)
+    parts, residual = await node.compute(ENCODE, gradient, moments, b1)
     received = await all_to_all(group, parts, f"signs {step}")
-    mean, mean_residual = await node.compute(ENCODE_MEAN, memory.mean_residual, received, shares)
+    mean, mean_residual = await node.compute(ENCODE_MEAN, moments.mean_residual, received, shares)
     means = await all_to_all(group, [mean] * group.size, f"mean signs {step}")
-    return _Memory(await node.compute(DECODE, means, memory.squares), memory.squares, residual, mean_residual)
+    return _Moments(await node.compute(DECODE, means, moments.squares), moments.squares, residual, mean_residual)
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------
@@ -116,14 +116,16 @@ def _in_parts(tree: PyTree, num: int) -> Any:
     return jnp.pad(vector, (0, -vector.size % (8 * num))).reshape(num, -1)
 
 
-def _start(params: Params, num: int) -> _Memory:
+def _start(params: Params, num: int) -> _Moments:
     zeros = jnp.zeros_like(_in_parts(params, num))
-    return _Memory(zeros, zeros, zeros, zeros[0])
+    return _Moments(zeros, zeros, zeros, zeros[0])
 
 
-def _warm_up(gradient: Params, memory: _Memory, b1: float, b2: float) -> _Memory:
-    g = _in_parts(gradient, len(memory.momentum))
-    return memory._replace(momentum=b1 * memory.momentum + (1 - b1) * g, squares=b2 * memory.squares + (1 - b2) * g * g)
+def _warm_up(gradient: Params, moments: _Moments, b1: float, b2: float) -> _Moments:
+    g = _in_parts(gradient, len(moments.momentum))
+    return moments._replace(
+        momentum=b1 * moments.momentum + (1 - b1) * g, squares=b2 * moments.squares + (1 - b2) * g * g
+    )
 
 
 def _to_signs(values: Any) -> tuple[Any, Any, Any]:
@@ -139,9 +141,9 @@ def _from_signs(payloads: list[tuple[Any, Any]]) -> Any:
     return jnp.where(is_positive, scales[:, None], -scales[:, None])
 
 
-def _encode(gradient: Params, memory: _Memory, b1: float) -> tuple[list[tuple[Any, Any]], Any]:
-    num = len(memory.momentum)
-    scale, signs, residual = _to_signs(b1 * memory.momentum + (1 - b1) * _in_parts(gradient, num) + memory.residual)
+def _encode(gradient: Params, moments: _Moments, b1: float) -> tuple[list[tuple[Any, Any]], Any]:
+    num = len(moments.momentum)
+    scale, signs, residual = _to_signs(b1 * moments.momentum + (1 - b1) * _in_parts(gradient, num) + moments.residual)
     return [(scale, part) for part in signs.reshape(num, -1)], residual
 
 
@@ -154,9 +156,11 @@ def _decode(payloads: list[tuple[Any, Any]], squares: Any) -> Any:
     return _from_signs(payloads) * (squares > 0)
 
 
-def _direction(memory: _Memory, eps: float, like: PyTree) -> Any:
+def _direction(moments: _Moments, eps: float, like: PyTree) -> Any:
     vector, unravel = flatten_util.ravel_pytree(like)
-    return unravel((memory.momentum / (jnp.sqrt(memory.squares) + eps)).reshape(-1)[: vector.size].astype(vector.dtype))
+    return unravel(
+        (moments.momentum / (jnp.sqrt(moments.squares) + eps)).reshape(-1)[: vector.size].astype(vector.dtype)
+    )
 
 
 START: Final = Kernel("start_moments", lazy_jit(_start, static=("num",)))

@@ -43,14 +43,14 @@ class Channel(Stateful):
         return self._begun is not None
 
     @property
-    def memory(self) -> Any:
+    def snapshot(self) -> Any:
         """The codec state. While a sum is in flight, the state from before it began, plus its input."""
-        return self._begun or {"coder": self._coder.memory}
+        return self._begun or {"coder": self._coder.snapshot}
 
-    @memory.setter
-    def memory(self, memory: Any) -> None:
-        self._coder.memory = memory["coder"]
-        self._begun = memory if "own" in memory else None
+    @snapshot.setter
+    def snapshot(self, snapshot: Any) -> None:
+        self._coder.snapshot = snapshot["coder"]
+        self._begun = snapshot if "own" in snapshot else None
 
     async def start(self, like: PyTree) -> None:
         """Initialize the codec state for pytrees shaped like `like`."""
@@ -65,7 +65,7 @@ class Channel(Stateful):
             step: the current step.
             after: a job that must finish before anything is sent.
         """
-        self._begun = {"coder": self._coder.memory, "own": _leaves(own), "step": step}
+        self._begun = {"coder": self._coder.snapshot, "own": _leaves(own), "step": step}
         vectors = await self._coder.encode(own, step)
         self.job = self._node.spawn(self._add(vectors, f"{self._name} {step}", after))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 
 from pydantic import Field
 
@@ -18,10 +18,10 @@ from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines
-from psgdsim.strategies.common.elastic.state import ANEW as ANEW
+from psgdsim.strategies.common.elastic.state import RESET as RESET
 from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 
-OnPeerLoss = Literal["fail", "drop", "wait"]
 MinWorkers = Annotated[int, Field(ge=1)]
 
 
@@ -43,7 +43,7 @@ def elastic(
         min_workers: training pauses while there are fewer workers.
         is_local: `(task, step)` -> whether the program waits for no message in that step. Such a step needs no vote,
             so it is no barrier, and no worker joins after it.
-        shared: `(state)` -> the state with `ANEW` in place of each part that depends on the members, such as a codec's.
+        shared: `(state)` -> the state with `RESET` for each part that depends on the members, such as a codec's.
             Those parts start afresh when the members change, and are not copied. It must accept its own result.
 
     Raises:

@@ -12,7 +12,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import Payload
 from psgdsim.core.run_checkpoints import FORMER_KEYS
 
-ANEW: Final = "start anew"
+RESET: Final = "start anew"
 """In a state, the placeholder for a part that takes its initial value."""
 
 NUM_PARTS: Final = 8
@@ -20,10 +20,10 @@ NUM_PARTS: Final = 8
 
 
 def renewed(state: Any, initial: Any) -> Any:
-    """Return a state in new containers like those of `initial`, with its parts in place of `ANEW`.
+    """Return a state in new containers like those of `initial`, with its parts in place of `RESET`.
 
     Example:
-        >>> renewed({"step": 7, "codec": ANEW}, {"step": 0, "codec": [0.0]})
+        >>> renewed({"step": 7, "codec": RESET}, {"step": 0, "codec": [0.0]})
         {'step': 7, 'codec': [0.0]}
     """
     return named_like(_merged(named_like(state, initial, FORMER_KEYS), initial), initial)
@@ -36,7 +36,7 @@ def _merged(state: Any, initial: Any) -> Any:
     if isinstance(state, list | tuple):
         others = itertools.chain(initial if isinstance(initial, list | tuple) else (), itertools.repeat(None))
         return (list if isinstance(state, list) else tuple)(map(_merged, state, others))
-    return initial if isinstance(state, str) and state == ANEW else state
+    return initial if isinstance(state, str) and state == RESET else state
 
 
 def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:

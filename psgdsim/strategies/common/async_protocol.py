@@ -1,4 +1,4 @@
-"""Membership and step counting for workers that train asynchronously around a server.
+"""The messages and step counts of workers that train asynchronously around a server.
 
 A message is a tuple whose first element is its kind. A worker sends HELLO and receives WELCOME, also after a crash. At
 the end, the server sends GOODBYE and keeps receiving until every worker has replied with GOODBYE.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 from collections.abc import Callable, Iterable
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from psgdsim.base.errors import PeerLost, RecvTimeout
 from psgdsim.base.lazy import np
@@ -19,25 +19,23 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
 from psgdsim.strategies.capabilities import Recovery, Steps, Updates
 from psgdsim.strategies.common.local_step import local_step
+from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
+from psgdsim.strategies.common.workers import PUSH, Workers
 
-OnPeerLoss = Literal["fail", "drop"]
-
-UP: Final = "push"
 DOWN: Final = "pull"
-"""The tags of all messages to a server, and from it."""
+"""The tag of all messages from a server."""
 
 HELLO, WELCOME, GOODBYE, LOST, CHANGE, MODEL, STEP, CALL = range(8)
 
 
 def led_by_server(
-    worker: Program, server: Program, check: Callable[..., None], period: int, on_peer_loss: OnPeerLoss
+    worker: Program, server: Program, check: Callable[..., None], period: int, on_peer_loss: FailOrDrop
 ) -> Strategy:
     """Return a strategy in which a server leads asynchronous workers."""
-    survives = on_peer_loss == "drop"
 
     async def work(node: Node, task: Task) -> None:
-        with contextlib.suppress(*[PeerLost] if survives else []):  # a worker exits when the server is lost
+        with contextlib.suppress(*tolerated_by(on_peer_loss)):  # a worker exits when the server is lost
             await worker(node, task)
 
     return Strategy(
@@ -47,12 +45,14 @@ def led_by_server(
         num_servers=1,
         is_lock_step=False,
         steps=Steps(period=period),
-        recovery=Recovery(survives_loss=survives),
+        recovery=Recovery(survives_loss=on_peer_loss == "drop"),
         updates=Updates(is_encoded=False),
     )
 
 
-def _post(node: Node, dst: int, message: tuple[Any, ...], tag: str) -> Job:
+def post(node: Node, dst: int, *message: Any, tag: str = DOWN) -> Job:
+    """Start sending a message."""
+
     async def send() -> None:
         with contextlib.suppress(PeerLost):  # the receive loop sees the loss too
             await node.send(dst, message, tag=tag)
@@ -60,81 +60,53 @@ def _post(node: Node, dst: int, message: tuple[Any, ...], tag: str) -> Job:
     return node.spawn(send())
 
 
-class Roster(Stateful):
-    """The server's side of the protocol.
+async def next_message(node: Node, workers: Workers, deadline: float | None) -> Message | None:
+    """Return a server's next message, a LOST message for a lost worker, or None at the deadline [s].
 
-    Args:
-        node: the server.
-        task: the training task.
-        members: the ranks that talk to it.
-        on_peer_loss: whether losing one ends the run.
-
-    Attributes:
-        alive: the members that are not known to be lost.
-        joined: the live members that have sent HELLO.
-        steps: the local steps reported by each member.
+    Raises:
+        PeerLost: the run cannot continue without that worker.
     """
+    try:
+        message = await workers.receive(None if deadline is None else max(0.0, deadline - node.now))
+    except RecvTimeout:
+        return None
+    if message is None:
+        workers.require_any()
+        assert workers.last_loss is not None
+        return Message(workers.last_loss.peer, PUSH, (LOST,))
+    if message.payload[0] == HELLO:
+        workers.rejoin(message.src)
+    return message
+
+
+async def dismiss(node: Node, workers: Workers) -> None:
+    """Tell all workers to stop, and receive until they have."""
+    for worker in sorted(workers.joined):
+        post(node, worker, GOODBYE)
+    await workers.drain(lambda worker: post(node, worker, GOODBYE), hello=(HELLO,), leave=(GOODBYE,))
+
+
+class StepCounts(Stateful):
+    """The local steps that each of some ranks has reported (`steps`), from which a server counts those of the run."""
 
     kept = saved_as(steps="steps")
 
-    def __init__(self, node: Node, task: Task, members: Iterable[int], on_peer_loss: OnPeerLoss) -> None:
-        self._node, self._survives = node, on_peer_loss == "drop"
-        self.steps = dict.fromkeys(members, 0)
-        self.alive, self.joined = set(self.steps), set[int]()
-        self._ended, self._is_over = task.first_step - 1, False
+    def __init__(self, node: Node, task: Task, ranks: Iterable[int]) -> None:
+        self._node, self.steps, self._ended = node, dict.fromkeys(ranks, 0), task.first_step - 1
 
     @property
     def progress(self) -> int:
         """The steps of the run so far: the total of local steps divided by the number of workers."""
         return sum(self.steps.values()) // self._node.world_size
 
-    def post(self, member: int, *message: Any) -> None:
-        """Start sending a message."""
-        _post(self._node, member, message, DOWN)
-
-    async def receive(self, deadline: float | None = None) -> Message | None:
-        """Return the next message, a LOST message for a lost member, or None at the deadline [s].
-
-        Raises:
-            PeerLost: the run cannot continue without that member.
-        """
-        node = self._node
-        try:
-            message = await node.recv(tag=UP, timeout=None if deadline is None else max(0.0, deadline - node.now))
-        except RecvTimeout:
-            return None
-        except PeerLost as lost:
-            self.alive.discard(lost.peer)
-            self.joined.discard(lost.peer)
-            if not (self._survives and (self.alive or self._is_over)):
-                raise
-            return Message(lost.peer, UP, (LOST,))
-        if message.payload[0] == HELLO:
-            self.alive.add(message.src)
-            self.joined.add(message.src)
-        return message
-
-    async def end_steps(self, params: Params, memory: Any, **values: float) -> bool:
+    async def end_steps(self, params: Params, snapshot: Any, **values: float) -> bool:
         """End the steps completed since the last call and record `values`; return whether the run continues."""
         while self._ended < self.progress:
             self._ended += 1
             self._node.record(**values)
-            if not await self._node.checkpoint(self._ended, [params], memory):
+            if not await self._node.checkpoint(self._ended, [params], snapshot):
                 return False
         return True
-
-    async def dismiss(self) -> None:
-        """Tell all members to stop, and receive until they have."""
-        self._is_over = True
-        for member in sorted(self.joined):
-            self.post(member, GOODBYE)
-        while self.alive:
-            message = await self.receive()
-            assert message is not None
-            if message.payload[0] == HELLO:
-                self.post(message.src, GOODBYE)
-            elif message.payload[0] == GOODBYE:
-                self.alive.discard(message.src)
 
 
 class Member:
@@ -149,7 +121,7 @@ class Member:
 
     def post(self, *message: Any) -> Job:
         """Start sending a message."""
-        return _post(self._node, self._server, message, UP)
+        return post(self._node, self._server, *message, tag=PUSH)
 
     async def join(self) -> Any:
         """Return the server's WELCOME, or None if the run is over."""
