@@ -20,6 +20,7 @@ def with_flat_names(paths: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
 
     def decorate(cls: Any) -> Any:
         grouped_init, moved = cls.__init__, {name: path.split(".") for name, path in paths.items() if "." in path}
+        groups = {group: type(getattr(cls, group)) for group, _ in moved.values()}
 
         @functools.wraps(grouped_init)
         def init(self: Any, *positional: Any, **given: Any) -> None:
@@ -27,6 +28,9 @@ def with_flat_names(paths: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
             if len(named) < len(positional) or named.keys() & given.keys():
                 raise TypeError(f"{cls.__name__}() got too many positional arguments, or one of them by name too")
             given |= named
+            for name in groups.keys() & given.keys():
+                if not isinstance(given[name], groups[name]):
+                    raise ValueError(f"{name}: expected {groups[name].__name__}(...); got {given[name]!r}")
             for name in moved.keys() & given.keys():
                 group, field = moved[name]
                 given[group] = replace(given.get(group, getattr(cls, group)), **{field: given.pop(name)})

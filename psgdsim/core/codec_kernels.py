@@ -87,9 +87,12 @@ class Coding:
             return kernel
 
         def encode(update: PyTree, state: Any, rank: int, step: int) -> Any:
-            context = UpdateContext(rank, step, self.is_whole, self.seed, self.purpose.removeprefix(UPLINK))
-            for each in self.postprocessors:
-                update = _alike(each.apply(update, context), update, each.name)
+            def key(purpose: str, *numbers: int) -> Any:
+                base = rng.key(self.seed, purpose + self.purpose.removeprefix(UPLINK), *numbers)
+                return jax.random.fold_in(jax.random.fold_in(base, rank), step)
+
+            for postprocessor in self.postprocessors:
+                update = postprocessor(update, UpdateContext(key, step, self.is_whole))
             return kernel.function(update, state, rank, step)
 
         name = " and ".join([*dict.fromkeys(each.name for each in self.postprocessors), "encode"])
@@ -212,14 +215,6 @@ class Coding:
             raise CodecError(f"a payload has the structure {structures[0]}; expected {structures[1]}")
         if trees.shapes(payload) != trees.shapes(expected):
             raise CodecError(f"a payload has {trees.shapes(payload)}; expected {trees.shapes(expected)}")
-
-
-def _alike(changed: PyTree, update: PyTree, name: str) -> PyTree:
-    """Return the result of a postprocessor; raise `CodecError` unless it is like the update."""
-    if not _look_alike(changed, update):
-        got, expected = trees.shapes(changed), trees.shapes(update)
-        raise CodecError(f"the postprocessor {name!r} returns {got}; expected the form of the update, {expected}")
-    return changed
 
 
 def _look_alike(one: Any, other: Any) -> bool:

@@ -6,37 +6,25 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from psgdsim.base import rng
+from psgdsim.base import trees
+from psgdsim.base.errors import CodecError, shown, told
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Key, PyTree
 
 
 class UpdateContext(NamedTuple):
-    """The origin of an update.
+    """What a postprocessor knows besides the update.
 
     Attributes:
-        rank: the worker; with several servers, a number that also differs for each server. It may be a traced integer.
-        step: a number that grows with each update of this worker, in lock step the run's step; it may be traced too.
+        key: `(purpose, *numbers) -> key`, a jax random key from the stream with that name. It differs for each worker,
+            step and piece, and is the same in both modes.
+        step: a number that grows with each update of this worker, in lock step the run's step; it may be traced.
         is_model: whether the worker sends its parameters, as in gossip, instead of a gradient or a change.
-        seed: the scenario's seed.
-        piece: tells apart the pieces of an update that is sent in buckets or fragments; otherwise empty.
     """
 
-    rank: Any
+    key: Callable[..., Key]
     step: Any
     is_model: bool
-    seed: int
-    piece: str
-
-    def key(self, purpose: str, *numbers: int) -> Key:
-        """Return a random key that differs for each worker, step and piece, and is the same in both modes.
-
-        Args:
-            purpose: the name of the random stream.
-            numbers: tell apart several streams with that name.
-        """
-        key = rng.key(self.seed, purpose + self.piece, *numbers)
-        return jax.random.fold_in(jax.random.fold_in(key, self.rank), self.step)
 
 
 @dataclass(frozen=True, eq=False)
@@ -44,10 +32,29 @@ class Postprocessor:
     """A change to each update of a worker, such as clipping, noise or an attack; see `postprocessed`.
 
     Args:
-        name: its name in the trace.
+        name: its name in the trace and in errors.
         apply: `(update, context) -> update`, with the same shapes and dtypes; `context` is an `UpdateContext`. It must
             be pure and traceable by jax.
+        is_elementwise: whether it treats each value alike and on its own, so that it can be given pieces of an update.
     """
 
     name: str
     apply: Callable[[PyTree, UpdateContext], PyTree]
+    is_elementwise: bool = False
+
+    def __post_init__(self) -> None:
+        if not (isinstance(self.name, str) and callable(self.apply)):
+            got = f"{shown(self.name)} and {shown(self.apply)}"
+            raise ValueError(f"Postprocessor: expected a name and a function of (update, context); got {got}")
+
+    def __call__(self, update: PyTree, context: UpdateContext) -> PyTree:
+        """Return the changed update; raise `CodecError` if it has another form, or `apply` takes other arguments."""
+        try:
+            changed = self.apply(update, context)
+            got = jax.tree.structure(changed), trees.shapes(changed)
+        except (TypeError, AttributeError) as error:
+            what = f"the postprocessor {self.name!r} must be a function (update, context) -> update"
+            raise CodecError(f"{what}; it led to {told(error)}") from error
+        if got != (expected := (jax.tree.structure(update), trees.shapes(update))):
+            raise CodecError(f"the postprocessor {self.name!r} returns {got}; expected the update's form, {expected}")
+        return changed

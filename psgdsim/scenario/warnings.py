@@ -244,6 +244,8 @@ def _unused_codec(experiment: Experiment, outcome: Outcome) -> str | None:
     if has_coded:
         return None
     kind = scenario.strategy.kind
+    if experiment.strategy.updates.is_postprocessed:
+        return f"the postprocessor was never applied: strategy {kind!r} never calls task.encode"
     if not experiment.task.codec.is_identity:
         return f"codec: {scenario.codec.kind!r} was never used: strategy {kind!r} never calls task.encode"
     if scenario.on_nonfinite == "skip":

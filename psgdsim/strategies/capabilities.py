@@ -27,6 +27,10 @@ class Steps:
     has_epochs: bool = False
     depends_on_time: bool = True
 
+    def __post_init__(self) -> None:
+        if not (isinstance(self.period, int) and self.period >= 1):
+            raise ValueError(f"period: expected a whole number of at least 1; got {self.period!r}")
+
 
 @dataclass(frozen=True, kw_only=True)
 class Models:
@@ -60,6 +64,9 @@ class Updates:
 
     Args:
         is_encoded: whether workers pass them to the scenario's codec, where a `Postprocessor` can change them.
+        is_in_pieces: whether the codec gets each in several pieces: buckets, fragments or the shards of servers.
+        sends_state: whether workers also send state that depends on their data, such as control variates.
+        is_postprocessed: set by `postprocessed`.
         is_attackable: whether the server's program takes a third argument, the `Attackers`, and forges their updates
             with an `Aggregator`.
         is_summed: whether payloads are summed in transit, as in a ring, instead of being decoded one by one.
@@ -72,6 +79,9 @@ class Updates:
     """
 
     is_encoded: bool = True
+    is_in_pieces: bool = False
+    sends_state: bool = False
+    is_postprocessed: bool = False
     is_attackable: bool = False
     is_summed: bool = False
     is_weighted: bool = True

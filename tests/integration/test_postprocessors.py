@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ import psgdsim
 from psgdsim.errors import CodecError, ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.strategies import Postprocessor, Strategy, UpdateContext, postprocessed, strategies
+from psgdsim.strategies import Postprocessor, Strategy, UpdateContext, all_reduce, elastic, postprocessed, strategies
 
 HOOKS = {
     "halve": lambda update, _: jax.tree.map(lambda leaf: leaf / 2, update),
@@ -22,6 +23,7 @@ HOOKS = {
     "one": lambda update, _: jax.tree.map(jnp.ones_like, update),
     "noise": lambda update, on: jax.tree.map(lambda x: x + jax.random.normal(on.key("noise"), x.shape), update),
     "flatten": lambda update, _: jax.tree.map(jnp.ravel, update),
+    "no context": lambda update: update,
 }
 
 
@@ -39,8 +41,20 @@ def hooked(
     """
     strategy = strategies[inner].factory(**settings or {})
     for name in hooks:
-        strategy = postprocessed(strategy, Postprocessor(name, HOOKS[name]), ranks)
+        strategy = postprocessed(strategy, Postprocessor(name, HOOKS[name], is_elementwise=name == "halve"), ranks)
     return strategy
+
+
+@psgdsim.register_strategy("test_never_encodes")
+def never_encodes() -> Strategy:
+    """Keep the initial model."""
+
+    async def worker(node: Any, task: Any) -> None:
+        state = await node.compute(task.init, 0, None)
+        for step in task.steps():
+            await node.checkpoint(step, [state.params])
+
+    return Strategy(worker)
 
 
 def run(keys: dict[str, Any], out: Path, mode: Any = "sim", **strategy: Any) -> psgdsim.RunResult:
@@ -58,9 +72,10 @@ def vector(result: psgdsim.RunResult) -> np.ndarray:
         ("all_reduce", {"bucket_size": 256}),
         ("all_reduce", {"on_peer_loss": "drop"}),
         ("parameter_server", {}),
+        ("parameter_server", {"servers": 2}),
         ("parameter_server", {"sync": "async"}),
     ],
-    ids=["ring", "buckets", "elastic", "server", "asynchronous"],
+    ids=["ring", "buckets", "elastic", "server", "shards", "asynchronous"],
 )
 def test_halving_gradients_is_halving_the_learning_rate(
     inner: str, settings: dict[str, Any], tiny: dict[str, Any], tmp_path: Path
@@ -87,17 +102,41 @@ def test_a_hook_reaches_the_changes_of_federated_clients(tiny: dict[str, Any], t
     assert vector(run(tiny, tmp_path / "b", inner="fedavg", hooks=["zero"])) == pytest.approx(vector(start), abs=1e-6)
 
 
-def test_keys_differ_by_worker_step_piece_and_seed() -> None:
-    context = UpdateContext(rank=0, step=1, is_model=False, seed=0, piece="")
-    others = [
-        context._replace(**{name: value}) for name, value in {"rank": 1, "step": 2, "seed": 1, "piece": ", 1"}.items()
-    ]
-    assert len({jax.random.key_data(each.key("noise")).tobytes() for each in (context, context, *others)}) == 5
+def test_keys_differ_by_worker_step_piece_and_purpose(tiny: dict[str, Any]) -> None:
+    keys = []
+
+    def spy(update: Any, context: UpdateContext) -> Any:
+        keys.extend(jax.random.key_data(context.key(purpose)).tobytes() for purpose in ("a", "a", "b"))
+        return update
+
+    task = build(from_dict(tiny)).task.derived(postprocessors=(Postprocessor("spy", spy),))
+    for piece, rank, step in itertools.product(("codec", "codec, bucket 1"), (0, 1), (1, 2)):
+        task.coding(task.codec, piece).encode.function(jnp.zeros(2), (), rank, step)
+    assert len(set(keys)) == 2 * 8
 
 
-def test_a_hook_that_changes_the_shapes_is_named(tiny: dict[str, Any], tmp_path: Path) -> None:
-    with pytest.raises(CodecError, match=r"the postprocessor 'flatten' returns .*; expected the form of the update"):
-        run(tiny, tmp_path / "a", inner="all_reduce", hooks=["flatten"])
+@pytest.mark.parametrize(
+    ("hook", "message"), [("flatten", "returns .*; expected the update's"), ("no context", "must be")]
+)
+def test_a_faulty_hook_is_named(hook: str, message: str, tiny: dict[str, Any], tmp_path: Path) -> None:
+    with pytest.raises(CodecError, match=f"the postprocessor '{hook}' {message}"):
+        run(tiny, tmp_path / "a", inner="all_reduce", hooks=[hook])
+
+
+def test_wrong_arguments_are_refused_at_once() -> None:
+    plain, hook = all_reduce(), Postprocessor("zero", HOOKS["zero"])
+    for arguments in (plain, hook.apply), (all_reduce, hook), (plain, hook, 1):
+        with pytest.raises(ValueError, match="expected a Strategy, a Postprocessor, and a list of ranks"):
+            postprocessed(*arguments)
+    with pytest.raises(ValueError, match="expected a name and a function"):
+        Postprocessor(hook.apply, "zero")
+    with pytest.raises(ValueError, match="not the other way round"):
+        elastic(postprocessed(plain, hook))
+
+
+def test_a_program_that_never_encodes_is_reported(tiny: dict[str, Any], tmp_path: Path) -> None:
+    [warning] = run(tiny, tmp_path / "a", inner="test_never_encodes", hooks=["zero"]).summary["remarks"]
+    assert warning == "the postprocessor was never applied: strategy 'test_hooked' never calls task.encode"
 
 
 @pytest.mark.parametrize(
@@ -110,8 +149,13 @@ def test_a_hook_that_changes_the_shapes_is_named(tiny: dict[str, Any], tmp_path:
         ),
         ({"inner": "all_reduce"}, {"kind": "power_sgd", "rank": 1}, "needs algorithm 'broadcast' with this codec"),
         ({"inner": "all_reduce", "ranks": [9]}, {"kind": "identity"}, "expected workers, 0 to .; got 9"),
+        ({"inner": "all_reduce", "settings": {"bucket_size": 256}}, {"kind": "identity"}, "needs whole updates"),
+        ({"inner": "parameter_server", "settings": {"servers": 2}}, {"kind": "identity"}, "needs whole updates"),
+        ({"inner": "streaming_diloco"}, {"kind": "identity"}, "needs whole updates"),
+        ({"inner": "fedavg", "settings": {"control_variates": True}}, {"kind": "identity"}, "only their updates"),
+        ({"inner": "slow_mo", "settings": {"buffers": "average"}}, {"kind": "identity"}, "only their updates"),
     ],
-    ids=["no codec", "joint codec", "no such rank"],
+    ids=["no codec", "joint codec", "no such rank", "buckets", "shards", "fragments", "scaffold", "buffers"],
 )
 def test_a_hook_that_would_be_skipped_is_refused(
     strategy: dict[str, Any], codec: dict[str, Any], message: str, tiny: dict[str, Any], tmp_path: Path

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from psgdsim.base.lazy import flatten_util, jax, np
@@ -15,7 +16,7 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.common.attacks import Attack, Attackers
-from psgdsim.strategies.common.postprocessing import postprocessed, with_task
+from psgdsim.strategies.common.postprocessing import with_postprocessor, with_task
 
 
 @dataclass(frozen=True)
@@ -38,7 +39,7 @@ class Falsification:
         """Return a strategy in which these workers are faulty."""
         attack = self.attack
         if attack is None:
-            return postprocessed(strategy, Postprocessor("falsify", self._falsify), ranks)
+            return with_task(strategy, partial(with_postprocessor, Postprocessor("falsify", self._falsify)), ranks)
         if attack.forge is None:
             return with_task(strategy, _relabelling(attack), ranks)
         return _attacked(strategy, Attackers(frozenset(ranks), attack, self.first_step))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import replace
+from functools import partial
 
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
@@ -25,28 +26,36 @@ def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Colle
         ranks: the workers that make it; None for all.
 
     Raises:
-        ValueError: the strategy sends its updates another way, so that they would stay unchanged.
+        ValueError: the postprocessor would not see all that the workers send, or only pieces of it.
     """
-    if not strategy.is_falsifiable:
-        raise ValueError(
-            f"the postprocessor {postprocessor.name!r} needs a strategy that passes its updates to the scenario's "
-            "codec, such as all_reduce, parameter_server, local_sgd or fedavg"
-        )
+    is_valid = isinstance(strategy, Strategy) and isinstance(postprocessor, Postprocessor)
+    if not (is_valid and isinstance(ranks, Collection | None)):
+        got = ", ".join(type(each).__name__ for each in (strategy, postprocessor, ranks))
+        raise ValueError(f"postprocessed: expected a Strategy, a Postprocessor, and a list of ranks or None; got {got}")
+    updates, needs = strategy.updates, f"the postprocessor {postprocessor.name!r} needs"
+    if not updates.is_encoded:
+        raise ValueError(f"{needs} a strategy that passes its updates to the scenario's codec, such as all_reduce")
+    if updates.sends_state:
+        raise ValueError(f"{needs} workers that send only their updates, without control variates or buffers")
+    if updates.is_in_pieces and not postprocessor.is_elementwise:
+        raise ValueError(f"{needs} whole updates, without buckets, fragments or several servers; or is_elementwise")
 
     def check(world_size: int, codec: Codec) -> None:
         strategy.check(world_size, codec)
-        if strategy.is_summed and codec.reduction is not None and not codec.is_summable:
+        if updates.is_summed and codec.reduction is not None and not codec.is_summable:
             raise ValueError(
-                f"the postprocessor {postprocessor.name!r} needs algorithm 'broadcast' with this codec, which all "
-                "ranks compute together otherwise"
+                f"{needs} algorithm 'broadcast' with this codec, which all ranks compute together otherwise"
             )
         if beyond := sorted(rank for rank in ranks or () if not 0 <= rank < world_size):
             raise ValueError(f"ranks: expected workers, 0 to {world_size - 1}; got {beyond[0]}")
 
-    def hooked(task: Task) -> Task:
-        return task.derived(postprocessors=(postprocessor, *task.postprocessors))
+    hooked = with_task(strategy, partial(with_postprocessor, postprocessor), ranks)
+    return replace(hooked, check=check, updates=replace(updates, is_postprocessed=True))
 
-    return replace(with_task(strategy, hooked, ranks), check=check)
+
+def with_postprocessor(postprocessor: Postprocessor, task: Task) -> Task:
+    """Return a task that applies a postprocessor before its present ones."""
+    return task.derived(postprocessors=(postprocessor, *task.postprocessors))
 
 
 def with_task(strategy: Strategy, change: Callable[[Task], Task], ranks: Collection[int] | None) -> Strategy:

@@ -139,7 +139,7 @@ def fedavg(
         check_task=sharing.check if local_parameters else None,
         models=Models(averages_state=not (proximal or control_variates)),
         needs=Needs(values=sends_loss),
-        updates=Updates(is_attackable=True),
+        updates=Updates(is_attackable=True, sends_state=control_variates),
         steps=Steps(depends_on_time=quorum is not None, has_epochs=True),
     )
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Literal, NamedTuple, Protocol
 
 from pydantic import Field
@@ -104,6 +104,8 @@ class Rounds:
         def shared(state: Any) -> Any:
             return with_wire_keys(state | dict.fromkeys(("fresh_opt_state", "average", "average_gradients"), RESET))
 
+        if self.buffers == "average":
+            strategy = replace(strategy, updates=replace(strategy.updates, sends_state=True))
         return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=shared)
 
 

@@ -20,7 +20,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Steps
+from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.elastic.state import with_wire_keys
@@ -116,6 +116,7 @@ def streaming_diloco(
         worker,
         check=partial(_check, reducer),
         steps=Steps(period=period),
+        updates=Updates(is_in_pieces=True),
         choose=lambda _, codec: {"algorithm": _fitted(reducer, codec).algorithm},
     )
     return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=_without_codecs)

@@ -221,7 +221,11 @@ def parameter_server(
         models=Models(
             is_sharded=servers > 1, averages_state=sync in ("bsp", *RESTARTING) and servers == 1 and downlink is None
         ),
-        updates=Updates(is_weighted=sync in ("bsp", *RESTARTING), is_attackable=sync in USERS["aggregation"]),
+        updates=Updates(
+            is_in_pieces=servers > 1,
+            is_weighted=sync in ("bsp", *RESTARTING),
+            is_attackable=sync in USERS["aggregation"],
+        ),
         engines=Engines(
             vectorized=not is_led and servers == 1 and aggregation is None,
             arrivals_first=AsyncUpdates(delay_compensation) if sync == "async" and downlink is None else None,

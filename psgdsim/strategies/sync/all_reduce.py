@@ -15,7 +15,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.data.assignment import AssignmentName, assign
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps
+from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic, refuse_beside
 from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
@@ -111,6 +111,7 @@ def all_reduce(
         check=plan.check,
         check_task=plan.check_task if accumulation > 1 else None,
         steps=Steps(num_blocks=plan.num_blocks),
+        updates=Updates(is_in_pieces=bucket_size is not None),
         needs=Needs(stages=bucket_size is not None, plain_ring=chunk is not None),
         engines=Engines(vectorized=reducer.is_vectorizable and is_plain),
         models=Models(evaluates_average=True, averages_state=not double_buffer),

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from psgdsim.models import Facts, Model
-from psgdsim.strategies import Engines, Needs, Recovery, Strategy, Updates, strategies
+from psgdsim.strategies import Engines, Needs, Recovery, Steps, Strategy, Updates, strategies
 
 RELEASED = {
     Strategy: """worker check num_blocks summarize is_replicated server num_servers is_lock_step survives_loss
@@ -45,6 +45,10 @@ def test_replace_takes_flat_names_and_keeps_the_rest() -> None:
 def test_wrong_arguments_are_refused() -> None:
     with pytest.raises(TypeError, match="is_lockstep"):
         Strategy(print, is_lockstep=False)
+    with pytest.raises(ValueError, match=r"needs: expected Needs\(...\); got {'values': True}"):
+        Strategy(print, needs={"values": True})
+    with pytest.raises(ValueError, match="period: expected a whole number of at least 1; got 0"):
+        Steps(period=0)
     with pytest.raises(TypeError, match="by name too"):
         Strategy(print, worker=print)
 

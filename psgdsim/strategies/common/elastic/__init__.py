@@ -56,6 +56,8 @@ def elastic(
         return replace(strategy, recovery=replace(strategy.recovery, needs_all=reason))
     if strategy.num_servers or not strategy.is_lock_step:
         raise ValueError("on_peer_loss: expected a strategy in lock step without servers")
+    if strategy.updates.is_postprocessed:
+        raise ValueError("on_peer_loss: expected postprocessed(elastic(...)), not the other way round")
     plan = Plan(strategy, is_local, shared)
 
     async def worker(node: Node, task: Task) -> None:
