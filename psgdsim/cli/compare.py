@@ -61,8 +61,8 @@ def compare(
     if as_json and form != Format.TEXT:
         raise typer.BadParameter(f"expected either --json or a format; got both, with {form}", param_hint="'--format'")
     found = compare_runs(read(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by)
-    for remark in found.remarks:
-        typer.echo(f"note: {remark}", err=True)
+    for warning in found.remarks:
+        typer.echo(f"note: {warning}", err=True)
     if as_json:
         print_json(_plain(found))
         return

@@ -100,14 +100,18 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
     from psgdsim.scenario import load
     from psgdsim.scenario.experiment import read_files
     from psgdsim.scenario.memory import check_memory
-    from psgdsim.scenario.warnings import remarks
+    from psgdsim.scenario.warnings import warnings_before
 
     scenario = load(file, overrides)
     read_files(scenario)
     check_memory(scenario)
     if dry_run.is_needed(scenario):
         experiment = dry_run.dry_run(scenario.model_copy(update={"sweep": None}))
-        for line in [*report.lines(experiment.task.dataset), *experiment.task.model.lines(), *remarks(experiment)]:
+        for line in [
+            *report.lines(experiment.task.dataset),
+            *experiment.task.model.lines(),
+            *warnings_before(experiment),
+        ]:
             typer.echo(line, err=True)
     typer.echo(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}")
     return scenario

@@ -51,7 +51,7 @@ class Backward:
                 "gradients of a library's module, or of a model with state or dropout cannot be sent in parts: "
                 "leave out bucket_size"
             )
-        if self.model.augment is not None:
+        if self.model.setup.augment is not None:
             raise ScenarioError(
                 "gradients of data with random augmentation cannot be sent in parts: leave out bucket_size"
             )

@@ -112,7 +112,9 @@ class Evaluator:
         if self.model.stateful_apply is None or self.model.has_shared_state:
             return params
         inputs, params = self.dataset.train_inputs, jax.device_put(params)
-        for ids in rng.stream(0, "model state").integers(len(inputs), size=(self.model.state_batches, STATE_ROWS)):
+        for ids in rng.stream(0, "model state").integers(
+            len(inputs), size=(self.model.facts.state_batches, STATE_ROWS)
+        ):
             params |= self._next_state(params, inputs[ids], ids)
         return params
 
@@ -128,8 +130,8 @@ class Evaluator:
     def _mean_metrics(self, params: Params, inputs: Array, targets: np.ndarray) -> tuple[float | None, float | None]:
         if len(inputs) == 0:
             return None, None
-        if self.model.expected_loss is not None and len(inputs) * _num_values(params) > MAX_VALUES:
-            return float(self.model.expected_loss(params)), None
+        if self.model.facts.expected_loss is not None and len(inputs) * _num_values(params) > MAX_VALUES:
+            return float(self.model.facts.expected_loss(params)), None
         num, sample = self._rows_per_call(params, inputs, targets), self._sample(inputs)
         rows = len(inputs if sample is None else sample)
         parts = [slice(at, at + num) if sample is None else sample[at : at + num] for at in range(0, rows, num)]
@@ -142,7 +144,7 @@ class Evaluator:
 
     def _rows_per_call(self, params: Params, inputs: Array, targets: np.ndarray) -> int:
         num = EVALUATION_ROWS
-        if self.model.is_language:
+        if self.model.facts.is_language:
             width = max(self.dataset.num_outputs, math.isqrt(_num_values(params)))  # roughly the widest layer
             num = min(num, MAX_OUTPUTS // (width * targets.shape[1]))
         if self.dataset.has_images and any(leaf.ndim == 4 for leaf in jax.tree.leaves(params)):
@@ -186,7 +188,11 @@ class Evaluator:
 
     def _gradient(self, params: Params) -> list[np.ndarray]:
         """Return the arrays of the gradient of the mean training loss, in float64."""
-        inputs, targets, expected = self.dataset.train_inputs, self.dataset.train_targets, self.model.expected_loss
+        inputs, targets, expected = (
+            self.dataset.train_inputs,
+            self.dataset.train_targets,
+            self.model.facts.expected_loss,
+        )
         if expected is not None and len(inputs) * _num_values(params) > MAX_VALUES:
             return [np.asarray(leaf, float) for leaf in jax.tree.leaves(jax.grad(expected)(params))]
         ids, num = self._ids(inputs), max(1, self._rows_per_call(params, inputs, targets) // BACKWARD_FACTOR)
@@ -209,10 +215,10 @@ class Evaluator:
 
     @cached_property
     def _min_loss(self) -> float:
-        if self.model.min_loss is None:
+        if self.model.facts.min_loss is None:
             raise ValueError("the model has no min_loss")
         ids = self._ids(self.dataset.train_inputs)
-        return float(self.model.min_loss(self.dataset.train_inputs[ids], self.dataset.train_targets[ids]))
+        return float(self.model.facts.min_loss(self.dataset.train_inputs[ids], self.dataset.train_targets[ids]))
 
     # --- metrics of the predictions ---------------------------------------------------------------------------
 

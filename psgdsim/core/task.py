@@ -164,7 +164,7 @@ class Task:
             return model.init(key, shape, num_outputs)
 
         # A prepared model compiles its own random part; its loaded weights must not become constants of a program.
-        draw = jit_of(model, new, shape, num_outputs) if model.prepared is None else new
+        draw = jit_of(model, new, shape, num_outputs) if model.setup.prepared is None else new
 
         def init(seed_offset: int, learning_rate: float | None) -> TrainState:
             rate = self.optimizer.learning_rate if learning_rate is None else learning_rate
@@ -240,7 +240,7 @@ class Task:
     @_shared
     def has_convolutions(self) -> bool:
         """Whether jax computes convolutions for the model; their gradients are far slower in a compiled loop."""
-        if not self.model.has_values or self.model.is_opaque:
+        if not self.model.facts.has_values or self.model.is_opaque:
             return False
         data = self.dataset.train_inputs, self.dataset.train_targets, np.zeros(1, np.int32)
         like: Any = jax.ShapeDtypeStruct
@@ -250,7 +250,7 @@ class Task:
     @_shared
     def gains_from_loops(self) -> bool:
         """Whether several steps take less time in one compiled loop than in separate calls."""
-        return self.model.has_values and not (self.model.is_opaque or self.has_convolutions)
+        return self.model.facts.has_values and not (self.model.is_opaque or self.has_convolutions)
 
     @_shared
     def _training_kernels(self) -> dict[Hashable, Kernel]:

@@ -353,7 +353,7 @@ class Outcome:
         link_bins: the link statistics over time, bin by bin.
         network_events: the network's events in a simulation.
         way: how it was simulated: `rank by rank`, `as one`, `as they come` or `without values`; empty for a real run.
-        remarks: warnings for the user, one line each.
+        warnings: warnings for the user, one line each.
         machines: the machine of each rank of a real run.
         devices: the device that each rank computed on, such as `cpu` or `gpu 0 (NVIDIA A100)`; one for a simulation.
         is_exact: whether identical computations gave identical bits on all ranks.
@@ -372,7 +372,7 @@ class Outcome:
     link_bins: list[LinkBin] = field(default_factory=list)
     network_events: list[Event] = field(default_factory=list)
     way: str = ""
-    remarks: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     machines: list[str] = field(default_factory=list)
     is_exact: bool = True
     lost_rows: list[dict[str, Any]] = field(default_factory=list)

@@ -222,25 +222,28 @@ class Model:
     @property
     def is_random(self) -> bool:
         """Whether training draws random numbers, for dropout or augmentation."""
-        return self.noisy_apply is not None or self.augment is not None
+        return self.noisy_apply is not None or self.setup.augment is not None
 
     @property
     def held(self) -> Held | None:
         """The frozen arrays, which `jit_of` passes to the model's compiled functions."""
-        return None if self.prepared is None else self.prepared.held
+        return None if self.setup.prepared is None else self.setup.prepared.held
 
     @property
     def is_opaque(self) -> bool:
         """Whether another library than jax computes the model."""
-        return self.prepared is not None and self.prepared.is_opaque
+        return self.setup.prepared is not None and self.setup.prepared.is_opaque
 
     def lines(self) -> list[str]:
         """Return the lines to print before the first step."""
-        if self.prepared is None:
-            return [f"model: {line}" for line in self.notes]
-        trained, total = self.prepared.num_trained, self.prepared.num_trained + self.prepared.num_frozen
+        if self.setup.prepared is None:
+            return [f"model: {line}" for line in self.setup.notes]
+        trained, total = (
+            self.setup.prepared.num_trained,
+            self.setup.prepared.num_trained + self.setup.prepared.num_frozen,
+        )
         count = f"{trained:,} of {total:,} parameters are trained ({100 * trained / total:.3g} %)"
-        return [f"model: {line}" for line in (*self.notes, *self.prepared.notes, count)]
+        return [f"model: {line}" for line in (*self.setup.notes, *self.setup.prepared.notes, count)]
 
     def train_loss(
         self, params: Params, inputs: jax.Array, targets: jax.Array, ids: jax.Array, draw: Any = None
@@ -259,9 +262,9 @@ class Model:
         """
         from jax.lax import stop_gradient
 
-        if self.augment is not None:
-            inputs = self.augment(inputs, ids, jax.random.fold_in(key_of(ids, draw), _AUGMENTATION))
-        mean_loss = None if self.prepared is None else self.prepared.mean_loss
+        if self.setup.augment is not None:
+            inputs = self.setup.augment(inputs, ids, jax.random.fold_in(key_of(ids, draw), _AUGMENTATION))
+        mean_loss = None if self.setup.prepared is None else self.setup.prepared.mean_loss
         if self.stateful_apply is None and mean_loss is None:
             return self.loss(self.train_outputs(params, inputs, ids, draw), targets).mean()
         before = stop_gradient(split_state(params)[1])
@@ -331,13 +334,13 @@ def with_tuning(
     tuning = Tuning(weights, trainable, lora)
     if tuning == Tuning():
         return model
-    if weights is not None and not model.has_values:
+    if weights is not None and not model.facts.has_values:
         raise ValueError("weights: expected none for a model without values")
     sources = {} if weights in (None, ZEROS) else {str(weights): lambda: weight_files(str(weights))}
-    least_values = 0 if tuning.freezes else model.least_values
+    least_values = 0 if tuning.freezes else model.facts.least_values
     return replace(
         model,
-        setup=replace(model.setup, tuning=tuning, sources={**model.sources, **sources}),
+        setup=replace(model.setup, tuning=tuning, sources={**model.setup.sources, **sources}),
         facts=replace(model.facts, least_values=least_values, targets=None),
     )
 

@@ -40,10 +40,10 @@ def tuned(model: Model, problem: Problem) -> Model:
 
     def init(key: Key, _input_shape: tuple[int, ...], _num_outputs: int) -> Params:
         arrays = draw(key) | start
-        return arrays if model.tuning.freezes else parts.tree(arrays)
+        return arrays if model.setup.tuning.freezes else parts.tree(arrays)
 
     def save(params: Params, path: Path) -> None:
-        weights.save(path, dict(trees.named_leaves(whole(params) if model.tuning.freezes else params)))
+        weights.save(path, dict(trees.named_leaves(whole(params) if model.setup.tuning.freezes else params)))
 
     def of_whole(function: Callable[..., Any] | None) -> Any:
         return function and (lambda params, *others: function(whole(params), *others))
@@ -53,7 +53,7 @@ def tuned(model: Model, problem: Problem) -> Model:
         for names in (parts.trained, parts.frozen)
     ]
     prepared = Prepared(sizes[0], sizes[1], tuple(notes), {"safetensors": save}, held)
-    if not model.tuning.freezes:
+    if not model.setup.tuning.freezes:
         return replace(model, init=init, setup=replace(model.setup, prepared=prepared))
     return replace(
         model,
@@ -62,7 +62,7 @@ def tuned(model: Model, problem: Problem) -> Model:
         noisy_apply=of_whole(model.noisy_apply),
         stateful_apply=of_whole(model.stateful_apply),
         stages=(),
-        facts=replace(model.facts, expected_loss=of_whole(model.expected_loss), min_loss=None),
+        facts=replace(model.facts, expected_loss=of_whole(model.facts.expected_loss), min_loss=None),
         setup=replace(model.setup, prepared=prepared),
     )
 
@@ -71,7 +71,7 @@ class _Parts:
     """The arrays of a model by name, divided into trained and frozen ones; shared state counts as trained."""
 
     def __init__(self, model: Model, problem: Problem) -> None:
-        self._model, self._problem, tuning = model, problem, model.tuning
+        self._model, self._problem, tuning = model, problem, model.setup.tuning
         like = jax.eval_shape(lambda: self._init(jax.random.key(0)))
         self._structure, self._own = jax.tree.structure(like), dict(trees.named_leaves(like))
         params, self.state = (self._own, {}) if model.stateful_apply is None else split_state(self._own)
@@ -89,7 +89,7 @@ class _Parts:
     def _factors(self, target: str) -> dict[str, Any]:
         """Return the shapes of a matrix's adapter; the last axis of an array is that of its outputs."""
         like: Any = jax.ShapeDtypeStruct
-        lora: Any = self._model.tuning.lora
+        lora: Any = self._model.setup.tuning.lora
         *inputs, outputs = self._own[target].shape
         shapes = (math.prod(inputs), lora.rank), (lora.rank, outputs)
         return {
@@ -99,7 +99,7 @@ class _Parts:
 
     def start(self) -> tuple[dict[str, Any], list[str]]:
         """Return the numpy arrays that `weights` gives, and what to tell the user about them."""
-        source = self._model.tuning.weights
+        source = self._model.setup.tuning.weights
         if source is None:
             return {}, []
         if source == weights.ZEROS:
@@ -111,7 +111,7 @@ class _Parts:
     def _translate(self, arrays: dict[str, Any], shapes: weights.Shapes, folder: Path) -> dict[str, Any]:
         if self._model.stateful_apply is not None and not self.state:  # it is recomputed
             arrays = {name: array for name, array in arrays.items() if not name.startswith(f"{STATE}.")}
-        return arrays if self._model.translate is None else self._model.translate(arrays, shapes, folder)
+        return arrays if self._model.facts.translate is None else self._model.facts.translate(arrays, shapes, folder)
 
     def drawing(self, names: Collection[str]) -> Callable[[Key], dict[str, Any]]:
         """Return the function that draws some initial arrays; the model's own are those that it has without tuning."""
@@ -132,7 +132,7 @@ class _Parts:
 
     def held(self, loaded: dict[str, Any]) -> Held | None:
         """Return the frozen arrays: those that were loaded, and random ones; None if there are none to hold."""
-        if not self.frozen or not self._model.has_values:
+        if not self.frozen or not self._model.facts.has_values:
             return None
         draw, seed = self.drawing([name for name in self.frozen if name not in loaded]), self._problem.seed
         shapes = {name: self.shapes[name] for name in self.frozen}
@@ -145,7 +145,7 @@ class _Parts:
     def whole(self, params: Mapping[str, Any], frozen: Mapping[str, Any]) -> Params:
         """Return the model's own parameters, with the adapters added to their matrices."""
         arrays = {**frozen, **params}
-        lora: Any = self._model.tuning.lora
+        lora: Any = self._model.setup.tuning.lora
         for target in self._targets:
             a, b = (arrays.pop(f"{target}/{name}") for name in FACTORS)
             arrays[target] = arrays[target] + (lora.scale * a @ b).reshape(arrays[target].shape)

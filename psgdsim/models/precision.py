@@ -29,7 +29,7 @@ def in_precision(model: Model, dtype: Precision) -> Model:
         raise ValueError(f"dtype: unknown precision {dtype!r}; {nearest(dtype, get_args(Precision))}")
     if dtype == "float32":
         return model
-    if model.prepare is not None:
+    if model.setup.prepare is not None:
         raise ValueError("dtype: a PyTorch module computes in its own precision; use module.to(torch.bfloat16)")
 
     def halved(params: Params) -> Params:

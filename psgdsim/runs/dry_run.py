@@ -14,12 +14,12 @@ def is_needed(scenario: Scenario) -> bool:
     parts, evaluate = [scenario.codec, scenario.optimizer, scenario.strategy], scenario.evaluate
     is_plain = (
         data.known is not None
-        and data.known.targets == model.targets
+        and data.known.targets == model.facts.targets
         and data.known.num_samples >= scenario.global_rows
         and scenario.data.partition.kind == "iid"
         and scenario.target_accuracy is None
         and not (scenario.target or evaluate.metrics or evaluate.per_worker or evaluate.keep_best)
-        and not (strategy.check_task or strategy.needs_plain_ring or scenario.plugins or scenario.timed_as)
+        and not (strategy.check_task or strategy.needs.plain_ring or scenario.plugins or scenario.timed_as)
         and all(spec.part.module.startswith("psgdsim.") for spec in parts)
         and not (scenario.codec.build().is_structured or scenario.optimizer.build().is_structured)
     )

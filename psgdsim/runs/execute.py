@@ -28,7 +28,7 @@ from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario, placement
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.hosts import Hosts
-from psgdsim.scenario.warnings import afterthoughts, remarks
+from psgdsim.scenario.warnings import warnings_after, warnings_before
 
 NOT_TIMED: Final = "timed_as has no effect in real mode: times and bytes are those of the model that is trained"
 
@@ -40,7 +40,7 @@ class Prepared(NamedTuple):
         experiment: the experiment, which starts from the beginning.
         mode: `sim` or `real`.
         identity: its identity.
-        remarks: warnings about it.
+        warnings: warnings about it.
         started: the value of `time.perf_counter` when the preparation began [s].
         compiled_before: the time that this process had spent compiling by then [s].
     """
@@ -48,7 +48,7 @@ class Prepared(NamedTuple):
     experiment: Experiment
     mode: Mode
     identity: Identity
-    remarks: tuple[str, ...]
+    warnings: tuple[str, ...]
     started: float
     compiled_before: float
 
@@ -105,7 +105,7 @@ def execute_prepared(
 ) -> RunResult:
     """Run a prepared experiment from `start`; all that is logged meanwhile goes to its `log.txt`."""
     experiment, mode, identity, notes, started, compiled_before = prepared
-    experiment, start = replace(experiment, resumed=start.state), start._replace(remarks=(*start.remarks, *notes))
+    experiment, start = replace(experiment, resumed=start.state), start._replace(warnings=(*start.warnings, *notes))
     is_new = not folder.exists()
     live = create(folder, experiment, identity, start, stage)
     if isinstance(progress, Watcher):
@@ -167,17 +167,17 @@ def _drive(
     start: Start,
 ) -> Outcome:
     """Run an experiment, and report warnings before and after it."""
-    before = [*start.remarks, *remarks(experiment)]
+    before = [*start.warnings, *warnings_before(experiment)]
     before += [] if machines is None else placement.differences(experiment.scenario, machines)
     for line in [*data_lines(experiment.task.dataset), *experiment.task.model.lines(), *before]:
         logger.info(line)
     retimed = retime(experiment, start.source, live, start.cache) if start.source and start.state is None else None
     outcome = retimed or _run_in(mode, experiment, progress, live, machines)
     check_divergence(experiment, outcome)
-    outcome.remarks += afterthoughts(experiment, outcome) if experiment.task.schedule.last_step else ()
-    for line in outcome.remarks:
+    outcome.warnings += warnings_after(experiment, outcome) if experiment.task.schedule.last_step else ()
+    for line in outcome.warnings:
         logger.info(line)
-    outcome.remarks[:0] = before
+    outcome.warnings[:0] = before
     return outcome
 
 

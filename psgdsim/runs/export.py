@@ -89,8 +89,8 @@ def save_model(folder: str | os.PathLike[str], out: str | os.PathLike[str], to: 
     model = task.model
     writers = (
         {"safetensors": lambda arrays, file: weights.save(file, arrays)}
-        if model.prepared is None
-        else model.prepared.writers
+        if model.setup.prepared is None
+        else model.setup.prepared.writers
     )
     if to not in writers:
         raise ScenarioError(f"{run.folder}: the format {to} needs {FORMATS[to]}; this run has {', '.join(writers)}")

@@ -32,7 +32,7 @@ class Start(NamedTuple):
         state: the checkpoint of a run that is resumed; None for one that starts from the beginning.
         identity: the identity of a resumed run.
         spared: steps whose checkpoints must be kept.
-        remarks: warnings about resuming it.
+        warnings: warnings about resuming it.
         source: the folder of another run that `state` is from, or else one that differs only in its clock.
         losses: the work that a real run has lost to each interruption.
         cache: the task that an earlier run of the same sweep worker has left.
@@ -42,7 +42,7 @@ class Start(NamedTuple):
     state: RunState | None = None
     identity: Identity | None = None
     spared: frozenset[int] = frozenset()
-    remarks: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
     source: Path | None = None
     losses: tuple[Any, ...] = ()
     cache: TaskCache | None = None
@@ -95,8 +95,8 @@ def record_device(identity: Identity, outcome: Outcome, live: Live) -> None:
     """Record the kind of device that has computed; warn if a resumed run began on another."""
     device = device_kinds(outcome.devices) or identity.device
     if identity.device not in ("", device):
-        outcome.remarks.append(f"the run began on {identity.device} and continued on {device}; they round differently")
-        logger.info(outcome.remarks[-1])
+        outcome.warnings.append(f"the run began on {identity.device} and continued on {device}; they round differently")
+        logger.info(outcome.warnings[-1])
         device = device_kinds([*identity.device.split(", "), *outcome.devices])
     with suppress(OSError):  # a full disk is reported with the results
         replace(identity, device=device).write(live.run_folder)

@@ -22,8 +22,8 @@ def judge(experiment: Experiment, mode: Mode, outcome: Outcome) -> None:
     if outcome.error is None:
         outcome.error = _disagreement(experiment, mode, outcome) or _early_end(experiment, outcome)
         outcome.error = outcome.error or _failed_metric(outcome)
-    elif _is_loss(outcome.error) and not experiment.strategy.survives_loss:
-        kind, why = experiment.scenario.strategy.kind, experiment.strategy.needs_all
+    elif _is_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
+        kind, why = experiment.scenario.strategy.kind, experiment.strategy.recovery.needs_all
         outcome.error.add_note(f"strategy {kind!r} cannot continue without a rank: {why}")
 
 

@@ -271,15 +271,15 @@ def _continuation(run: RunResult, state: RunState | None, overrides: Sequence[st
     if state is not None and (run.summary["status"] == "completed" or now.max_time != before.max_time):
         _refuse_if_late(run, state, now)
     identity = identify(now, run.summary["mode"])
-    remarks = [*_schedule_remarks(before, now)]
+    warnings = [*_schedule_warnings(before, now)]
     if began is None:
-        remarks += _newer_inputs(run.folder, now)
+        warnings += _newer_inputs(run.folder, now)
         identity = replace(identity, version=FIRST_VERSION)
     else:
         _refuse_edits(run.folder, began, before)
-        remarks += _changed_plugins(run.folder, began, identity)
+        warnings += _changed_plugins(run.folder, began, identity)
         identity = _continued(began, identity)
-    return before, now, Start(_as_written(run.folder, began, now), state, identity, remarks=tuple(remarks))
+    return before, now, Start(_as_written(run.folder, began, now), state, identity, warnings=tuple(warnings))
 
 
 def _refuse_edits(folder: Path, began: Identity, stored: Scenario) -> None:
@@ -335,7 +335,7 @@ def _refuse_if_late(run: RunResult, state: RunState, resolved: Scenario) -> None
         )
 
 
-def _schedule_remarks(before: Scenario, now: Scenario) -> Iterator[str]:
+def _schedule_warnings(before: Scenario, now: Scenario) -> Iterator[str]:
     """Warn when extending a run whose learning rate schedule has a fixed length."""
     schedule = now.optimizer.parameters.get("schedule")
     total = schedule.parameters.get("total_steps") if isinstance(schedule, PartSpec) else None

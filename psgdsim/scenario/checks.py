@@ -70,19 +70,19 @@ KEEP_STATE: Final = ("identity", "cast", "layers")
 def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     """Yield the offending path and the message for each problem."""
     optimizer, strategy = scenario.optimizer.build(), scenario.strategy.build()
-    if optimizer.to_average is not None and not strategy.evaluates_average:
+    if optimizer.to_average is not None and not strategy.models.evaluates_average:
         yield (
             ("optimizer",),
             f"{scenario.optimizer.kind!r} is evaluated at an average in its state: expected a strategy that reports "
             f"it, such as all_reduce, coded_shuffle or gradient_coding; got {scenario.strategy.kind!r}",
         )
-    if strategy.needs_sgd and scenario.optimizer.kind != "sgd":
+    if strategy.needs.sgd and scenario.optimizer.kind != "sgd":
         yield (
             ("optimizer",),
             f"expected sgd with strategy {scenario.strategy.kind!r}, which keeps its moments by itself; got "
             f"{scenario.optimizer.kind!r}",
         )
-    if optimizer.is_structured and strategy.is_sharded:
+    if optimizer.is_structured and strategy.models.is_sharded:
         yield (
             ("optimizer",),
             f"{scenario.optimizer.kind!r} needs whole arrays: expected one server; got {strategy.num_servers}",
@@ -94,12 +94,12 @@ def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
 
 def _misfits_of_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     model, strategy, kind = scenario.model.build(), scenario.strategy.build(), scenario.model.kind
-    if strategy.needs_values and not model.has_values:
+    if strategy.needs.values and not model.facts.has_values:
         yield (
             ("model",),
             f"expected one with values, because strategy {scenario.strategy.kind!r} reads them; got {kind!r}",
         )
-    if strategy.needs_stages and (model.noisy_apply or model.stateful_apply):
+    if strategy.needs.stages and (model.noisy_apply or model.stateful_apply):
         yield (
             ("strategy",),
             "gradients of a library's module, or of a model with state or dropout cannot be sent in parts: leave out "
@@ -140,7 +140,7 @@ def measures_of(scenario: Scenario) -> Measures:
     if scenario.evaluate.per_worker:
         of_workers = ["test_loss", *(["test_accuracy"] if scenario.model.build().is_correct else [])]
         of_workers += [name for name, metric in metrics.items() if metric.score is not None]
-    have_own_models = not strategy.is_replicated and 0 in strategy.leaders(scenario.world_size)
+    have_own_models = not strategy.models.is_replicated and 0 in strategy.leaders(scenario.world_size)
     is_wanted = bool(of_workers) or any(metric.needs_replicas for metric in metrics.values())
     return Measures(metrics, of_workers, needs_replicas=have_own_models and is_wanted)
 
@@ -152,7 +152,7 @@ def goals_of(scenario: Scenario) -> dict[str, Goal]:
 
 def _misfits_of_metrics(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     model, kind, evaluate = scenario.model.build(), scenario.model.kind, scenario.evaluate
-    if not model.has_values:
+    if not model.facts.has_values:
         asked: dict[Path, Any] = {
             ("evaluate", key): getattr(evaluate, key) for key in ("metrics", "per_worker", "keep_best")
         }

@@ -100,7 +100,10 @@ class Experiment:
 
     def initial_models(self) -> list[Params]:
         """Return the parameters with which the strategy's programs begin, for each model that they train."""
-        return [self.task.init.function(offset, None).params for offset in self.strategy.seed_offsets(self.world_size)]
+        return [
+            self.task.init.function(offset, None).params
+            for offset in self.strategy.models.seed_offsets(self.world_size)
+        ]
 
     def num_steps(self, rows: Iterable[Mapping[str, Any]]) -> int:
         """Return the number of steps of a run: the highest step of any leading rank.
@@ -139,7 +142,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
     dataset = scenario.data.build().load(scenario.seed)
     rows = len(dataset.train_inputs)
     strategy: Strategy = scenario.strategy.build()
-    if scenario.global_rows > rows and not strategy.has_epochs:
+    if scenario.global_rows > rows and not strategy.steps.has_epochs:
         raise ScenarioError(
             f"scenario {scenario.name!r}: one step takes {scenario.global_rows} samples, but data "
             f"{scenario.data.kind!r} has {rows} to train on; lower batch_size or world_size"
@@ -163,7 +166,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
     )
     _check_shapes(scenario, task)
     try:
-        task.blocks(strategy.num_blocks(scenario.world_size))
+        task.blocks(strategy.steps.num_blocks(scenario.world_size))
     except ValueError as error:
         raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
     task = _with_measures(scenario, strategy, task)
@@ -265,7 +268,7 @@ def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
     if not measures.goals:
         return task
     if measures.of_workers:
-        blocks = task.blocks(strategy.num_blocks(scenario.world_size))
+        blocks = task.blocks(strategy.steps.num_blocks(scenario.world_size))
         shards = [blocks.shard(block) for block in range(len(blocks.rows))]
         measures = replace(measures, test_shards=deal_test_samples(task.dataset, shards, scenario.seed))
     measured = replace(task, measures=measures)
@@ -288,7 +291,7 @@ def _check_task(scenario: Scenario, strategy: Strategy, task: Task) -> None:
 def _check_shapes(scenario: Scenario, task: Task) -> None:
     """Raise `ScenarioError` if the model is too large or the codec cannot encode it; uses only shapes."""
     params = jax.eval_shape(lambda: task.init.function(0, None).params)
-    if task.model.has_values:
+    if task.model.facts.has_values:
         check_memory(scenario, sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(params)))
     try:
         check_functions(task.codec, params)

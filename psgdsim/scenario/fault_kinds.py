@@ -338,12 +338,12 @@ class Byzantine(Fault):
             raise ValueError(f"ranks: expected workers, 0 to {scenario.world_size - 1}; got {last}")
         if self.falsification.attack is not None:
             _check_attack(self.falsification.attack, scenario)
-        elif not strategy.is_falsifiable:
+        elif not strategy.updates.is_encoded:
             raise ValueError(
                 "byzantine workers need a strategy that passes its updates to the scenario's codec, such as "
                 f"all_reduce, parameter_server, local_sgd or fedavg; got {scenario.strategy.kind!r}"
             )
-        elif strategy.is_summed and codec.reduction is not None and not codec.is_summable:
+        elif strategy.updates.is_summed and codec.reduction is not None and not codec.is_summable:
             raise ValueError(
                 f"byzantine workers need strategy.algorithm 'broadcast' with codec {scenario.codec.kind!r}, which all "
                 "ranks compute together otherwise"
@@ -385,13 +385,13 @@ def byzantine(
 
 def _check_attack(attack: Attack, scenario: Scenario) -> None:
     strategy, model = scenario.strategy.build(), scenario.model.build()
-    if attack.forge is not None and not strategy.is_attackable:
+    if attack.forge is not None and not strategy.updates.is_attackable:
         raise ValueError(
             "attack: it sees the honest updates, so it needs a strategy that takes an aggregation: fedavg, "
             "bidirectional, or parameter_server with sync bsp, backup, k_sync or k_async; "
             f"got {scenario.strategy.kind!r}"
         )
-    if attack.relabel is not None and (model.is_correct is None or model.is_language):
+    if attack.relabel is not None and (model.is_correct is None or model.facts.is_language):
         raise ValueError(f"attack: wrong labels need a model that classifies; got {scenario.model.kind!r}")
-    if attack.relabel is not None and strategy.is_bitwise:
+    if attack.relabel is not None and strategy.models.is_bitwise:
         raise ValueError(f"attack: with wrong labels, the workers of {scenario.strategy.kind!r} could not decode")

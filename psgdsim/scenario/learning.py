@@ -70,17 +70,17 @@ def _likely_cause(experiment: Experiment, outcome: Outcome, *, has_risen: bool) 
     kind, rate = scenario.strategy.kind, task.optimizer.learning_rate
     if not all(fault.is_honest for fault in experiment.faults):
         return "the byzantine workers; strategy.aggregation can resist them"
-    if strategy.takes_signed_steps and rate > ADAM_RATE:
+    if strategy.updates.takes_signed_steps and rate > ADAM_RATE:
         return (
             f"{kind} moves every parameter by about the learning rate in each step, as Adam does, and "
             f"optimizer.learning_rate is {rate:g}; try 0.001"
         )
-    if strategy.sends_models and not task.codec.is_identity:
+    if strategy.updates.sends_models and not task.codec.is_identity:
         return (
             f"{kind} applies codec {scenario.codec.kind!r} to the parameters themselves, so that what it drops is lost "
             "from the model; choco_sgd compresses their changes instead"
         )
-    if strategy.is_summed and experiment.world_size >= MANY_SUMMANDS and _adds_in_bfloat16(experiment, outcome):
+    if strategy.updates.is_summed and experiment.world_size >= MANY_SUMMANDS and _adds_in_bfloat16(experiment, outcome):
         return (
             f"a sum over {experiment.world_size} workers in bfloat16 rounds most of each term away; use float32 or "
             "float16, or strategy.algorithm=halving_doubling"
@@ -105,4 +105,4 @@ def has_batches_of_one(experiment: Experiment) -> bool:
     if task.model.stateful_apply is None:
         return False
     micro_batches = experiment.scenario.strategy.parameters.get("accumulation", 1)
-    return bool(min(task.rows(strategy.num_blocks(experiment.world_size))) < 2 * micro_batches)
+    return bool(min(task.rows(strategy.steps.num_blocks(experiment.world_size))) < 2 * micro_batches)

@@ -25,10 +25,10 @@ def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     if dataset.augment is not None:
         model = replace(model, setup=replace(model.setup, augment=dataset.augment))
     try:
-        if model.prepare is not None:
-            return model.prepare(model, _problem(dataset, scenario.seed))
+        if model.setup.prepare is not None:
+            return model.setup.prepare(model, _problem(dataset, scenario.seed))
         model = plain(model, dataset.input_shape, dataset.num_outputs)
-        return model if model.tuning == Tuning() else tuned(model, _problem(dataset, scenario.seed))
+        return model if model.setup.tuning == Tuning() else tuned(model, _problem(dataset, scenario.seed))
     except ValueError as error:
         raise _refusal(scenario, error) from None
 

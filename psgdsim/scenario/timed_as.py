@@ -66,10 +66,10 @@ def describe(scenario: Scenario, large: LargeModel) -> str:
 def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) -> tuple[Scenario, str | None]:
     """Replace `compute: flops` by a constant where XLA cannot count, or `tokens` is given; say how it was found."""
     compute = scenario.compute.build()
-    if compute.flop_rate is None or (compute.tokens is None and large is None and task.model.has_values):
+    if compute.flop_rate is None or (compute.tokens is None and large is None and task.model.facts.has_values):
         return scenario, None
     rows = compute.rows or max(1, round(task.global_rows / scenario.world_size))
-    tokens = compute.tokens or rows * (task.dataset.input_shape[0] if task.model.is_language else 1)
+    tokens = compute.tokens or rows * (task.dataset.input_shape[0] if task.model.facts.is_language else 1)
     parameters = _num_parameters(task) if large is None else large.parameters
     seconds = FLOPS_PER_TOKEN * parameters * tokens / compute.flop_rate
     constant = read_spec(FAMILIES["compute"], {"kind": "constant", "time": TIME.format(seconds), "rows": rows})
@@ -82,5 +82,5 @@ def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) ->
 
 
 def _num_parameters(task: Task) -> int:
-    frozen = 0 if task.model.prepared is None else task.model.prepared.num_frozen
+    frozen = 0 if task.model.setup.prepared is None else task.model.setup.prepared.num_frozen
     return frozen + sum(int(leaf.size) for leaf in jax.tree.leaves(task.backward.shapes))

@@ -24,8 +24,8 @@ MAX_LISTED: Final = 3
 
 _EVALUATION: Final = "the training loss is"
 
-Remark = Callable[[Experiment], str | None]
-Afterthought = Callable[[Experiment, Outcome], str | None]
+CheckBefore = Callable[[Experiment], str | None]
+CheckAfter = Callable[[Experiment, Outcome], str | None]
 
 
 def _is_one_of_many(experiment: Experiment) -> str | None:
@@ -108,9 +108,9 @@ def _feedback_twice(experiment: Experiment) -> str | None:
     """Warn if error feedback is applied twice, which makes the error grow from step to step."""
     scenario, strategy = experiment.scenario, experiment.strategy
     own = f"strategy.kind ({scenario.strategy.kind})"
-    pairs = [*_feedbacks(scenario.codec, "codec", own if strategy.has_feedback else None)]
+    pairs = [*_feedbacks(scenario.codec, "codec", own if strategy.updates.has_feedback else None)]
     for name, inner in _inside(scenario.strategy):
-        pairs += _feedbacks(inner, f"strategy.{name}", own if strategy.has_downlink_feedback else None)
+        pairs += _feedbacks(inner, f"strategy.{name}", own if strategy.updates.has_downlink_feedback else None)
     if not pairs:
         return None
     return f"error feedback acts twice, by {pairs[0][0]} and by {pairs[0][1]}, so the error grows: leave one out"
@@ -129,14 +129,14 @@ def _feedbacks(spec: PartSpec, path: str, outer: str | None) -> Iterator[tuple[s
 def _unequal_weights(experiment: Experiment) -> str | None:
     """Warn that some strategies weight unequal blocks by their samples, and others weight them equally."""
     partition, kind = experiment.scenario.data.partition, experiment.scenario.strategy.kind
-    if partition.kind != "quantity_skew" or experiment.world_size == 1 or experiment.strategy.has_epochs:
+    if partition.kind != "quantity_skew" or experiment.world_size == 1 or experiment.strategy.steps.has_epochs:
         return None
     if partition.parameters["weighted"] == "ranks":
         return (
             f"data.partition: with quantity_skew, {kind} gives every worker the same weight, but fedavg weights by "
             "rows; to compare them, set data.partition.weighted=rows"
         )
-    if not experiment.strategy.is_weighted:
+    if not experiment.strategy.updates.is_weighted:
         return f"data.partition.weighted: {kind} has no weights: every worker counts the same, however few rows it has"
     return None
 
@@ -150,7 +150,7 @@ def _vectors_for_matrices(experiment: Experiment) -> str | None:
     if scenario.model.kind != "sized" or scenario.model.parameters.get("width"):
         return None
     kind = min(_CODECS_FOR_MATRICES & {*_kinds(scenario.strategy), *_kinds(scenario.codec)}, default=None)
-    kind = scenario.strategy.kind if experiment.strategy.needs_matrices else kind
+    kind = scenario.strategy.kind if experiment.strategy.needs.matrices else kind
     return kind and f"model: its arrays are vectors, of which {kind} sends more than of matrices: set model.width"
 
 
@@ -161,7 +161,7 @@ def _kinds(spec: PartSpec) -> Iterator[str]:
 
 
 def _state_not_averaged(experiment: Experiment) -> str | None:
-    if not experiment.task.model.has_shared_state or experiment.strategy.averages_state:
+    if not experiment.task.model.has_shared_state or experiment.strategy.models.averages_state:
         return None
     return (
         f"model: its state is shared, but strategy {experiment.scenario.strategy.kind!r} does not just average it, so "
@@ -178,7 +178,7 @@ def _batches_of_one(experiment: Experiment) -> str | None:
     )
 
 
-REMARKS: Final[tuple[Remark, ...]] = (
+CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
     _names_almost_alike,
     _is_one_of_many,
     _momentum_twice,
@@ -192,13 +192,13 @@ REMARKS: Final[tuple[Remark, ...]] = (
 """Checks before a run. Each returns a warning that names the key and the fix, or None."""
 
 
-def remarks(experiment: Experiment) -> Iterator[str]:
+def warnings_before(experiment: Experiment) -> Iterator[str]:
     """Yield the warnings about an experiment before it runs."""
     yield from warnings(experiment.task.dataset)
-    yield from (f"model: {line}" for line in experiment.task.model.warnings)
+    yield from (f"model: {line}" for line in experiment.task.model.setup.warnings)
     yield from experiment.assumptions
-    for remark in REMARKS:
-        if (line := remark(experiment)) is not None:
+    for check in CHECKS_BEFORE:
+        if (line := check(experiment)) is not None:
             yield line
 
 
@@ -307,7 +307,7 @@ def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
     return f"steps.csv: the strategy records names that psgdsim uses too; its {', '.join(moved)}" if moved else None
 
 
-AFTERTHOUGHTS: Final[tuple[Afterthought, ...]] = (
+CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     divergence,
     has_not_learnt,
     _unused_codec,
@@ -318,8 +318,8 @@ AFTERTHOUGHTS: Final[tuple[Afterthought, ...]] = (
 """Checks after a successful run. Each returns a warning or None."""
 
 
-def afterthoughts(experiment: Experiment, outcome: Outcome) -> Iterator[str]:
+def warnings_after(experiment: Experiment, outcome: Outcome) -> Iterator[str]:
     """Yield the warnings about a run that did not fail."""
-    for afterthought in AFTERTHOUGHTS:
-        if outcome.error is None and (line := afterthought(experiment, outcome)) is not None:
+    for check in CHECKS_AFTER:
+        if outcome.error is None and (line := check(experiment, outcome)) is not None:
             yield line

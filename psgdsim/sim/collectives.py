@@ -99,7 +99,7 @@ def ring_ways(experiment: Experiment, topology: Topology) -> ring_model.Ways | N
 
 def check_ring(experiment: Experiment) -> None:
     """Raise `ScenarioError` if the strategy needs the ring shortcut and the network does not allow it."""
-    is_needed = experiment.strategy.needs_plain_ring and experiment.world_size > 1
+    is_needed = experiment.strategy.needs.plain_ring and experiment.world_size > 1
     if is_needed and ring_ways(experiment, with_virtual_links(experiment).topology) is None:
         raise ScenarioError(_NO_PLAIN_RING)
 

@@ -44,14 +44,14 @@ Shortcut = Callable[[Experiment, Progress | None, Journal | None], Outcome | Non
 
 def kind_of(experiment: Experiment) -> str:
     """Return how the values of an experiment are computed: `exact` or `batched`."""
-    return "exact" if experiment.strategy.is_bitwise else experiment.scenario.execution
+    return "exact" if experiment.strategy.models.is_bitwise else experiment.scenario.execution
 
 
 def can_be_in_step(experiment: Experiment) -> bool:
     """Whether all workers of an experiment may be run as one program, as far as is known before it is run."""
     scenario, schedule = experiment.scenario, experiment.task.schedule
     return (
-        experiment.strategy.is_spmd
+        experiment.strategy.engines.vectorized
         and experiment.strategy.is_lock_step
         and experiment.world_size > 1
         and kind_of(experiment) == "batched"
@@ -99,7 +99,7 @@ def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Jou
         return evaluate_only(experiment, journal)
     if processes.are_several():
         return _named("as one", _run_together(experiment, progress, journal))
-    if not experiment.task.model.has_values:
+    if not experiment.task.model.facts.has_values:
         return _named("without values", Simulation(experiment, progress, journal, values=Shapes()).run())
     shortcut = _shortcut(experiment)
     if shortcut is not None:
@@ -185,7 +185,7 @@ def _shortcut_of_new_run(experiment: Experiment) -> tuple[str, Shortcut] | None:
         return None  # with `timed_as`, each rank runs two programs
     task = experiment.task
     num_gradients = experiment.world_size * task.schedule.last_step
-    if not pays_off(experiment.num_ranks, num_gradients, task.model.least_values, task):
+    if not pays_off(experiment.num_ranks, num_gradients, task.model.facts.least_values, task):
         return None
     return ("as one", _run_in_step) if is_in_step else ("as they come", run_async_server)
 
@@ -200,7 +200,7 @@ def _run_together(experiment: Experiment, progress: Progress | None, journal: Jo
             f"{experiment.world_size}"
         )
     outcome = None
-    if can_be_in_step(experiment) and experiment.task.model.has_values and not experiment.task.schedule.is_saved:
+    if can_be_in_step(experiment) and experiment.task.model.facts.has_values and not experiment.task.schedule.is_saved:
         outcome = _run_in_step(experiment, progress, journal)
     processes.leave()
     if outcome is None or (outcome.error is not None and isinstance(outcome.error.__cause__, Parted)):

@@ -113,7 +113,7 @@ class Simulation:
             self.nodes += [SpmdNode(self, self.in_step)] * len(self.in_step)
         self.nodes += [SimNode(self, rank) for rank in range(len(self.nodes), experiment.num_ranks)]
         self.views: Views | None = None
-        if (elasticity := experiment.strategy.elasticity) is not None:
+        if (elasticity := experiment.strategy.recovery.elasticity) is not None:
             self.views = Views(self, start_quorum(experiment.scenario, elasticity, experiment.faults))
         self.evaluations = Evaluations(experiment, journal, self.resuming.evals)
         self._needs_replicas = self._has_numbers and experiment.task.measures.needs_replicas

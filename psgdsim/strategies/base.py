@@ -140,8 +140,8 @@ class Strategy:
 
     def replicas(self, world_size: int) -> range:
         """Return the ranks that must end with identical parameters: the leaders that hold the whole model."""
-        leaders = self.leaders(world_size) if self.is_replicated else range(0)
-        return leaders[:world_size] if self.is_sharded else leaders
+        leaders = self.leaders(world_size) if self.models.is_replicated else range(0)
+        return leaders[:world_size] if self.models.is_sharded else leaders
 
     def staleness(self, counts: Mapping[int | float, int]) -> dict[str, Any]:
         """Return staleness statistics, with a histogram unless the ranks run in lock step.

@@ -101,7 +101,7 @@ def flaws(experiment: Experiment, run: Observed, calm: Observed) -> Iterator[str
     if strategy.is_lock_step and not strategy.num_servers:
         yield from _repeats(run, calm)
         yield from _differences("have counted different numbers of updates for their learning rates", run.updates)
-        yield from _differences("have unequal replicas", run.models if strategy.is_replicated else {})
+        yield from _differences("have unequal replicas", run.models if strategy.models.is_replicated else {})
     yield from _jumps(run, calm)
 
 

@@ -66,7 +66,7 @@ class _Subject:
         self._data["execution"] = "exact"
         experiment = build(from_dict(self._data))
         schedule = experiment.task.schedule
-        if schedule.last_step == 0 or not experiment.task.model.has_values:
+        if schedule.last_step == 0 or not experiment.task.model.facts.has_values:
             raise ScenarioError("--faults: expected a scenario that trains a model for at least one step")
         every = 1 + min(schedule.last_step, 10_000) // (MAX_EVALUATIONS + 1)
         task = replace(experiment.task, schedule=replace(schedule, evaluate_every=int(every), evaluates_start=True))
@@ -113,7 +113,7 @@ class _Subject:
         if event.length is not None:
             seconds, timeout = event.length * self._tick, experiment.scenario.real.heartbeat_timeout
             length, silence = f"{seconds:.4g} s", f"{seconds + (event.length % 2 == 0) * timeout:.4g} s"
-        is_elastic = experiment.strategy.elasticity is not None
+        is_elastic = experiment.strategy.recovery.elasticity is not None
         return Draw(ranks, f"{now:.6g} s", length, silence, f"{TICKS * self._tick:.4g} s", is_elastic)
 
 

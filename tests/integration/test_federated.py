@@ -10,7 +10,7 @@ import psgdsim
 from psgdsim.base.errors import PeerLost, ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings import remarks
+from psgdsim.scenario.warnings import warnings_before
 from psgdsim.testing.training import run_scenario
 
 SERVER = {"kind": "parameter_server"}
@@ -60,7 +60,7 @@ def test_what_cannot_be_is_refused(strategy, changes, message):
 def test_error_feedback_is_remarked_on_only_where_it_acts_twice():
     codec = {"kind": "error_feedback", "codec": {"kind": "scaled_sign"}}
     for strategy, num in (({"kind": "choco_sgd"}, 1), ({"kind": "bidirectional", "downlink": codec}, 0)):
-        said = remarks(build(from_dict({**BASE, "strategy": strategy, "codec": codec})))
+        said = warnings_before(build(from_dict({**BASE, "strategy": strategy, "codec": codec})))
         assert sum("twice" in line for line in said) == num
 
 

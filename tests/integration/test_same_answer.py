@@ -18,7 +18,7 @@ from psgdsim.runs import dry_run
 from psgdsim.scenario import dump, from_dict
 from psgdsim.scenario.catalogue import catalogue
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings import remarks
+from psgdsim.scenario.warnings import warnings_before
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies.federated.fedopt import fed_adam
 from psgdsim.strategies.federated.server import Rounds
@@ -227,7 +227,7 @@ def test_a_run_that_learns_gets_no_warning(tiny, tmp_path):
 @pytest.mark.parametrize(("batch_size", "is_warned"), [(1, True), (2, False)])
 def test_batch_normalisation_of_one_sample_gets_a_warning(tiny, batch_size, is_warned):
     scenario = tiny | {"model": {"kind": "resnet", "norm": "batch"}, "batch_size": batch_size}
-    assert any("one sample per batch" in line for line in remarks(build(from_dict(scenario)))) == is_warned
+    assert any("one sample per batch" in line for line in warnings_before(build(from_dict(scenario)))) == is_warned
 
 
 @pytest.mark.parametrize(("key", "family"), [("data", "datasets"), ("model", "models"), ("strategy", "strategies")])

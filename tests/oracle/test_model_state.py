@@ -18,7 +18,7 @@ from psgdsim.models.layers import cross_entropy
 from psgdsim.models.plain import plain
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings import remarks
+from psgdsim.scenario.warnings import warnings_before
 
 DATA = {"kind": "synthetic_classification", "num_features": 4, "num_samples": 96}
 SOURCE = "a loop over the batches"
@@ -88,7 +88,7 @@ def test_what_would_spoil_a_shared_state_is_refused(changes, error, tiny):
 def test_the_strategy_says_whether_a_state_is_sent_unless_the_model_does(state, changes, is_sent, is_warned, tiny):
     experiment = build(from_dict({**tiny, "model": {"kind": "centred_for_test", "state": state}, **changes}))
     assert ("state" in jax.eval_shape(lambda: experiment.task.init.function(0, None).params)) == is_sent
-    assert any("does not just average it" in line for line in remarks(experiment)) == is_warned
+    assert any("does not just average it" in line for line in warnings_before(experiment)) == is_warned
 
 
 @pytest.mark.parametrize(

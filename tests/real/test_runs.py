@@ -284,6 +284,6 @@ def test_workers_find_each_other_and_the_relay_by_whatever_address_they_came(hos
 
     outcome = start("exchange", 2, "relay", processes="manual", host=host, announce=join)
     assert outcome.error is None
-    assert outcome.remarks == []
+    assert outcome.warnings == []
     assert {machine.split()[0] for machine in outcome.machines} == {caller.strip("[]") for caller in callers}
     assert [process.wait() for process in processes] == [0, 0]

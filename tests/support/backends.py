@@ -7,10 +7,10 @@ from scenario_rows import SCENARIOS, rows
 
 from psgdsim import scenario
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings import remarks
+from psgdsim.scenario.warnings import warnings_before
 
 for path in SCENARIOS:
     for overrides in ([], *rows(path)):
-        list(remarks(build(scenario.load(path, overrides=overrides), is_timed=False)))
+        list(warnings_before(build(scenario.load(path, overrides=overrides), is_timed=False)))
         if xla_bridge.backends_are_initialized():
             raise SystemExit(f"{path.name} {' '.join(overrides)}: building it starts jax's backend")

@@ -47,7 +47,7 @@ class ModelView:
         replicas: the parameters of each worker, for a metric with `needs_replicas`; only one entry if all workers have
             the same, and none if they are not known.
         gradient: `() -> gradient` of the mean training loss over the evaluated samples, as a list of arrays.
-        min_loss: `() -> loss`, the result of `Model.min_loss` for these samples.
+        min_loss: `() -> loss`, the result of `Facts.min_loss` for these samples.
     """
 
     model: Model

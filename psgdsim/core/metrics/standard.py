@@ -152,7 +152,7 @@ def suboptimality(optimum: float | None = None) -> Metric:
     """
 
     def check(model: Model) -> None:
-        if optimum is None and model.min_loss is None:
+        if optimum is None and model.facts.min_loss is None:
             raise ValueError(
                 "the lowest loss of this model is not known; give it as {kind: suboptimality, optimum: 0.1}"
             )
@@ -160,7 +160,7 @@ def suboptimality(optimum: float | None = None) -> Metric:
     def gap(view: ModelView) -> float:
         if optimum is not None:
             return view.train_loss - optimum
-        expected = view.model.expected_loss
+        expected = view.model.facts.expected_loss
         return (view.train_loss if expected is None else float(expected(view.params))) - view.min_loss()
 
     return Metric(of_model=gap, goal="min", check=check)

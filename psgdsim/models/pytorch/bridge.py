@@ -79,7 +79,7 @@ def prepared(model: Model, problem: Problem, create: Callable[[Problem], Network
     try:
         with computing(rng.derive(problem.seed, "init", 0) % 2**32):
             network = create(problem)
-            network.tune(model.tuning)
+            network.tune(model.setup.tuning)
     except PsgdsimError:
         raise
     except Exception as error:  # user code can raise anything
@@ -97,7 +97,7 @@ def prepared(model: Model, problem: Problem, create: Callable[[Problem], Network
         apply=lambda params, inputs: bridge.run(params, inputs, None)[0],
         noisy_apply=lambda params, inputs, key: bridge.run(params, inputs, key)[0],
         stateful_apply=bridge.run if network.state else None,
-        facts=replace(model.facts, state_batches=_state_batches(network.module, model.state_batches)),
+        facts=replace(model.facts, state_batches=_state_batches(network.module, model.facts.state_batches)),
         setup=replace(
             model.setup, prepare=None, prepared=_facts(network, bridge.mean_loss if model.loss in _LOSSES else None)
         ),
@@ -111,10 +111,12 @@ def _check(model: Model, network: Network) -> None:
         if parameter.dtype not in (torch.float32, torch.bfloat16, torch.float16):
             raise ValueError(f"its parameter {name!r} has {parameter.dtype}: expected float32, bfloat16 or float16")
     problem, got = network.problem, network.output_shape
-    if model.is_language != (problem.targets.ndim > 1 and problem.targets.dtype.kind in "iu"):
+    if model.facts.is_language != (problem.targets.ndim > 1 and problem.targets.dtype.kind in "iu"):
         raise ValueError("expected predict='token' for data with one target per token, and for no other")
-    expected = (*(problem.targets.shape[1:] if model.is_language else ()), problem.num_outputs)
-    is_padded = model.is_language and got[:-1] == expected[:-1] and got[-1] > expected[-1]  # as vocabularies often are
+    expected = (*(problem.targets.shape[1:] if model.facts.is_language else ()), problem.num_outputs)
+    is_padded = (
+        model.facts.is_language and got[:-1] == expected[:-1] and got[-1] > expected[-1]
+    )  # as vocabularies often are
     if got != expected and not is_padded:
         raise ValueError(f"expected outputs of shape {expected} for a sample of this data; got {got}")
     jax.eval_shape(model.loss, _shape((len(problem.targets), *got)), problem.targets)  # refuses targets of another kind

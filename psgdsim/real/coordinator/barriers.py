@@ -47,7 +47,7 @@ class Training:
         self._is_mixed = self._are_unlike = False
         self._first_arithmetic: tuple[Member, str] | None = None
         self.views: Views | None = None
-        if (elasticity := experiment.strategy.elasticity) is not None:
+        if (elasticity := experiment.strategy.recovery.elasticity) is not None:
             faults = () if experiment.scenario.real.emulate == "none" else experiment.faults
             quorum = start_quorum(experiment.scenario, elasticity, faults, experiment.resumed)
             self.views = Views(quorum, supervisor, self._clock)
@@ -97,13 +97,13 @@ class Training:
         on_cpu = all(arithmetics[member].startswith("cpu") for member in (first, odd))
         why = "different CPUs" if on_cpu else f"other devices or kernels ({odd.device} against {first.device})"
         unlike = f"{odd.name} at {odd.place} rounds differently from {first.name} at {first.place}: {why}"
-        if self._strategy.is_bitwise:
+        if self._strategy.models.is_bitwise:
             raise StrategyError(f"{unlike}; this strategy needs the same bits from all, so that machines must be alike")
         if settings.replicas == "exact":
             raise StrategyError(f"{unlike}; use machines that are alike, or real.replicas: close")
         self._is_mixed, self._are_unlike = can_adopt(self._experiment), True
         rule = f", and adopt those of rank 0 every {settings.adopt_every} steps (real.adopt_every)" * self._is_mixed
-        self._membership.remarks.append(f"{unlike}; replicas of the parameters differ in their last digits{rule}")
+        self._membership.warnings.append(f"{unlike}; replicas of the parameters differ in their last digits{rule}")
 
     def _compare_newcomer(self, member: Member, arithmetic: str) -> None:
         """Record a replacement that rounds differently, if it holds a replica."""
@@ -119,7 +119,7 @@ class Training:
         replicas = set(self._strategy.replicas(self._experiment.world_size)).intersection(self.leading)
         reports = [member.report for member in self._membership.present if member.rank in replicas]
         if len({report.digest for report in reports if report is not None}) > 1:
-            self._membership.remarks.append(
+            self._membership.warnings.append(
                 "replicas of the parameters differ at the end, as GPU kernels may round differently from call to "
                 "call; real.replicas: exact asks for deterministic kernels"
             )
@@ -131,7 +131,9 @@ class Training:
             member.stage = "training"
         if self.views is not None:
             membership.expendable = set(membership.workers)
-        elif self._strategy.survives_loss or (self._strategy.awaits_lost and self._supervisor.can_replace):
+        elif self._strategy.recovery.survives_loss or (
+            self._strategy.recovery.awaits_lost and self._supervisor.can_replace
+        ):
             membership.expendable = set(membership.workers).difference(
                 self._leaders if self._experiment.is_led_by_servers else [0]
             )
@@ -153,7 +155,7 @@ class Training:
         membership.send_all(membership.members, messages.Lost(member.rank, event.cause, member.incarnation))
         self._arrived.pop(member.rank, None)
         if member.rank not in self._finished:
-            comeback = self._supervisor.recover(event, is_needed=self._strategy.awaits_lost)
+            comeback = self._supervisor.recover(event, is_needed=self._strategy.recovery.awaits_lost)
         if self.views is not None:
             self.views.lose(event, comeback)
 
@@ -210,7 +212,7 @@ class Training:
             pair = frozenset((member.rank, peer.rank))
             if not peer.is_lost and pair not in self._cuts:
                 self._cuts.add(pair)
-                self._membership.remarks.append(
+                self._membership.warnings.append(
                     f"{member.name} lost {peer.name}, and the run continued: {lost[peer.rank]}"
                 )
 

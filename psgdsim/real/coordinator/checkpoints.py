@@ -36,7 +36,7 @@ class Saver:
         leading: Callable[[], Sequence[int]],
     ) -> None:
         self._journal, self._evals = journal, evals
-        self._leading, self._is_elastic = leading, experiment.strategy.elasticity is not None
+        self._leading, self._is_elastic = leading, experiment.strategy.recovery.elasticity is not None
         self._schedule, self._is_lock_step = experiment.task.schedule, experiment.strategy.is_lock_step
         self._arrived: dict[int, dict[int, Any]] = {}
         self._last: RunState | None = None

@@ -77,7 +77,7 @@ class Membership:
         expendable: the ranks whose loss does not end the run.
         awaited: the losses of the ranks that the run waits for.
         num_restarts: the restarts that count towards `real.restarts`.
-        remarks: warnings for the summary of the run.
+        warnings: warnings for the summary of the run.
         on_join: called with each new member before its first message is read.
         on_return: called with a member that replaces a lost one; None while no rank may be replaced.
         on_send: called with each message of `send_all`.
@@ -91,7 +91,7 @@ class Membership:
         self.expendable: Collection[int] = ()
         self.awaited: dict[int, Left] = {}
         self.num_restarts = 0
-        self.remarks: list[str] = []
+        self.warnings: list[str] = []
         self.on_join: Callable[[Member], None] = lambda _: None
         self.on_return: Callable[[Member], None] | None = None
         self.on_send: Callable[[messages.Message], None] = lambda _: None

@@ -84,12 +84,14 @@ class ProxyNotices:
         names = {member.rank: member.name for member in membership.members}
         self._num_pairs += 1
         if self._num_pairs == 1:
-            membership.remarks.append(
+            membership.warnings.append(
                 f"{names[one]} and {names[other]} cannot reach each other, so that what they send takes the way "
                 f"through the coordinator, and longer: {causes}"
             )
         elif self._num_pairs == 2:
-            membership.remarks.append("the same is true of other ranks: psgdsim doctor --hosts FILE names all machines")
+            membership.warnings.append(
+                "the same is true of other ranks: psgdsim doctor --hosts FILE names all machines"
+            )
 
 
 async def _pass_on(src: Connection, dst: Connection) -> None:

@@ -205,7 +205,7 @@ class Coordinator:
         except PsgdsimError as failure:
             error = failure
             self._training.fail()
-            self._membership.remarks += await self._collector.collect_partial(failure)
+            self._membership.warnings += await self._collector.collect_partial(failure)
         finally:
             await self._group.stop(timeout=timeout)
         return self._outcome(error)
@@ -253,7 +253,7 @@ class Coordinator:
         member.channel.timeout = timeout
         member.stage, member.keep, member.keep_best = "warm-up", self._saver.take, self._saver.take_best
         if self._journal is not None:
-            file = RecordFile(self._journal.run_folder, member.rank, member.incarnation, membership.remarks.append)
+            file = RecordFile(self._journal.run_folder, member.rank, member.incarnation, membership.warnings.append)
             member.record = file.add
         others = [
             *(other for _, other in sorted(membership.workers.items())),
@@ -298,7 +298,7 @@ class Coordinator:
             evals=self._training.evals,
             models=next((member.models for member in workers if member.models), []),
             error=error,
-            remarks=self._membership.remarks,
+            warnings=self._membership.warnings,
             machines=[member.place for member in workers],
             devices=[member.device or "unknown" for member in workers]
             if any(member.device for member in workers)

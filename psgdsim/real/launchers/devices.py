@@ -100,7 +100,7 @@ def _device(gpu: str | None, num_sharing: int, *, is_required: bool) -> dict[str
 def kernel_flags(scenario: Scenario, *, is_real: bool) -> list[str]:
     """Return the XLA flags that give a scenario equal bits on GPUs, where it needs them."""
     strategy, real = scenario.strategy.build(), scenario.real
-    if strategy.is_bitwise or (is_real and (real.replicas == "exact" or real.record is not None)):
+    if strategy.models.is_bitwise or (is_real and (real.replicas == "exact" or real.record is not None)):
         return [SAME_KERNELS, SAME_ORDER]
     # Replicas only need the same update. SAME_ORDER is not added: XLA then refuses some gradients, such as pooling's.
     return [SAME_KERNELS] if is_real and len(strategy.replicas(scenario.world_size)) > 1 else []

@@ -34,7 +34,7 @@ class CheckpointSender:
     def __init__(self, experiment: Experiment, channel: Channel) -> None:
         self._schedule, self._channel = experiment.task.schedule, channel
         self._leaders = experiment.leaders
-        self._num_needed = len(self._leaders) if experiment.strategy.elasticity is None else None
+        self._num_needed = len(self._leaders) if experiment.strategy.recovery.elasticity is None else None
         self._last_steps: LastSteps | None = None
         self.asked: set[int] = set()
         self._saved: dict[str, Any] | None = None

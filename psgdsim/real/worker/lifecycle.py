@@ -200,7 +200,7 @@ class Participant:
         self._node = self._new_node(TRAINING)
         is_recorded = experiment.scenario.real.record is not None
         recording = RecordingNode(self._node, self._experiment, self._channel.post) if is_recorded else None
-        if welcome.incarnation == 1 or experiment.strategy.elasticity is not None:
+        if welcome.incarnation == 1 or experiment.strategy.recovery.elasticity is not None:
             await self._warm_up()
         else:  # the others are training, and may finish before the next heartbeat shows that this rank has rejoined
             self._node.on_first_message = lambda: self._channel.post(self.heartbeat())
@@ -261,7 +261,7 @@ class Participant:
             phase=phase,
             checkpoints=self._checkpoints if phase == TRAINING else None,
             incarnation=self._incarnation,
-            consult=None if experiment.strategy.elasticity is None else consult,
+            consult=None if experiment.strategy.recovery.elasticity is None else consult,
         )
 
     async def _warm_up(self) -> None:

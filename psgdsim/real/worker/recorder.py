@@ -37,8 +37,10 @@ class RecordingNode(Node):
         self._node, self._experiment, self._post = node, experiment, post
         self._hashes = record_format.hashes if experiment.scenario.real.record == "hashes" else None
         strategy = experiment.strategy
-        self._is_expendable = (strategy.survives_loss or strategy.awaits_lost) and node.rank != experiment.leaders[0]
-        self._is_expendable |= strategy.elasticity is not None
+        self._is_expendable = (
+            strategy.recovery.survives_loss or strategy.recovery.awaits_lost
+        ) and node.rank != experiment.leaders[0]
+        self._is_expendable |= strategy.recovery.elasticity is not None
         self._entries: list[Entry] = []
         self._numbers = itertools.count(1)
         self._sent_at = node.now

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.report.compare.differences import SEED, differences
-from psgdsim.report.compare.plans import STAGE_KEYS, is_plan, last_stages, plan_remarks
+from psgdsim.report.compare.plans import STAGE_KEYS, is_plan, last_stages, plan_warnings
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.provenance import is_outdated, version_mix
 from psgdsim.runs.sweeps import load_sweep
@@ -73,13 +73,13 @@ class Reading(NamedTuple):
         runs: the completed or stopped runs, without duplicate simulations; if there are none, the runs named
             explicitly.
         unfinished: the other runs: failed, killed or still running.
-        remarks: warnings about omitted runs and a mix of versions, one line each.
+        warnings: warnings about omitted runs and a mix of versions, one line each.
         mix: the warning about a mix of versions, if any.
     """
 
     runs: list[Run]
     unfinished: list[Run]
-    remarks: list[str]
+    warnings: list[str]
     mix: str | None = None
 
     def announced(self) -> Reading:
@@ -99,10 +99,10 @@ def read(folders: Iterable[str | os.PathLike[str]]) -> Reading:
         PsgdsimError: a folder is neither a run nor a sweep, or no run completed.
     """
     found: dict[Path, tuple[RunResult, str]] = {}
-    remarks, named, places = list[str](), set[Path](), list(map(Path, folders))
+    warnings, named, places = list[str](), set[Path](), list(map(Path, folders))
     for folder in places:
         if (folder / TABLE).exists():
-            found |= {result.folder.resolve(): (result, error) for result, error in _of_sweep(folder, remarks)}
+            found |= {result.folder.resolve(): (result, error) for result, error in _of_sweep(folder, warnings)}
         else:
             result = load_run(folder)
             found.setdefault(folder.resolve(), (result, _why_unfinished(result)))
@@ -115,10 +115,10 @@ def read(folders: Iterable[str | os.PathLike[str]]) -> Reading:
         raise PsgdsimError("expected at least one run that completed; got none")
     used = {run.result.folder for run in runs}
     unfinished = [run for run, _ in every if run.result.folder not in used]
-    remarks += _unfinished_remarks(every, used)
+    warnings += _unfinished_warnings(every, used)
     if mix := version_mix(run.result for run, _ in every if run.result.folder in used or run.result.folder in named):
-        remarks.insert(0, mix)
-    return Reading(_once_per_seed(_with_status(runs), remarks), unfinished, remarks, mix)
+        warnings.insert(0, mix)
+    return Reading(_once_per_seed(_with_status(runs), warnings), unfinished, warnings, mix)
 
 
 def read_runs(folders: Iterable[str | os.PathLike[str]]) -> list[Run]:
@@ -134,13 +134,13 @@ def read_named(folders: Iterable[str | os.PathLike[str]]) -> Reading:
     return found._replace(runs=runs, unfinished=[run for run in found.unfinished if run.result.folder not in places])
 
 
-def _of_sweep(folder: Path, remarks: list[str]) -> Iterator[tuple[RunResult, str]]:
+def _of_sweep(folder: Path, warnings: list[str]) -> Iterator[tuple[RunResult, str]]:
     """Yield each run in a sweep's table with its error; add a warning for runs without results."""
     table, missing = load_sweep(folder).table, Counter[str]()
     errors = table.get("error", table["status"]).tolist()
     paths = [folder / name for name in table["folder"].tolist()]
     counted = set(last_stages(paths) if is_plan(folder) else paths)
-    remarks += plan_remarks(folder, counted) if is_plan(folder) else ()
+    warnings += plan_warnings(folder, counted) if is_plan(folder) else ()
     for path, status, error in zip(paths, table["status"].tolist(), errors, strict=True):
         if path not in counted:
             continue
@@ -153,7 +153,7 @@ def _of_sweep(folder: Path, remarks: list[str]) -> Iterator[tuple[RunResult, str
         yield result, f"failed: {error}".partition("\n")[0] if is_as_listed else _why_unfinished(result)
     num = max(len(errors), num_planned(folder))
     missing["have not been run yet"] = num - len(errors)
-    remarks += [f"{folder}: {count} of {num} runs {why}" for why, count in missing.items() if count]
+    warnings += [f"{folder}: {count} of {num} runs {why}" for why, count in missing.items() if count]
 
 
 def _why_unfinished(result: RunResult) -> str:
@@ -163,7 +163,7 @@ def _why_unfinished(result: RunResult) -> str:
     return {"killed": "were killed", "running": "are still running"}.get(status, "")
 
 
-def _unfinished_remarks(every: Sequence[tuple[Run, str]], used: Collection[Path]) -> Iterator[str]:
+def _unfinished_warnings(every: Sequence[tuple[Run, str]], used: Collection[Path]) -> Iterator[str]:
     reasons = {run.result.folder: why for run, why in every}
     for group in groups([run for run, _ in every]):
         if bad := [result.folder for result in group.runs if reasons[result.folder]]:
@@ -178,7 +178,7 @@ def _with_status(runs: Sequence[Run]) -> list[Run]:
     return [Run(result, {**settings, STATUS: result.summary["status"]}) for result, settings in runs]
 
 
-def _once_per_seed(runs: Sequence[Run], remarks: list[str]) -> list[Run]:
+def _once_per_seed(runs: Sequence[Run], warnings: list[str]) -> list[Run]:
     """Drop duplicate simulations, outdated ones first. Repeated real runs differ in timing and are kept."""
     found: dict[object, list[Run]] = {}
     for run in runs:
@@ -188,9 +188,9 @@ def _once_per_seed(runs: Sequence[Run], remarks: list[str]) -> list[Run]:
     repeated = [run for same in duplicates for run in same[1:]]
     left_out = {run.result.folder for run in repeated if run.result.summary["mode"] == "sim"}
     if left_out:
-        remarks.append(f"{len(left_out)} simulations repeat the settings and seed of another, and are left out")
+        warnings.append(f"{len(left_out)} simulations repeat the settings and seed of another, and are left out")
     if num_real := len(repeated) - len(left_out):
-        remarks.append(f"{num_real} real runs repeat the seed of another: margins of accuracy and loss are too small")
+        warnings.append(f"{num_real} real runs repeat the seed of another: margins of accuracy and loss are too small")
     return [run for run in runs if run.result.folder not in left_out]
 
 

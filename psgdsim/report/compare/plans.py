@@ -29,7 +29,7 @@ def last_stages(runs: Iterable[Path]) -> list[Path]:
     return list(found.values())
 
 
-def plan_remarks(folder: Path, runs: Iterable[Path]) -> Iterator[str]:
+def plan_warnings(folder: Path, runs: Iterable[Path]) -> Iterator[str]:
     """Yield the reasons why a plan's runs are harder to compare than those of a sweep."""
     yield f"{folder} is a plan: only the last stage of each candidate counts, and poor ones were stopped early"
     if any((swept_settings(run) or {}).get("timed_as") == "null" for run in runs):

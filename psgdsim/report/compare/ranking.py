@@ -91,7 +91,7 @@ class Ranking:
             firsts.setdefault(frozenset(without(group.settings, keys).items()), group)
         return list(firsts.values())
 
-    def edge_remarks(self, chosen: Sequence[Group], key: str) -> Iterator[str]:
+    def edge_warnings(self, chosen: Sequence[Group], key: str) -> Iterator[str]:
         """Yield a warning for the settings whose value of a key is the smallest or the largest that was tried."""
         tried = [*self.ranked, *groups(self.reading.unfinished)]
         edges: dict[str, list[str]] = {"smallest": [], "largest": []}

@@ -151,11 +151,11 @@ def compare_runs(
     parts = list(split(ranking.best_of(tuned), within).values())
     pairs = [(group, part[0]) for part in parts for group in part]
     chosen = [group for group, best in pairs if tuned or group is best]
-    edges = [remark for key in tuned or {RATE} - {*within} for remark in ranking.edge_remarks(chosen, key)]
+    edges = [line for key in tuned or {RATE} - {*within} for line in ranking.edge_warnings(chosen, key)]
     return Comparison(
         tuple(_row(group, measures, ranking.chance(group, best)) for group, best in pairs),
         name,
-        (*reading.remarks, *_remarks(runs, ranking), *edges),
+        (*reading.warnings, *_warnings(runs, ranking), *edges),
         tuple(ranking.num_unfinished(group) for group, _ in pairs),
         within,
         tuple(itertools.starmap(ranking.is_behind, pairs)),
@@ -174,7 +174,7 @@ def tuned_and_split(
     return tuned, within
 
 
-def _remarks(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
+def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
     if len({run.result.summary.get("model_state") for run in runs} - {None}) > 1:
         yield (
             "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'"

@@ -46,12 +46,12 @@ def findings(found: Sequence[Group]) -> Iterator[Finding]:
             name, (_, text) = said[0]
             where = f"in {len(said)} of {len(found)} settings, most with {name}" if len(said) > 1 else f"with {name}"
             yield Finding(f"{kind.several} {where}: {text[0].lower()}{text[1:]}.", kind.advice)
-    remarks: dict[str, list[str]] = {}
+    warnings: dict[str, list[str]] = {}
     for group in found:
-        for remark in group.runs[0].summary.get("remarks", ()):
-            remarks.setdefault(remark, []).append(group.name)
-    for remark, names in remarks.items():
-        yield Finding(remark if len(names) == len(found) else f"{names[0]}: {remark}")
+        for warning in group.runs[0].summary.get("remarks", ()):
+            warnings.setdefault(warning, []).append(group.name)
+    for warning, names in warnings.items():
+        yield Finding(warning if len(names) == len(found) else f"{names[0]}: {warning}")
 
 
 def _diverged(run: RunResult) -> tuple[float, str] | None:

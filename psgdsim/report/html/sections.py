@@ -32,10 +32,10 @@ def of_runs(reading: Reading, asked: Question) -> Iterator[str]:
     if len(reading.runs) > 1:
         return _of_settings(reading, asked)
     run = reading.runs[0].result
-    return of_run(run, reading.remarks if run.summary["status"] == "completed" else [*filter(None, [reading.mix])])
+    return of_run(run, reading.warnings if run.summary["status"] == "completed" else [*filter(None, [reading.mix])])
 
 
-def of_run(run: RunResult, remarks: Sequence[str] = ()) -> Iterator[str]:
+def of_run(run: RunResult, warnings: Sequence[str] = ()) -> Iterator[str]:
     """Yield the sections of a report on one run, which may still be running."""
     summary = run.summary
     yield f"<p>{html.escape(_kind(summary))}</p>"
@@ -44,7 +44,7 @@ def of_run(run: RunResult, remarks: Sequence[str] = ()) -> Iterator[str]:
     yield from _list(
         [
             *([Finding(f"The run {summary['status']}: {error['message']}")] if error else []),
-            *map(Finding, remarks),
+            *map(Finding, warnings),
             *(findings(groups([Run(run, {})])) if "seconds" in summary else []),
         ]
     )

@@ -155,6 +155,6 @@ def _tune(reading: Reading, keys: Sequence[str], metric: str | None, target: flo
     criterion = f"final {label}" if target is None else f"time to a {label} of {target:g}"
     logger.info(f"the best by {criterion}: {'; '.join(group.name for group in chosen)}")
     for key in keys:
-        for remark in ranking.edge_remarks(chosen, key):
-            logger.info(remark)
+        for warning in ranking.edge_warnings(chosen, key):
+            logger.info(warning)
     return chosen

@@ -108,7 +108,7 @@ class FaultInjector(Supervisor):
                 return event
             if rank in self._due_back:
                 late = self._pacer.now - self._due_back.pop(rank)
-                self.membership.remarks.append(
+                self.membership.warnings.append(
                     f"{event.member.name} came back {late:.2g} s late: its process took longer to start"
                 )
             if rank not in self._down:
@@ -130,5 +130,5 @@ class FaultInjector(Supervisor):
             self._thaw(member)
         for rank in self._due_back:
             name = self.membership.layout.name(rank)
-            self.membership.remarks.append(f"{name} did not come back: the run ended before its process had started")
+            self.membership.warnings.append(f"{name} did not come back: the run ended before its process had started")
         await super().dismiss(late)

@@ -47,7 +47,7 @@ class EmulatedGroup(ProcessGroup):
             self._links = KernelLinks(self._cluster.topology, self._layout.num_ranks, self._closing, on_late)
             self.processes.variables = self._links.variables
             if self._cluster.topology.multicast == "native":
-                self.membership.remarks.append(
+                self.membership.warnings.append(
                     "the kernel's links copy nothing: multicasts, if any, went as with multicast: relay"
                 )
         await super().start(commands)
@@ -98,4 +98,4 @@ class EmulatedGroup(ProcessGroup):
         if not self._is_behind:
             self._is_behind = True
             logger.info(f"this machine does not keep up: {who} {text}")
-            self.membership.remarks.append(f"this machine was too slow for the scenario, so {ADVICE}")
+            self.membership.warnings.append(f"this machine was too slow for the scenario, so {ADVICE}")

@@ -22,8 +22,10 @@ def check(scenario: Scenario, *, has_hosts: bool) -> None:
         raise ScenarioError(f"real.emulate: expected processes that the run starts on this machine; got {got}")
     strategy = scenario.strategy.build()
     for i, fault in enumerate(spec.build() for spec in scenario.faults):
-        returns = fault.is_temporary and fault.may_lose_ranks and (fault.effect(Kill) or strategy.survives_loss)
-        if returns and strategy.elasticity is None and (strategy.is_lock_step or not strategy.num_servers):
+        returns = (
+            fault.is_temporary and fault.may_lose_ranks and (fault.effect(Kill) or strategy.recovery.survives_loss)
+        )
+        if returns and strategy.recovery.elasticity is None and (strategy.is_lock_step or not strategy.num_servers):
             raise ScenarioError(
                 f"faults.{i}: in real mode only workers of servers that survive their loss can come back, and those of "
                 "synchronous strategies with on_peer_loss drop or wait; got strategy "

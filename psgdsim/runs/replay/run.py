@@ -78,7 +78,7 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
     _check_step(until, experiment.task.first_step, run)
     with _nodes(run, experiment, post) as nodes:
         leading = nodes
-        if experiment.strategy.elasticity is None:
+        if experiment.strategy.recovery.elasticity is None:
             leading = [next(node for node in nodes if node.rank == experiment.leaders[0])]
         is_complete = until is None and run.summary["status"] == "completed"
         try:

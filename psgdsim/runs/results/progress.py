@@ -36,7 +36,7 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, num_mode
     has_waste = any(
         report.has_several_blocks or (report.rows and report.rows[-1].get("dropped")) for report in outcome.reports
     )
-    if not strategy.has_epochs and (has_waste or strategy.as_they_come is not None):
+    if not strategy.steps.has_epochs and (has_waste or strategy.engines.arrivals_first is not None):
         return min(counted, steps * experiment.task.global_rows * num_models)
     return counted
 

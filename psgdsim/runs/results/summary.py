@@ -101,7 +101,7 @@ def summarize(
         **({} if outcome.membership is None else {"membership": outcome.membership.summary()}),
         "versions": versions(),
     }
-    if experiment.task.model.is_language and (loss := summary["final"]["test_loss"]) is not None:
+    if experiment.task.model.facts.is_language and (loss := summary["final"]["test_loss"]) is not None:
         summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
     if experiment.task.model.stateful_apply is not None:
         summary["model_state"] = experiment.task.model.state
@@ -112,8 +112,8 @@ def summarize(
         summary["machines"] = outcome.machines
     if outcome.devices:
         summary["devices"] = outcome.devices
-    if outcome.remarks:
-        summary["remarks"] = outcome.remarks
+    if outcome.warnings:
+        summary["remarks"] = outcome.warnings
     if len(finals) > 1:
         summary["models"] = [{"model": row["model"], **values_of(row)} for row in finals]
     if outcome.error is not None:
@@ -124,7 +124,7 @@ def summarize(
 
 
 def _parameters(experiment: Experiment) -> dict[str, Any]:
-    model = experiment.task.model.prepared
+    model = experiment.task.model.setup.prepared
     return {} if model is None else {"parameters": {"trained": model.num_trained, "frozen": model.num_frozen}}
 
 

@@ -43,8 +43,8 @@ def can_run(experiment: Experiment) -> bool:
     """
     scenario, task = experiment.scenario, experiment.task
     return (
-        experiment.strategy.as_they_come is not None
-        and not experiment.strategy.is_bitwise
+        experiment.strategy.engines.arrivals_first is not None
+        and not experiment.strategy.models.is_bitwise
         and scenario.execution == "batched"
         and not (experiment.faults or experiment.changes or scenario.codec_rate or scenario.server_rate)
         and task.codec.pack is None
@@ -72,7 +72,7 @@ def run(experiment: Experiment, progress: Progress | None = None, journal: Journ
         rank-by-rank run reports in more detail.
     """
     links = ServerLinks.of(experiment, experiment.topology.build(experiment.num_ranks))
-    rule = experiment.strategy.as_they_come
+    rule = experiment.strategy.engines.arrivals_first
     if links is None or rule is None:
         return None
     whole: _Run | None = None

@@ -117,7 +117,7 @@ class ServerLinks:
     def of(experiment: Experiment, topology: Topology) -> ServerLinks | None:
         """Return the server links of an asynchronous server experiment, or None if messages may contend elsewhere."""
         model, num_workers = experiment.scenario.network, experiment.world_size
-        if experiment.strategy.as_they_come is None or experiment.faults or experiment.changes:
+        if experiment.strategy.engines.arrivals_first is None or experiment.faults or experiment.changes:
             return None
         if model.model != "fluid" or model.tcp_model is not None or model.message_overhead.cpu:
             return None

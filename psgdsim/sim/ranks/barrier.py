@@ -25,7 +25,7 @@ class Barrier:
         self._env: simpy.Environment = simulation.env
         experiment = simulation.experiment
         self._schedule, self._is_lock_step = experiment.task.schedule, experiment.strategy.is_lock_step
-        self._leaders, self._awaits_lost = experiment.leaders, experiment.strategy.awaits_lost
+        self._leaders, self._awaits_lost = experiment.leaders, experiment.strategy.recovery.awaits_lost
         self._num_leading = len(self._leaders)
         self._time = PassingTime(experiment)
         self._barrier: simpy.Event = self._env.event()

@@ -75,7 +75,7 @@ def coded_shuffle(
         shuffle = (
             _Uncoded(node, placement(node.world_size))
             if code == "combine"
-            else _Coded(node, placement(node.world_size), has_values=task.model.has_values)
+            else _Coded(node, placement(node.world_size), has_values=task.model.facts.has_values)
         )
         await _train(node, task, shuffle, jobs(node.world_size))
 

@@ -30,7 +30,7 @@ def test_a_worker_that_is_cut_off_from_the_server_is_named_and_one_that_died_is_
         for rank, lost in ((1, {3: silence, 0: death}), (2, {0: death}), (3, {0: death, 1: silence})):
             group.membership.events.put_nowait(Said(workers[rank], messages.Finished(1.0, lost)))
         await Training(experiment, group.supervisor).run()
-        return group.membership.remarks
+        return group.membership.warnings
 
     assert asyncio.run(main()) == [
         "rank 1 lost rank 3 (server), and the run continued: it sent no heartbeat for 5 s",

@@ -35,7 +35,7 @@ def warm_up(*arithmetics, replicas="close", **traits):
         )
         training = Training(experiment, group.supervisor)
         await training.warm_up()
-        return training.is_exact, group.membership.remarks
+        return training.is_exact, group.membership.warnings
 
     return asyncio.run(main())
 

@@ -12,7 +12,7 @@ from psgdsim.strategies import Strategy, register_strategy
 
 def test_a_remark_is_announced_logged_and_in_the_summary(tiny, tmp_path, monkeypatch):
     monkeypatch.setattr(
-        warnings, "REMARKS", (lambda experiment: f"{experiment.scenario.name}: mind this", lambda _: None)
+        warnings, "CHECKS_BEFORE", (lambda experiment: f"{experiment.scenario.name}: mind this", lambda _: None)
     )
     said: list[str] = []
     run = psgdsim.run(tiny, out=tmp_path / "run", announce=said.append)
@@ -30,7 +30,7 @@ BROADCAST = {"kind": "all_reduce", "algorithm": "broadcast"}
 
 def said(scenario):
     """Return what there is to say before a run."""
-    return " ".join(warnings.remarks(build(from_dict(scenario))))
+    return " ".join(warnings.warnings_before(build(from_dict(scenario))))
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_how_blocks_of_unequal_sizes_count(kind, weighted, said, tiny):
     tiny["strategy"] = {"kind": kind}
     tiny["world_size"] = 2
     tiny["data"]["partition"] = {"kind": "quantity_skew", "alpha": 1.0, "weighted": weighted}
-    lines = list(warnings.remarks(build(from_dict(tiny))))
+    lines = list(warnings.warnings_before(build(from_dict(tiny))))
     assert (said is None and not lines) or (len(lines) == 1 and said in lines[0])
 
 

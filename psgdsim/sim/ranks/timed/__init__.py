@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 def pairs_for(simulation: Simulation) -> Pairs:
     """Return the coupling of the two models that suits a simulation's strategy and faults."""
     strategy, faults = simulation.experiment.strategy, simulation.experiment.faults
-    has_losses = strategy.survives_loss or strategy.awaits_lost or any(f.may_lose_ranks for f in faults)
-    needs_order = strategy.depends_on_time or has_losses or not strategy.is_lock_step
+    has_losses = (
+        strategy.recovery.survives_loss or strategy.recovery.awaits_lost or any(f.may_lose_ranks for f in faults)
+    )
+    needs_order = strategy.steps.depends_on_time or has_losses or not strategy.is_lock_step
     return Replayed(simulation) if needs_order else InStep(simulation)

@@ -67,7 +67,7 @@ def elastic(
         strategy.check(world_size, codec)
         if min_workers > world_size:
             raise ValueError(f"min_workers: expected at most world_size ({world_size}); got {min_workers}")
-        if (num_blocks := strategy.num_blocks(world_size)) != world_size:
+        if (num_blocks := strategy.steps.num_blocks(world_size)) != world_size:
             raise ValueError(f"on_peer_loss: expected one block of samples per worker; got {num_blocks} blocks")
 
     elasticity = Elasticity(min_workers, waits=on_peer_loss == "wait")
