@@ -21,8 +21,8 @@ from psgdsim.base.lazy import jax
 
 FOLDER: Final = "checkpoints"
 
-FORMAT: Final = 1
-"""The format version of a run's checkpoint."""
+FORMAT: Final = 2
+"""The format version of a run's checkpoint. Format 1 is read too; it differs only in `FORMER_KEYS`."""
 
 FORMER_KEYS: Final = {
     "_average": "average",
@@ -50,7 +50,7 @@ FORMER_KEYS: Final = {
     "_synced": "synced",
     "_version": "version",
 }
-"""The keys that the states of built-in strategies had up to version 0.2.0, and their present names."""
+"""The keys that the states of built-in strategies had in format 1, and their present names."""
 
 _NAME: Final = re.compile(r"step-(\d+)\.safetensors")
 
@@ -129,9 +129,11 @@ def loads(name: object, data: bytes) -> Any:
         CheckpointError: it is damaged.
     """
     arrays, metadata = checkpoint.loads(str(name), data)
-    if metadata.get("run format") != str(FORMAT):
+    if metadata.get("run format") not in ("1", str(FORMAT)):
         found = metadata.get("run format", "no run at all")
-        raise CheckpointError(f"{name}: expected a run in format {FORMAT}; got {found}: use the psgdsim that wrote it")
+        raise CheckpointError(
+            f"{name}: expected a run in format 1 or {FORMAT}; got {found}: use the psgdsim that wrote it"
+        )
     try:
         plain, names = msgspec.json.decode(metadata["run"])
         return filled(plain, [arrays[each] for each in names])

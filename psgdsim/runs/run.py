@@ -56,7 +56,7 @@ def run(
         The run, read from its folder.
 
     Raises:
-        ScenarioError: the scenario is not valid, or has changes or faults in real mode; nothing was started or written.
+        ScenarioError: the scenario is not valid, or needs emulation in real mode; nothing was started or written.
         PsgdsimError: the run failed.
 
     Example:

@@ -9,6 +9,7 @@ import pytest
 from patience import PATIENT
 
 import psgdsim
+from psgdsim.core import columns
 from psgdsim.report.metrics import metric_over
 from psgdsim.strategies import Strategy, elastic, register_strategy
 
@@ -95,3 +96,14 @@ def test_the_column_of_an_early_release_is_not_taken_for_a_count(tmp_path):
     summary = {key: value for key, value in result.summary.items() if key != "samples"}
     early = replace(result, summary=summary | {"versions": {"psgdsim": "0.1.0"}})
     assert metric_over(early, "train_loss", "samples")[0] == pytest.approx(BATCH * STEPS)
+
+
+@pytest.mark.parametrize(
+    ("sync", "engine"), [("bsp", "vectorized"), ("async", "arrivals first"), ("ssp", "event-driven")]
+)
+def test_every_engine_writes_a_new_column(sync, engine, tiny, tmp_path, monkeypatch):
+    monkeypatch.setattr(columns, "_COMPUTED", (*columns._COMPUTED, ("bits", lambda step: 8 * step.nbytes)))
+    strategy = {"kind": "parameter_server", "sync": sync, **({"staleness_bound": 1} if sync == "ssp" else {})}
+    result = psgdsim.run(tiny | {"strategy": strategy, "world_size": 33, "execution": "batched"}, out=tmp_path / "run")
+    assert result.summary["engine"] == engine
+    assert result.steps["bits"].tolist() == (8 * result.steps["bytes"]).tolist()

@@ -9,6 +9,7 @@ import json
 import random
 import shutil
 import signal
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +23,9 @@ from psgdsim.cli import main
 from psgdsim.report.explain import what_if
 from psgdsim.runs.retiming import is_time_free
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
 from psgdsim.sim import run as engines
+from psgdsim.strategies import Postprocessor, postprocessed
 
 SCRIPTED = {"PeerLost", "RankFailed"}
 """The errors with which a crash or a cut may end a run."""
@@ -117,6 +120,23 @@ def _check_retiming(case: Case) -> None:
             assert_same_results(retimed(case.scenario | changes, case.plain.folder, case.folder / "retimed"), full)
 
 
+def _check_hook(case: Case) -> None:
+    """A postprocessor is refused, or it is applied; one that changes nothing changes neither values nor time."""
+    experiment, calls = build(from_dict(case.scenario | {"execution": "exact"})), []
+    hook = Postprocessor("same", lambda update, _: calls.append(None) or update, is_elementwise=True)
+    try:
+        strategy = postprocessed(experiment.strategy, hook)
+        strategy.check(experiment.world_size, experiment.task.codec)
+    except ValueError:
+        return
+    plain, hooked = engines.run_sim(experiment), engines.run_sim(replace(experiment, strategy=strategy))
+    assert calls
+    assert (hooked.time, [each.digest for each in hooked.reports]) == (
+        plain.time,
+        [each.digest for each in plain.reports],
+    )
+
+
 def _call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, str]:
     handler = signal.getsignal(signal.SIGINT)
     with pytest.raises(SystemExit) as ended:
@@ -160,4 +180,5 @@ def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsy
     _check_resume(case)
     _check_what_if(case)
     _check_retiming(case)
+    _check_hook(case)
     _check_tools(case, capsys)
