@@ -1,9 +1,9 @@
-"""Per-rank values in a program that is run once for all ranks.
+"""Per-rank values of the vectorized engine, which runs a program once for all workers.
 
-Workers that run the same code on different data (single program, multiple data) need not be simulated one by one. Their
-program runs once, and `Node.rank` is a `PerRank` that holds one number per worker. A program may compute with it, pass
-it to a kernel or use it to request a block's samples. An operation that needs a single value where the ranks differ
-raises `Parted`, and the simulation restarts rank by rank. Programs cannot observe the difference.
+Workers that run the same code on different data can share one program. `Node.rank` is then a `PerRank` that holds one
+number per worker. A program may compute with it, pass it to a kernel or use it to request a block's samples. An
+operation that needs a single value where the ranks differ raises `Parted`, and the run restarts with the event-driven
+engine. Programs cannot observe the difference.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any, NoReturn
 
 
 class Parted(BaseException):
-    """Raised when ranks that run as one program diverge; the simulation then restarts rank by rank.
+    """Raised when a faster engine turns out not to apply; the run restarts with the event-driven engine.
 
     It does not derive from `Exception`, so that programs do not catch it.
     """
@@ -149,7 +149,7 @@ class ByRank:
 
     def __init__(self, ranks: Sequence[int], item: Any) -> None:
         self._items = dict.fromkeys(ranks, item)
-        self._shared = item  # shared by all ranks that run as one program
+        self._shared = item  # shared by all vectorized ranks
 
     def __getitem__(self, rank: Any) -> Any:
         return self._shared if type(rank) is PerRank else self._items[rank]

@@ -1,7 +1,7 @@
 """The `Node` interface that a strategy's program uses, and the rules that both drivers share.
 
 A program is an `async def` that takes `(node, task)`. It has no access to a clock, a socket or the simulator: this
-module defines everything it may await. `sim.driver` runs it in virtual time, `real.driver` over TCP.
+module defines everything it may await. `sim.ranks.node` implements it in virtual time, `real.worker.node` over TCP.
 
 Values are opaque to programs: a tensor may be a handle to a result that has not been computed yet. All arithmetic uses
 `Node.compute` with a `Kernel`; a program that must branch on a number fetches it with `Node.read`. Containers (tuples,
@@ -17,6 +17,7 @@ from functools import cached_property
 from typing import Any, Final, Literal, Protocol
 
 from psgdsim.base.errors import StrategyError
+from psgdsim.base.per_rank import PerRank
 from psgdsim.base.types import Array, Params, Payload
 from psgdsim.core.views.protocol import Request, View
 
@@ -131,15 +132,16 @@ class Node(ABC):
         rank: this node's rank, 0-based.
         world_size: the number of workers; they are ranks 0 .. world_size - 1.
         num_servers: the number of servers, whose ranks come after those of the workers.
-        fuses_steps: whether a program may join the calls of a step into one kernel, such as a gradient and its update.
-            It is false where the driver compiles them together anyway, and in a resumed or replayed run of a version
-            without such kernels, because checkpoints and records identify calls by their number.
     """
 
     rank: int
     world_size: int
     num_servers: int
-    fuses_steps: bool = True
+
+    @cached_property
+    def fuses_steps(self) -> bool:
+        """Whether a program may join the calls of a step; the vectorized engine does that itself."""
+        return not isinstance(self.rank, PerRank)
 
     @cached_property
     def servers(self) -> range:

@@ -15,6 +15,7 @@ from psgdsim.base import rng, trees
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Key, Params, PyTree
 from psgdsim.base.xla import host_arrays
+from psgdsim.base.xla.jaxprs import equations
 from psgdsim.base.xla.jit import Held, jit_of, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.core.backward import Backward
@@ -245,7 +246,8 @@ class Task:
         data = self.dataset.train_inputs, self.dataset.train_targets, np.zeros(1, np.int32)
         like: Any = jax.ShapeDtypeStruct
         batch = [like((2, *rows.shape[1:]), rows.dtype) for rows in data]
-        return "conv_general_dilated" in str(jax.make_jaxpr(self.model.train_loss)(self.backward.shapes, *batch))
+        traced = jax.make_jaxpr(self.model.train_loss)(self.backward.shapes, *batch)
+        return any(each.primitive is jax.lax.conv_general_dilated_p for each in equations(traced.jaxpr))
 
     @_shared
     def gains_from_loops(self) -> bool:

@@ -29,6 +29,9 @@ _PLAIN = frozenset({int, float, bool})
 _PLACES = {activity: place for place, activity in enumerate(ACTIVITIES)}
 _IDLE = _PLACES["wait"]
 
+Engine = Literal["event-driven", "vectorized", "arrivals first", "time only"]
+"""A simulation's engine (see docs/execution.md)."""
+
 Level = Literal["off", "steps", "full"]
 """The trace level: `full` keeps events and step rows; `steps` only rows; `off` only the last row of most ranks."""
 
@@ -352,8 +355,8 @@ class Outcome:
         links: one per link of the simulated network, in its order.
         link_bins: the link statistics over time, bin by bin.
         network_events: the network's events in a simulation.
-        way: how it was simulated: `rank by rank`, `as one`, `as they come` or `without values`; empty for a real run.
-        warnings: warnings for the user, one line each.
+        engine: the engine that simulated it; None for a real run.
+        warnings: messages for the user, one line each.
         machines: the machine of each rank of a real run.
         devices: the device that each rank computed on, such as `cpu` or `gpu 0 (NVIDIA A100)`; one for a simulation.
         is_exact: whether identical computations gave identical bits on all ranks.
@@ -371,7 +374,7 @@ class Outcome:
     links: list[LinkReport] = field(default_factory=list)
     link_bins: list[LinkBin] = field(default_factory=list)
     network_events: list[Event] = field(default_factory=list)
-    way: str = ""
+    engine: Engine | None = None
     warnings: list[str] = field(default_factory=list)
     machines: list[str] = field(default_factory=list)
     is_exact: bool = True

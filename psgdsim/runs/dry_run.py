@@ -32,7 +32,7 @@ def dry_run(scenario: Scenario) -> Experiment:
     Raises:
         PsgdsimError: `run` would refuse the scenario, or fail in its first gradient.
     """
-    from psgdsim.sim.collectives import check_ring
+    from psgdsim.sim.ranks.collectives import check_ring
 
     experiment = build(scenario, is_timed=False)
     check_ring(experiment)

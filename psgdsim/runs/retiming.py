@@ -14,6 +14,7 @@ from psgdsim.core.metrics.base import WORKERS, Best
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results import WORKER_COLUMNS, RunResult, best, load_run, named_params
 from psgdsim.runs.results.identity import settings_of
+from psgdsim.runs.results.summary import ENGINE_OF_WAY
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
@@ -79,7 +80,7 @@ def retime(experiment: Experiment, source: Path, journal: Journal, cache: TaskCa
     try:
         run = load_run(source)
         evals = _evals(run)
-        is_vectorized = run.summary["way"] != "rank by rank" and experiment.num_ranks > FEW_RANKS
+        is_vectorized = ENGINE_OF_WAY[run.summary["way"]] != "event-driven" and experiment.num_ranks > FEW_RANKS
         if is_vectorized or "skipped_updates" in run.summary:  # with many ranks, that engine beats the clock alone
             return None
         times = {0: 0.0}
@@ -108,7 +109,7 @@ def _fill(outcome: Outcome, experiment: Experiment, run: RunResult, journal: Jou
     outcome.models = jax.tree.unflatten(
         jax.tree.structure(shapes), [run.params[name] for name, _ in named_params(shapes)]
     )
-    outcome.way, outcome.devices = run.summary["way"], run.summary["devices"]
+    outcome.engine, outcome.devices = ENGINE_OF_WAY[run.summary["way"]], run.summary["devices"]
     outcome.values_from = run.folder.name
     if "best" in run.summary:
         journal.keep_best(Best(**run.summary["best"]), checkpoint.read(run.folder / best.FILE).tree)

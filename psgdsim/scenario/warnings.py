@@ -260,7 +260,7 @@ def _after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
         for place, spec, begin in _dated(experiment)
         if begin > horizon(outcome.time)
     ]
-    if not late or not outcome.way:  # real mode ignores all of these
+    if not late or not outcome.engine:  # real mode ignores all of these
         return None
     listed = "; ".join([*late[:MAX_LISTED], *["..."] * (len(late) > MAX_LISTED)])
     advice = "; a trace with the times of a clock needs from_first_row: true" if "trace" in listed else ""
@@ -277,11 +277,11 @@ def _dated(experiment: Experiment) -> Iterator[tuple[str, PartSpec, float]]:
         yield f"faults.{i}", spec, fault.begin
 
 
-def _in_step(experiment: Experiment, outcome: Outcome) -> str | None:
+def _arriving_together(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn that identical workers always use the server's link simultaneously, whereas real ones drift apart."""
     strategy, workers = experiment.strategy, outcome.reports[: experiment.world_size]
     is_free = strategy.num_servers and not strategy.is_lock_step and len(workers) > 1
-    if not (is_free and outcome.way and experiment.scenario.compute.kind == "constant"):
+    if not (is_free and outcome.engine and experiment.scenario.compute.kind == "constant"):
         return None
     firsts = [round(report.rows[0]["time"], 9) for report in workers if report.rows]
     are_alike = len(set(firsts)) < len(firsts)
@@ -312,7 +312,7 @@ CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     has_not_learnt,
     _unused_codec,
     _after_the_end,
-    _in_step,
+    _arriving_together,
     _renamed_columns,
 )
 """Checks after a successful run. Each returns a warning or None."""

@@ -2,36 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any
 
 import numpy as np
 
 from psgdsim.sim.values import Value
-
-if TYPE_CHECKING:
-    from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.values.evaluations import Evaluations
 
 
 class Findings:
     """The results of a simulation so far (see `trace.Findings`)."""
 
-    def __init__(self, simulation: Simulation) -> None:
-        self._simulation = simulation
+    def __init__(
+        self, nodes: Sequence[Any], evaluations: Evaluations, state: Callable[[], dict[str, Any]], *, is_untraced: bool
+    ) -> None:
+        self._nodes, self._evaluations, self._is_untraced = nodes, evaluations, is_untraced
+        self._state = state
         self._seen: dict[Any, int] = {}  # the number of rows already reported, per node
 
     def state(self) -> dict[str, Any]:
         """Return the run's progress."""
-        simulation = self._simulation
-        return {
-            "steps": simulation.first.step,
-            "time_s": simulation.first.first_time,
-            "bytes": {"total": simulation.sent_nbytes()},
-        }
+        return self._state()
 
     def evals(self) -> Sequence[dict[str, Any]]:
         """Return the rows of all evaluations whose models have been computed."""
-        return self._simulation.evaluations.known()
+        return self._evaluations.known()
 
     def num_rows(self) -> int:
         """Return the number of step rows that have not been reported yet."""
@@ -39,9 +35,8 @@ class Findings:
 
     def _kept(self) -> list[tuple[Any, Sequence[int]]]:
         """Return the nodes that keep all step rows, each with the ranks that it keeps them for."""
-        is_untraced = self._simulation.experiment.trace == "off"
-        nodes = (node for node in dict.fromkeys(self._simulation.nodes) if node.log.keeps_rows)
-        return [(node, node.ranks[:1] if is_untraced else node.ranks) for node in nodes]
+        nodes = (node for node in dict.fromkeys(self._nodes) if node.log.keeps_rows)
+        return [(node, node.ranks[:1] if self._is_untraced else node.ranks) for node in nodes]
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
         """Yield the step rows since the last call, as far as their values have been computed."""
@@ -59,7 +54,7 @@ def _is_known(row: Mapping[str, Any]) -> bool:
 
 
 def _of_each(row: Mapping[str, Any], ranks: Sequence[int]) -> Iterable[dict[str, Any]]:
-    """Split a row into one per rank; for ranks that run as one program, per-rank values are arrays."""
+    """Split a row into one per rank; for vectorized ranks, per-rank values are arrays."""
     found = {name: value.numbers if isinstance(value, Value) else value for name, value in row.items()}
     if len(ranks) == 1:
         return [

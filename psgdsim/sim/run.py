@@ -1,65 +1,56 @@
-"""Run an experiment in virtual time, by the fastest method that applies."""
+"""Run an experiment in virtual time, by the fastest engine that applies."""
 
 from __future__ import annotations
 
 import gc
 import math
+import warnings
 import zlib
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from psgdsim.base.errors import Interrupted, ScenarioError, Standstill, of_program
+from psgdsim.base.errors import Interrupted, ProgramError, ScenarioError, Standstill, of_program, told
 from psgdsim.base.lazy import jax
 from psgdsim.base.log import logger
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.xla.heap import keep_freed_memory
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
-from psgdsim.core.trace import Journal, Outcome, Progress
+from psgdsim.core.trace import Engine, Journal, Outcome, Progress
 from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.async_server.run import can_run as can_run_async_server
-from psgdsim.sim.async_server.run import has_written as is_of_async_server
-from psgdsim.sim.async_server.run import run as run_async_server
-from psgdsim.sim.ranks.resuming import is_of_spmd
+from psgdsim.sim.arrivals_first import run as arrivals_first
+from psgdsim.sim.ranks.resuming import is_of_vectorized, is_outdated
 from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.supported import COMMON, is_supported
 from psgdsim.sim.values import numbers, processes
 from psgdsim.sim.values.devices import Devices
 from psgdsim.sim.values.evaluations import Evaluations
 from psgdsim.sim.values.shapes import Shapes
 
 FEW_GRADIENTS: Final = 1_000
-"""Above this many gradients, a fast path repays its few compilations even with few ranks."""
+"""Above this many gradients, a faster engine repays its few compilations even with few ranks."""
 
 FEW_RANKS: Final = 32
-"""Above this many ranks, a fast path pays off within a few steps."""
+"""Above this many ranks, a faster engine pays off within a few steps."""
 
 FEW_VALUES: Final = 2**26
-"""Above this many parameters over all ranks, a fast path saves memory, because the ranks share one model."""
+"""Above this many parameters over all ranks, a faster engine saves memory, because the ranks share one model."""
 
-Shortcut = Callable[[Experiment, Progress | None, Journal | None], Outcome | None]
-"""A fast path, which simulates all workers together; it returns None if it turns out not to apply."""
-
-
-def kind_of(experiment: Experiment) -> str:
-    """Return how the values of an experiment are computed: `exact` or `batched`."""
-    return "exact" if experiment.strategy.models.is_bitwise else experiment.scenario.execution
+VECTORIZED: Final = COMMON | {"network"}
+VECTORIZED_WITHOUT_SERVERS: Final = VECTORIZED | {"codec_rate", "server_rate", "max_time"}
+"""The scenario keys that the vectorized engine supports."""
 
 
-def can_be_in_step(experiment: Experiment) -> bool:
-    """Whether all workers of an experiment may be run as one program, as far as is known before it is run."""
-    scenario, schedule = experiment.scenario, experiment.task.schedule
+def can_vectorize(experiment: Experiment) -> bool:
+    """Whether the vectorized engine supports an experiment, as far as is known before it is run."""
+    strategy = experiment.strategy
+    keys = VECTORIZED if strategy.num_servers else VECTORIZED_WITHOUT_SERVERS
     return (
-        experiment.strategy.engines.vectorized
-        and experiment.strategy.is_lock_step
+        strategy.engines.vectorized
+        and strategy.is_lock_step
         and experiment.world_size > 1
-        and kind_of(experiment) == "batched"
-        and not (experiment.faults or experiment.changes or experiment.large)
-        and not (
-            experiment.strategy.num_servers
-            and (scenario.codec_rate or scenario.server_rate or schedule.max_time is not None)
-        )
+        and is_supported(experiment, keys)
     )
 
 
@@ -68,7 +59,7 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
 
     Args:
         experiment: what to run.
-        progress: called after every step of the first leader; it restarts at the first step if a fast path is
+        progress: called after every step of the first leader; it restarts at the first step if a faster engine is
             abandoned.
         journal: writes intermediate results periodically.
 
@@ -95,28 +86,68 @@ def _pace_without_faults(experiment: Experiment, outcome: Outcome) -> float | No
 
 def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
     keep_freed_memory()
+    if experiment.resumed is not None and is_outdated(experiment.resumed):
+        experiment = _from_start(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
     if experiment.task.schedule.last_step == 0:
         return evaluate_only(experiment, journal)
     if processes.are_several():
-        return _named("as one", _run_together(experiment, progress, journal))
+        return _named("vectorized", _run_distributed(experiment, progress, journal))
     if not experiment.task.model.facts.has_values:
-        return _named("without values", Simulation(experiment, progress, journal, values=Shapes()).run())
-    shortcut = _shortcut(experiment)
-    if shortcut is not None:
-        way, run = shortcut
-        outcome = run(experiment, progress, journal)
-        if outcome is not None and isinstance(outcome.error, Interrupted | Standstill | None):
-            return _named(way, outcome)
-        del outcome
+        return _named("time only", Simulation(experiment, progress, journal, values=Shapes()).run())
+    failure = ""
+    if (engine := _faster_engine(experiment)) is not None:
+        found = _attempt(engine, experiment, progress, journal)
+        if isinstance(found, Outcome):
+            return _named(engine, found)
+        failure = found
         gc.collect()  # free the abandoned run's deferred computations and arrays before the next run starts
         if journal is not None:
             journal.begin_again()
-    if experiment.resumed is not None and (is_of_spmd(experiment.resumed) or is_of_async_server(experiment.resumed)):
-        logger.info("the engine that wrote the checkpoint cannot continue this run, so it is computed from the start")
-        experiment = replace(experiment, resumed=None)
-        if journal is not None:
-            journal.begin_again()
-    return _named("rank by rank", Simulation(experiment, progress, journal).run())
+    if (saved := experiment.resumed) is not None and (is_of_vectorized(saved) or arrivals_first.has_written(saved)):
+        experiment = _from_start(experiment, journal, "the engine that wrote the checkpoint cannot continue this run")
+    outcome = _named("event-driven", Simulation(experiment, progress, journal).run())
+    _warn_of(failure, engine, outcome)
+    return outcome
+
+
+def _attempt(
+    engine: Engine, experiment: Experiment, progress: Progress | None, journal: Journal | None
+) -> Outcome | str:
+    """Return the outcome of a faster engine, or else the message of its error; empty if it only does not apply.
+
+    After an error, too, the event-driven engine repeats the run, because its errors name the rank and the step.
+    """
+    try:
+        outcome = (_run_vectorized if engine == "vectorized" else arrivals_first.run)(experiment, progress, journal)
+    except Parted as parted:
+        return _failure_behind(parted)
+    except Exception as error:
+        is_refused = isinstance(error, ScenarioError) and experiment.resumed is not None
+        if is_refused or isinstance(error, Interrupted | Standstill):
+            raise
+        return told(error)
+    return outcome if isinstance(outcome.error, Interrupted | Standstill | None) else told(outcome.error)
+
+
+def _failure_behind(parted: Parted) -> str:
+    """Return the message of a vectorized program's error; empty if there is none, or it only ends the run."""
+    return "" if isinstance(parted.__cause__, Standstill | ScenarioError | None) else told(parted.__cause__)
+
+
+def _warn_of(failure: str, engine: Engine | None, repeated: Outcome) -> None:
+    """Warn of an engine's error that the repeated run does not have: it may be a bug in the engine."""
+    if failure and repeated.error is None:
+        message = f"the engine {engine!r} failed, so {repeated.engine!r} computed the run; the error was: {failure}"
+        logger.debug(message)
+        warnings.warn(message, RuntimeWarning, stacklevel=2)
+
+
+def _from_start(experiment: Experiment, journal: Journal | None, reason: str) -> Experiment:
+    """Return a resumed experiment without its checkpoint."""
+    logger.info(f"{reason}, so it is computed from the start")
+    if journal is not None:
+        journal.begin_again()
+    return replace(experiment, resumed=None)
 
 
 def evaluate_only(experiment: Experiment, journal: Journal | None) -> Outcome:
@@ -135,63 +166,62 @@ def evaluate_only(experiment: Experiment, journal: Journal | None) -> Outcome:
 
 def run_clock(experiment: Experiment) -> Outcome:
     """Run an experiment for its time alone, without values unless something that happens depends on them."""
+    error = None
     if experiment.task.schedule.last_step and not experiment.task.schedule.has_target:
         outcome = Simulation(experiment, values=Shapes()).run()
-        if outcome.error is None:
-            return _named("without values", outcome)
-    return run_sim(experiment)
+        if (error := outcome.error) is None:
+            return _named("time only", outcome)
+    outcome = run_sim(experiment)
+    if not isinstance(error, ProgramError | None):  # `Shapes` raises that where values are needed
+        _warn_of(told(error), "time only", outcome)
+    return outcome
 
 
-def _named(way: str, outcome: Outcome) -> Outcome:
-    """Return an outcome that says how it was simulated, and on which devices."""
-    outcome.way = way
-    outcome.devices = outcome.devices or (["cpu"] if way == "without values" else Devices(1).names)
+def _named(engine: Engine, outcome: Outcome) -> Outcome:
+    """Return an outcome that names its engine and its devices."""
+    outcome.engine = engine
+    outcome.devices = outcome.devices or (["cpu"] if engine == "time only" else Devices(1).names)
     return outcome
 
 
 def pays_off(num_ranks: int, num_gradients: float, num_parameters: int = 0, task: Task | None = None) -> bool:
-    """Return whether a fast path is worth compiling; `num_parameters` is a lower bound."""
+    """Return whether a faster engine is worth compiling; `num_parameters` is a lower bound."""
     if num_ranks * num_parameters > FEW_VALUES:
         return True
     if num_ranks <= FEW_RANKS and num_gradients <= FEW_GRADIENTS:
         return False
     if task is None or jax.default_backend() != "cpu" or not task.has_convolutions:
         return True
-    # In the fast paths' loops, a CPU takes two to five times as long for convolutions; only memory justifies that.
+    # In the faster engines' loops, a CPU takes two to five times as long for convolutions; only memory justifies that.
     return num_ranks * sum(math.prod(leaf.shape) for leaf in jax.tree.leaves(task.backward.shapes)) > FEW_VALUES
 
 
-def _shortcut(experiment: Experiment) -> tuple[str, Shortcut] | None:
-    """Return the name and function of the fast path for an experiment; None if none applies or pays off.
-
-    The function returns None if it turns out not to apply. After an error, too, the run is repeated rank by rank, so
-    that the error names its rank.
-    """
+def _faster_engine(experiment: Experiment) -> Engine | None:
+    """Return the engine to try before the event-driven one; None if none applies or pays off."""
     saved = experiment.resumed
     if saved is None:
-        return _shortcut_of_new_run(experiment)
-    if is_of_async_server(saved):  # only the engine that wrote a checkpoint can read it
-        return ("as they come", run_async_server) if can_run_async_server(experiment) else None
-    if is_of_spmd(saved):
-        return ("as one", _run_in_step) if can_be_in_step(experiment) else None
-    if _shortcut_of_new_run(experiment) is not None:
+        return _faster_engine_of_new_run(experiment)
+    if arrivals_first.has_written(saved):  # only the engine that wrote a checkpoint can read it
+        return "arrivals first" if arrivals_first.can_run(experiment) else None
+    if is_of_vectorized(saved):
+        return "vectorized" if can_vectorize(experiment) else None
+    if _faster_engine_of_new_run(experiment) is not None:
         logger.info("the event-driven engine wrote the checkpoint and continues; a new run would try a faster one")
     return None
 
 
-def _shortcut_of_new_run(experiment: Experiment) -> tuple[str, Shortcut] | None:
-    is_in_step = can_be_in_step(experiment)
-    if experiment.large is not None or not (is_in_step or can_run_async_server(experiment)):
-        return None  # with `timed_as`, each rank runs two programs
-    task = experiment.task
+def _faster_engine_of_new_run(experiment: Experiment) -> Engine | None:
+    is_vectorized, task = can_vectorize(experiment), experiment.task
+    if not (is_vectorized or arrivals_first.can_run(experiment)):
+        return None
     num_gradients = experiment.world_size * task.schedule.last_step
     if not pays_off(experiment.num_ranks, num_gradients, task.model.facts.least_values, task):
         return None
-    return ("as one", _run_in_step) if is_in_step else ("as they come", run_async_server)
+    return "vectorized" if is_vectorized else "arrivals first"
 
 
-def _run_together(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
-    """Run all workers as one program on the devices of several processes, which disconnect afterwards."""
+def _run_distributed(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
+    """Run the vectorized engine on the devices of several processes, which disconnect afterwards."""
     if len(set(processes.gather(zlib.crc32(dump(experiment.scenario).encode())))) > 1:
         raise ScenarioError("--distributed: expected the same scenario in all processes, with no measured compute time")
     if experiment.world_size % jax.device_count():
@@ -199,23 +229,23 @@ def _run_together(experiment: Experiment, progress: Progress | None, journal: Jo
             f"world_size: expected a multiple of the {jax.device_count()} devices that --distributed has; got "
             f"{experiment.world_size}"
         )
-    outcome = None
-    if can_be_in_step(experiment) and experiment.task.model.facts.has_values and not experiment.task.schedule.is_saved:
-        outcome = _run_in_step(experiment, progress, journal)
+    outcome, failure = None, ""
+    if can_vectorize(experiment) and experiment.task.model.facts.has_values and not experiment.task.schedule.is_saved:
+        try:
+            outcome = _run_vectorized(experiment, progress, journal)
+        except Parted as parted:
+            failure = _failure_behind(parted)
     processes.leave()
-    if outcome is None or (outcome.error is not None and isinstance(outcome.error.__cause__, Parted)):
+    if outcome is None:
         raise ScenarioError(
             "--distributed: expected workers that all do the same (a synchronous server, a ring or local SGD), with "
             "execution: batched and without faults, changes, checkpoint or timed_as; run it in one process"
+            + (failure and f"; the error was: {failure}")
         )
     return outcome
 
 
-def _run_in_step(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome | None:
-    """Run all workers as one program; return None if their control flow diverges."""
-    try:
-        outcome = Simulation(experiment, progress, journal, is_spmd=True).run()
-    except Parted:
-        return None
+def _run_vectorized(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
+    outcome = Simulation(experiment, progress, journal, is_vectorized=True).run()
     outcome.devices = Devices(experiment.world_size).names
     return outcome

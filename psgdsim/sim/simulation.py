@@ -12,7 +12,7 @@ from typing import Any
 
 from psgdsim.base import rng
 from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed, ScenarioError, of_program
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import Parted, PerRank
 from psgdsim.base.signals import signals_to
 from psgdsim.core.node import Message
 from psgdsim.core.trace import Journal, Outcome, Progress
@@ -20,7 +20,6 @@ from psgdsim.scenario.changes import Background, Course
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.quorum import start_quorum
 from psgdsim.sim.clock import Clock
-from psgdsim.sim.collectives import Collectives, Crowded, check_ring
 from psgdsim.sim.disturbances.faults import Faults
 from psgdsim.sim.disturbances.link_changes import BackgroundTraffic, Courses, Delays, LinkConditions
 from psgdsim.sim.disturbances.partitions import Partitions
@@ -33,20 +32,22 @@ from psgdsim.sim.network.transport import Transport
 from psgdsim.sim.network.virtual_links import with_virtual_links
 from psgdsim.sim.notes import Notes
 from psgdsim.sim.ranks.barrier import Barrier
+from psgdsim.sim.ranks.collectives import Collectives, Crowded, check_ring
 from psgdsim.sim.ranks.coroutines import Running, wait
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
 from psgdsim.sim.ranks.late_checks import LateChecks
 from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.resuming import Resuming
-from psgdsim.sim.ranks.spmd import SpmdNode
 from psgdsim.sim.ranks.timed import pairs_for
+from psgdsim.sim.ranks.vectorized import VectorizedNode
 from psgdsim.sim.ranks.views import Views
 from psgdsim.sim.values import Digests, Values, known, numbers, processes
 from psgdsim.sim.values.evaluations import Evaluations
 from psgdsim.sim.values.last_loss import last_loss
-from psgdsim.sim.values.row_by_row import RowByRow
 from psgdsim.sim.values.shapes import Shapes
 from psgdsim.sim.values.side_by_side import SideBySide
+from psgdsim.sim.values.vectorized import VectorizedValues
 
 
 class Simulation:
@@ -56,16 +57,16 @@ class Simulation:
         experiment: the experiment to run.
         progress: called after every step of the first leading rank.
         journal: writes intermediate results when they are due.
-        is_spmd: whether all workers are run as one program (see `ranks.spmd`).
+        is_vectorized: whether to use the vectorized engine (see `ranks.vectorized`) instead of the event-driven one.
         values: replaces the default way of computing values; with `Shapes`, only time is simulated.
-        has_shortcuts: whether a ring all-reduce may be computed by a shortcut (see `collectives`).
+        has_shortcuts: whether a ring all-reduce may be computed by a shortcut (see `ranks.collectives`).
         verdict: with `Shapes`, takes the place of each evaluation: `(step, time) -> Schedule.score`.
 
     Attributes:
         clock_task: the task whose messages and kernels take the time; that of the large model with `timed_as`.
         evaluations: the evaluations of the models.
-        in_step: the ranks that run as one program, if any.
-        nodes: the node of each rank; ranks that run as one program share one.
+        vectorized: the ranks that share one program, if any.
+        nodes: the node of each rank; vectorized ranks share one.
         views: the coordinator, if workers may leave and join.
     """
 
@@ -75,14 +76,14 @@ class Simulation:
         progress: Progress | None = None,
         journal: Journal | None = None,
         *,
-        is_spmd: bool = False,
+        is_vectorized: bool = False,
         values: Values | None = None,
         has_shortcuts: bool = True,
         verdict: Callable[[int, float], float | None] = lambda _step, _time: None,
     ) -> None:
         check_ring(experiment)
         self.experiment = experiment
-        self.in_step = range(experiment.world_size if is_spmd else 0)
+        self.vectorized = range(experiment.world_size if is_vectorized else 0)
         self.env = Clock()
         virtual = with_virtual_links(experiment)
         self.bare, self.topology = virtual.bare, virtual.topology
@@ -92,10 +93,9 @@ class Simulation:
             self.env, self.topology, experiment.scenario.network, occupancy=occupancy, server_links=links
         )
         self.link_stats = LinkStats(self.network, occupancy, len(self.bare.links))
-        self.collectives = Collectives(self, is_enabled=has_shortcuts)
         self.nodes: list[Any] = []
         self.sizes = FrameSizes()
-        self.values: Values = values or (RowByRow(experiment.world_size) if is_spmd else SideBySide())
+        self.values: Values = values or (VectorizedValues(experiment.world_size) if is_vectorized else SideBySide())
         self._has_numbers = not isinstance(self.values, Shapes)
         self.resuming = Resuming(experiment, self.values, journal)
         self.late_checks = LateChecks()
@@ -103,29 +103,36 @@ class Simulation:
         self._pairs = pairs_for(self) if experiment.large is not None and self._has_numbers else None
         delays = Delays(experiment.changes, virtual, experiment.scenario.seed)
         self.transport = Transport(self.env, self.network, self.nodes, self.deliver, delays if delays.has_any else None)
+        has_shortcuts &= is_vectorized or experiment.trace != "full"  # or else each message is an event of a timeline
+        self.collectives = Collectives(
+            self.env, experiment, self.topology, self.transport, self.link_stats, is_enabled=has_shortcuts
+        )
         self.notes = Notes(lambda: float(self.env.now), experiment.max_events)
         hosts = [self.topology.host_of(rank) for rank in range(experiment.num_ranks)]
         timeout = experiment.scenario.real.heartbeat_timeout
         self.partitions = Partitions(self.env, self.network, self.transport, hosts, timeout, self.look)
         self._conditions = LinkConditions(self.network, self.partitions.begin, self.partitions.end)
         self.faults = Faults(self, experiment.faults, virtual.of_fault, self._conditions, len(experiment.changes))
-        if is_spmd:
-            self.nodes += [SpmdNode(self, self.in_step)] * len(self.in_step)
+        if is_vectorized:
+            self.nodes += [VectorizedNode(self, self.vectorized)] * len(self.vectorized)
         self.nodes += [SimNode(self, rank) for rank in range(len(self.nodes), experiment.num_ranks)]
+        elasticity = experiment.strategy.recovery.elasticity
+        quorum = None if elasticity is None else start_quorum(experiment.scenario, elasticity, experiment.faults)
         self.views: Views | None = None
-        if (elasticity := experiment.strategy.recovery.elasticity) is not None:
-            self.views = Views(self, start_quorum(experiment.scenario, elasticity, experiment.faults))
+        if quorum is not None:
+            self.views = Views(self.env, quorum, self.nodes, self.transport, self.faults, self.fail)
         self.evaluations = Evaluations(experiment, journal, self.resuming.evals)
         self._needs_replicas = self._has_numbers and experiment.task.measures.needs_replicas
         if self._has_numbers:
             self.evaluations.begin()
         self._front, self._verdict = experiment.leaders[0], verdict
-        self._progress, self._journal, self._findings = progress, journal, Findings(self)
+        self._progress, self._journal = progress, journal
+        self._findings = Findings(self.nodes, self.evaluations, self._state, is_untraced=experiment.trace == "off")
         self._programs: list[Running] = []
         self._left = len(set(self.nodes))
         self._error: BaseException | None = None
         self._where = ""
-        self.ends = Barrier(self)
+        self.ends = Barrier(self.env, experiment, quorum, self._evaluate, self.fail)
         self._must_look = False
         self._signum = self._evaluated = 0
 
@@ -133,7 +140,7 @@ class Simulation:
         """Run all programs until they end or one fails; rerun message by message if a shortcut proves invalid."""
         try:
             outcome = self._run_once()
-            if not isinstance(self._error, Crowded) or self.in_step:
+            if not isinstance(self._error, Crowded) or self.vectorized:
                 return outcome
         except ScenarioError:
             if self.experiment.resumed is None or not self.collectives.has_served:
@@ -203,7 +210,7 @@ class Simulation:
             membership=None if self.views is None else self.views.quorum.history,
         )
 
-    def values_of(self, node: SimNode) -> Values:
+    def values_of(self, node: Rank) -> Values:
         """Return the backend that computes a rank's values."""
         return self.resuming.start(node) if self._pairs is None else self._pairs.shapes
 
@@ -260,7 +267,7 @@ class Simulation:
         for node in self._members:
             self._programs.append(self._start(node))
         self.faults.start()
-        for node in () if self.in_step else self.nodes:
+        for node in () if self.vectorized else self.nodes:
             self.faults.begin_step(node.rank, 1)
 
     def _start(self, node: Any) -> Running:
@@ -282,7 +289,7 @@ class Simulation:
 
         if self._pairs is not None:
             return Running(self.env, self._pairs.run(program, node), on_end)
-        return Running(self.env, run() if self.in_step else program(node, self.clock_task), on_end)
+        return Running(self.env, run() if self.vectorized else program(node, self.clock_task), on_end)
 
     def _forget_absent(self) -> None:
         """Cancel pending restarts once the servers that lead the run have ended."""
@@ -348,9 +355,11 @@ class Simulation:
             return False
         return all(program.is_done or node.is_idle for node, program in zip(self._members, self._programs, strict=True))
 
-    def fail(self, rank: int, error: BaseException) -> None:
+    def fail(self, rank: int | PerRank, error: BaseException) -> None:
         """End the run because of an error in a program."""
         if self._error is None:
+            if type(rank) is PerRank:
+                raise Parted("an error must name its rank") from error
             self._where = f"in the program of rank {rank} at {self.env.now:.9g} s of virtual time"
             self._error = error
 
@@ -361,7 +370,7 @@ class Simulation:
         return None if error is None else of_program(error, self._where)
 
     def _deadlock(self) -> Deadlock:
-        if self.in_step:
+        if self.vectorized:
             raise Parted("all wait for each other")
         lines = []
         for node, program in zip(self._members, self._programs, strict=True):
@@ -391,7 +400,7 @@ class Simulation:
         is_evaluation = shares_models and self.experiment.task.schedule.is_evaluation(node.step)
         if is_evaluation:
             self.evaluations.add_replicas(node.step, self._models_of(node))
-        continues = await self.ends.decide(node)
+        continues = await self.ends.decide(node, is_first=node is self.first)
         if shares_models and not (continues or is_evaluation):
             self.evaluations.add_replicas(node.step, self._models_of(node))
         if node is self.first:
@@ -406,16 +415,19 @@ class Simulation:
         if self._progress is not None:
             worker = self.nodes[0] if self.views is None else node
             last_step = self.experiment.task.schedule.last_step
-            self._progress(node.first_time, node.step, last_step, last_loss(worker.log), self.sent_nbytes())
+            self._progress(node.first_time, node.step, last_step, last_loss(worker.log), self._sent_nbytes())
         if self._journal is not None and self._journal.is_due:
             self._journal.write(self._findings)
 
-    def sent_nbytes(self) -> int:
+    def _state(self) -> dict[str, Any]:
+        return {"steps": self.first.step, "time_s": self.first.first_time, "bytes": {"total": self._sent_nbytes()}}
+
+    def _sent_nbytes(self) -> int:
         """Return the total that all ranks have sent so far [byte]."""
         sent = ((node.log.sent_nbytes, len(node.ranks)) for node in self._members)
         return sum(nbytes * num if isinstance(nbytes, int) else int(nbytes.sum()) for nbytes, num in sent)
 
-    def evaluate(self, step: int, time: float) -> float | None:
+    def _evaluate(self, step: int, time: float) -> float | None:
         """Evaluate the first leading rank's models; return `Schedule.score` if they may end the run."""
         if self.views is not None and step <= self._evaluated:  # by a member that was ahead, and has crashed
             return None
@@ -435,4 +447,4 @@ class Simulation:
         """Return the latest models of a node's workers, by rank."""
         if not (node.is_up and node.models and node.ranks[0] < self.experiment.world_size):
             return {}
-        return dict(zip(node.ranks, node.models_of_each() if self.in_step else [node.models], strict=True))
+        return dict(zip(node.ranks, node.models_of_each() if self.vectorized else [node.models], strict=True))

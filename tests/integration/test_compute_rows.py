@@ -63,23 +63,23 @@ def test_twice_the_rows_are_half_the_time(model, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("strategy", "way"),
+    ("strategy", "engine"),
     [
-        ({"kind": "all_reduce"}, "rank by rank"),
-        ({"kind": "parameter_server"}, "rank by rank"),
-        ({"kind": "local_sgd", "period": 1}, "rank by rank"),
-        ({"kind": "all_reduce", "algorithm": "ring"}, "as one"),
-        ({"kind": "parameter_server", "sync": "async"}, "as they come"),
+        ({"kind": "all_reduce"}, "event-driven"),
+        ({"kind": "parameter_server"}, "event-driven"),
+        ({"kind": "local_sgd", "period": 1}, "event-driven"),
+        ({"kind": "all_reduce", "algorithm": "ring"}, "vectorized"),
+        ({"kind": "parameter_server", "sync": "async"}, "arrivals first"),
     ],
 )
-def test_the_same_rows_on_more_workers_take_less_time(strategy, way, tmp_path):
-    sizes = (1, 2, 4) if way == "rank by rank" else (40, 60)
+def test_the_same_rows_on_more_workers_take_less_time(strategy, engine, tmp_path):
+    sizes = (1, 2, 4) if engine == "event-driven" else (40, 60)
     topology = {**STILL, "bandwidth": "1000000 Tbit/s"}
-    how = {"trace": "full" if way == "rank by rank" else "steps", "topology": topology}
+    how = {"trace": "full" if engine == "event-driven" else "steps", "topology": topology}
     for num in sizes:
         changes = {"world_size": num, "batch_size": None, "global_batch_size": 120, "strategy": strategy}
         summary, said = run(tmp_path / str(num), **changes, **how, compute={**CONSTANT, "rows": 120})
-        assert (summary["way"], summary["time_s"]) == (way, pytest.approx(3 * 0.120 / num, rel=1e-9))
+        assert (summary["engine"], summary["time_s"]) == (engine, pytest.approx(3 * 0.120 / num, rel=1e-9))
         assert said == []
 
 

@@ -1,4 +1,4 @@
-"""Simulated rank by rank, a run has the bits of `execution: exact`; what differs between two outcomes is found."""
+"""The event-driven engine gives the bits of `execution: exact`; what differs between two outcomes is found."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def wrong(checks: Sequence[Check]) -> list[Check]:
 
 
 @pytest.mark.parametrize("strategy", ["ring", "tree", "broadcast_redundant", "parameter_server_async"])
-def test_rank_by_rank_has_the_bits_of_exact(strategy: str) -> None:
+def test_the_event_driven_engine_has_the_bits_of_exact(strategy: str) -> None:
     experiment = experiment_of(strategy, "top_k" if strategy.startswith("broadcast") else "identity")
     exact, default = (run_scenario(with_execution(experiment, kind)) for kind in ("exact", "batched"))
     assert [report.digest for report in default.reports] == [report.digest for report in exact.reports]

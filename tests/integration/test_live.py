@@ -24,17 +24,17 @@ from psgdsim.runs.results.liveness import is_alive
 MANY = {"trace": "steps", "world_size": 33, "max_steps": 40}  # what is put off comes after some steps
 SERVER = {"kind": "parameter_server", "sync": "async"}
 
-# Each way to simulate keeps its rows in its own manner.
-WAYS: dict[str, tuple[str, dict[str, Any]]] = {
-    "ring": ("rank by rank", {}),
-    "exact": ("rank by rank", {"execution": "exact"}),
-    "server": ("rank by rank", {"strategy": SERVER, "max_steps": 12}),
-    "gossip": ("rank by rank", {"strategy": {"kind": "d_psgd"}}),
-    "local steps": ("rank by rank", {"strategy": {"kind": "local_sgd", "period": 2}}),
-    "few rows kept": ("rank by rank", {"trace": "off"}),
-    "ranks as one": ("as one", MANY),
-    "ranks as one, few rows kept": ("as one", {**MANY, "trace": "off"}),
-    "as they come": ("as they come", {**MANY, "strategy": SERVER, "max_steps": 66}),
+# Each engine keeps its rows in its own manner.
+ENGINES: dict[str, tuple[str, dict[str, Any]]] = {
+    "ring": ("event-driven", {}),
+    "exact": ("event-driven", {"execution": "exact"}),
+    "server": ("event-driven", {"strategy": SERVER, "max_steps": 12}),
+    "gossip": ("event-driven", {"strategy": {"kind": "d_psgd"}}),
+    "local steps": ("event-driven", {"strategy": {"kind": "local_sgd", "period": 2}}),
+    "few rows kept": ("event-driven", {"trace": "off"}),
+    "vectorized": ("vectorized", MANY),
+    "vectorized, few rows kept": ("vectorized", {**MANY, "trace": "off"}),
+    "arrivals first": ("arrivals first", {**MANY, "strategy": SERVER, "max_steps": 66}),
 }
 
 
@@ -51,9 +51,9 @@ def rows_of(table: Mapping[str, Any]) -> set[tuple[Any, ...]]:
 
 
 @pytest.mark.usefixtures("_write_always")
-@pytest.mark.parametrize("case", WAYS)
+@pytest.mark.parametrize("case", ENGINES)
 def test_a_run_can_be_opened_while_it_is_under_way(case: str, tiny: dict[str, Any], tmp_path: Path) -> None:
-    way, changes = WAYS[case]
+    engine, changes = ENGINES[case]
     scenario = {**tiny, "batch_size": 2, "evaluate": {"every": "1 step"}, **changes}
     seen: list[psgdsim.RunResult] = []
 
@@ -63,7 +63,7 @@ def test_a_run_can_be_opened_while_it_is_under_way(case: str, tiny: dict[str, An
             assert len(seen[0].steps["step"]) + len(seen[0].evals["step"])  # read while they are there
 
     run = psgdsim.run(scenario, out=tmp_path / "run", progress=look)
-    assert run.summary["way"] == way
+    assert run.summary["engine"] == engine
     meanwhile = seen[0]
     assert meanwhile.summary["status"] == "running"
     assert 0 < meanwhile.summary["steps"] < run.summary["steps"] == meanwhile.summary["last_step"]
@@ -95,13 +95,13 @@ def test_a_real_run_can_be_opened_while_it_is_under_way(strategy: Any, tiny: dic
     assert rows_of(seen[0].evals) <= rows_of(run.evals)
 
 
-@pytest.mark.parametrize("case", ["ring", "server", "ranks as one", "as they come"])
+@pytest.mark.parametrize("case", ["ring", "server", "vectorized", "arrivals first"])
 def test_an_interrupted_run_has_all_its_evaluations(case: str, tiny: dict[str, Any], tmp_path: Path) -> None:
     def interrupt(_time: float, step: int, *_: object) -> None:
         if step == 5:
             os.kill(os.getpid(), signal.SIGINT)
 
-    scenario = {**tiny, "batch_size": 2, "evaluate": {"every": "1 step"}, **WAYS[case][1], "max_steps": 1000}
+    scenario = {**tiny, "batch_size": 2, "evaluate": {"every": "1 step"}, **ENGINES[case][1], "max_steps": 1000}
     run = psgdsim.run(scenario, out=tmp_path / "run", progress=interrupt, check=False)
     assert isinstance(run.error, Interrupted)
     assert set(run.evals["step"]) >= set(range(1, 5))

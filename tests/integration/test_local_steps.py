@@ -1,8 +1,8 @@
-"""A compiled loop of local steps has the times and values of single steps, and older runs continue without it."""
+"""A compiled loop of local steps has the times and values of single steps."""
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, field, fields, replace
 
 import jax
 import jax.numpy as jnp
@@ -13,10 +13,10 @@ import pytest
 import psgdsim
 from psgdsim.core import run_checkpoints
 from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.ranks.node import SimNode
-from psgdsim.sim.ranks.resuming import Resuming
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import chains
 from psgdsim.sim.values.one_by_one import OneByOne
@@ -68,16 +68,21 @@ CHAINED = {
 """Strategies that end a step of the run after each local step."""
 
 
-@pytest.fixture
-def unfused(monkeypatch):
-    """Return a function after which simulations make the calls of older versions."""
-    start = Resuming.__init__
+@dataclass(frozen=True)
+class NewerTask(Task):
+    """A task with fields that no fused step knows."""
 
-    def start_unfused(self, *arguments):
-        start(self, *arguments)
-        self.fuses_steps = False
+    hooks: tuple[str, ...] = ()
+    options: dict[str, int] = field(default_factory=dict)
 
-    return lambda: monkeypatch.setattr(Resuming, "__init__", start_unfused)
+
+def with_fields(experiment, **new):
+    old = {each.name: getattr(experiment.task, each.name) for each in fields(Task)}
+    return replace(experiment, task=NewerTask(**old, **new))
+
+
+def unfused(experiment):
+    return with_fields(experiment, hooks=("clip",))
 
 
 def simulate(experiment):
@@ -99,28 +104,26 @@ def values_of(outcome):
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_the_loop_has_the_times_and_values_of_single_steps(case, monkeypatch, unfused):
+def test_the_loop_has_the_times_and_values_of_single_steps(case, monkeypatch):
     experiment = build(from_dict(SCENARIO | CASES[case]))
     at_once = simulate(experiment)
     monkeypatch.setattr(SimNode, "iterate", Node.iterate)  # as in real mode
     in_turn = simulate(experiment)
-    unfused()
-    in_parts = simulate(experiment)
+    in_parts = simulate(unfused(experiment))
     assert clock_of(at_once) == clock_of(in_turn) == clock_of(in_parts)
     assert values_of(at_once).tobytes() == values_of(in_turn).tobytes()
     np.testing.assert_allclose(values_of(at_once), values_of(in_parts), rtol=1e-4, atol=1e-6)
 
 
 @pytest.mark.parametrize("case", CHAINED)
-def test_chained_steps_have_the_times_and_values_of_single_steps(case, monkeypatch, unfused):
+def test_chained_steps_have_the_times_and_values_of_single_steps(case, monkeypatch):
     experiment, lengths, run = build(from_dict(SCENARIO | {"max_steps": 9} | CHAINED[case])), [], chains.Chain.run
     monkeypatch.setattr(chains.Chain, "run", lambda self: lengths.append(len(self.calls)) or run(self))
     at_once = simulate(experiment)
     assert max(lengths) >= min(3, experiment.task.schedule.last_step)
     monkeypatch.setattr(chains, "MAX_CHAINED", 1)  # as in real mode
     in_turn = simulate(experiment)
-    unfused()
-    in_parts = simulate(experiment)
+    in_parts = simulate(unfused(experiment))
     assert clock_of(at_once) == clock_of(in_turn) == clock_of(in_parts)
     assert values_of(at_once).tobytes() == values_of(in_turn).tobytes()
     np.testing.assert_allclose(values_of(at_once), values_of(in_parts), rtol=1e-3, atol=1e-4)
@@ -151,7 +154,7 @@ def test_a_client_makes_one_call_per_round(monkeypatch):
 
 
 @pytest.mark.parametrize("strategy", [FEDAVG, {"kind": "local_sgd"}], ids=lambda each: each["kind"])
-def test_an_optimizer_may_change_the_type_of_its_state(strategy, unfused):
+def test_an_optimizer_may_change_the_type_of_its_state(strategy):
     def update(gradient, state, _params):
         return jax.tree.map(lambda leaf: -leaf * (1 + state), gradient), state + jnp.float32(0.25)
 
@@ -160,24 +163,40 @@ def test_an_optimizer_may_change_the_type_of_its_state(strategy, unfused):
     optimizer = replace(experiment.task.optimizer, transform=lambda: transform)
     experiment = replace(experiment, task=replace(experiment.task, optimizer=optimizer))
     at_once = simulate(experiment)
-    unfused()
-    np.testing.assert_allclose(values_of(at_once), values_of(simulate(experiment)), rtol=1e-4, atol=1e-6)
+    np.testing.assert_allclose(values_of(at_once), values_of(simulate(unfused(experiment))), rtol=1e-4, atol=1e-6)
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-@pytest.mark.parametrize(
-    "strategy", [FEDAVG, {"kind": "easgd", "period": 3}, {"kind": "all_reduce"}], ids=lambda each: each["kind"]
+ELASTIC = {"kind": "local_sgd", "period": 1, "on_peer_loss": "drop"}
+FUSING = pytest.mark.parametrize(
+    "strategy", [FEDAVG, {"kind": "easgd", "period": 3}, {"kind": "all_reduce"}, ELASTIC], ids=lambda each: each["kind"]
 )
-def test_a_run_resumes_with_the_calls_that_it_began_with(strategy, is_old, tmp_path, monkeypatch, unfused):
+
+
+@FUSING
+def test_a_new_field_of_the_task_turns_fusing_off_once_it_is_set(strategy, monkeypatch):
+    kernels, compute = [], SimNode.compute
+    monkeypatch.setattr(
+        SimNode, "compute", lambda self, kernel, *a: kernels.append(kernel) or compute(self, kernel, *a)
+    )
+    for new in ({}, {"hooks": ("clip",)}, {"options": {"noise": 1}}):
+        experiment = with_fields(build(from_dict(SCENARIO | {"strategy": strategy, "max_steps": 1})), **new)
+        simulate(experiment)
+        assert (experiment.task.apply in kernels) is bool(new)
+
+
+@FUSING
+@pytest.mark.parametrize("marks", [{"fuses_steps": True}, {"fuses_steps": False}, {}], ids=str)
+def test_a_checkpoint_without_fused_steps_is_computed_from_the_start(strategy, marks, tmp_path):
     scenario, folder = SCENARIO | {"strategy": strategy, "checkpoint": {"every": "1 steps"}}, tmp_path / "cut"
-    if is_old:
-        unfused()
     whole = psgdsim.run(scenario, out=tmp_path / "whole")
     psgdsim.run(scenario | {"max_steps": 1}, out=folder)
-    monkeypatch.undo()
-    if is_old:
-        state = run_checkpoints.load(folder, 1)
-        del state.ranks[0]["fuses_steps"]
-        run_checkpoints.save(folder, state, 1)
-    psgdsim.resume(folder, overrides="max_steps=2")
-    assert psgdsim.resume(folder, overrides="max_steps=3").summary["params_sha256"] == whole.summary["params_sha256"]
+    state = run_checkpoints.load(folder, 1)
+    assert state.ranks[0].pop("fuses_steps") is True
+    state.ranks[0] |= marks
+    run_checkpoints.save(folder, state, 1)
+    for step in (2, 3):
+        said = []
+        run = psgdsim.resume(folder, overrides=f"max_steps={step}", announce=said.append)
+        assert any("computed from the start" in line for line in said) is (step == 2 and not any(marks.values()))
+    assert run.summary["params_sha256"] == whole.summary["params_sha256"]
+    assert (folder / "steps.csv").read_bytes() == (whole.folder / "steps.csv").read_bytes()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import jax
 import pytest
 
 from psgdsim.scenario import from_dict
@@ -25,3 +28,30 @@ def test_convolutions_are_found(tiny, model, data, expected):
     assert task.has_convolutions is expected
     assert task.gains_from_loops is pays_off(40, 10**4, 0, task) is not expected
     assert pays_off(10**6, 10**6, 0, task)  # the fast engines need less memory
+
+
+def _convolve(values):
+    return jax.numpy.convolve(values.ravel(), values.ravel()[:1]).reshape(values.shape)
+
+
+def conv_general_dilated(values):
+    return 2 * values
+
+
+@pytest.mark.parametrize(
+    ("layer", "expected"),
+    [
+        (jax.checkpoint(_convolve), True),
+        (jax.custom_vjp(_convolve), True),
+        (lambda values: jax.lax.cond(values.sum() > 0, _convolve, jax.numpy.sin, values), True),
+        (lambda values: jax.lax.map(_convolve, values), True),
+        (jax.jit(conv_general_dilated), False),
+    ],
+    ids=["remat", "custom gradient", "branch", "loop", "only the name"],
+)
+def test_nested_convolutions_are_found(tiny, layer, expected):
+    if isinstance(layer, jax.custom_vjp):
+        layer.defvjp(lambda values: (values, None), lambda _, slope: (slope,))
+    task = build(from_dict(tiny | {"model": {"kind": "mlp"}, "data": {"kind": "digits"}})).task
+    model = replace(task.model, apply=lambda params, inputs: layer(task.model.apply(params, inputs)), stages=())
+    assert replace(task, model=model).has_convolutions is expected

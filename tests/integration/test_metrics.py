@@ -94,12 +94,12 @@ def test_replicas_are_compared_at_the_same_step_without_waiting_for_each_other(t
     assert_same(free, waiting, but={"time"})
 
 
-def test_workers_that_run_as_one_program_each_hand_in_their_model(tiny):
+def test_vectorized_workers_each_hand_in_their_model(tiny):
     seen = []
     count = Metric(of_model=lambda view: seen.append(len(view.replicas)) or 0, needs_replicas=True)
     experiment = build(from_dict(tiny | {"evaluate": {"every": "3 steps"}}))
     task = replace(experiment.task, measures=Measures({"count": count}, needs_replicas=True))
-    assert Simulation(replace(experiment, task=task), is_spmd=True).run().error is None
+    assert Simulation(replace(experiment, task=task), is_vectorized=True).run().error is None
     assert seen == [3, 3]
 
 

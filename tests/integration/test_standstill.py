@@ -32,21 +32,21 @@ def outcome(**changes):
 
 
 @pytest.mark.parametrize(
-    ("changes", "way"),
+    ("changes", "engine"),
     [
-        ({"world_size": 1, "topology": BASE["topology"]}, "rank by rank"),
-        ({"world_size": 2}, "rank by rank"),
-        ({"world_size": 3, "strategy": {"kind": "local_sgd", "period": 7}}, "rank by rank"),
-        ({"world_size": 3, "strategy": {"kind": "d_psgd"}}, "rank by rank"),
-        ({"world_size": 2, "strategy": ASYNC}, "as they come"),
-        ({"world_size": 40, "trace": "steps", "topology": QUICK, "strategy": ASYNC}, "as they come"),
+        ({"world_size": 1, "topology": BASE["topology"]}, "event-driven"),
+        ({"world_size": 2}, "event-driven"),
+        ({"world_size": 3, "strategy": {"kind": "local_sgd", "period": 7}}, "event-driven"),
+        ({"world_size": 3, "strategy": {"kind": "d_psgd"}}, "event-driven"),
+        ({"world_size": 2, "strategy": ASYNC}, "arrivals first"),
+        ({"world_size": 40, "trace": "steps", "topology": QUICK, "strategy": ASYNC}, "arrivals first"),
     ],
 )
-def test_no_time_passes(changes, way):
+def test_no_time_passes(changes, engine):
     ended = outcome(**changes)
     assert isinstance(ended.error, Standstill)
     assert "max_time never comes" in str(ended.error)
-    assert (ended.way, ended.time) == (way, pytest.approx(0.0, abs=1e-9))
+    assert (ended.engine, ended.time) == (engine, pytest.approx(0.0, abs=1e-9))
 
 
 def test_time_stops_passing():

@@ -15,10 +15,10 @@ from psgdsim.sim.clock import Clock
 
 STILL = {"kind": "star", "bandwidth": "1000000 Tbit/s", "latency": "0 s"}
 RING, SERVER = {"kind": "all_reduce", "algorithm": "ring"}, {"kind": "parameter_server", "sync": "async"}
-WAYS = {
-    "rank by rank": {"world_size": 2, "strategy": RING},
-    "as one": {"world_size": 40, "strategy": RING, "trace": "steps"},
-    "as they come": {"world_size": 40, "strategy": SERVER, "trace": "steps"},
+ENGINES = {
+    "event-driven": {"world_size": 2, "strategy": RING},
+    "vectorized": {"world_size": 40, "strategy": RING, "trace": "steps"},
+    "arrivals first": {"world_size": 40, "strategy": SERVER, "trace": "steps"},
 }
 LINE = {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "0 s"}
 MEGABYTE = np.zeros(250_000 - 20, np.float32)  # and the frame's own bytes: it takes 1 s
@@ -37,20 +37,21 @@ def test_a_million_steps_of_any_length_end_in_time(duration):
             assert not schedule.is_end(n - 1, time - step, None)
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_max_time_is_a_multiple_of_a_step(way, tmp_path):
-    scenario = {**BASE, **WAYS[way], "topology": STILL, "max_steps": None, "max_time": "1 s"}
+@pytest.mark.parametrize("engine", ENGINES)
+def test_max_time_is_a_multiple_of_a_step(engine, tmp_path):
+    scenario = {**BASE, **ENGINES[engine], "topology": STILL, "max_steps": None, "max_time": "1 s"}
     summary = psgdsim.run(scenario, out=tmp_path / "run").summary
-    assert (summary["way"], summary["steps"]) == (way, 10)
+    assert (summary["engine"], summary["steps"]) == (engine, 10)
+    assert summary["way"] == {"event-driven": "rank by rank", "vectorized": "as one"}.get(engine, "as they come")
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_a_factor_holds_from_its_time_on(way, tmp_path):
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_factor_holds_from_its_time_on(engine, tmp_path):
     (tmp_path / "slow.csv").write_text(SLOW)
     compute = {"kind": "trace_file", "path": str(tmp_path / "slow.csv"), "time": "100 ms"}
     scenario = {
         **BASE,
-        **WAYS[way],
+        **ENGINES[engine],
         "world_size": 40,
         "trace": "steps",
         "topology": STILL,

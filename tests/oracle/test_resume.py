@@ -101,7 +101,7 @@ def test_the_vectorized_engine_resumes_bit_for_bit(name: str, tmp_path: Path, mo
     part = interrupted(tmp_path / "whole", 6)  # within a round of local SGD
     psgdsim.resume(part)
     twice = interrupted(part, 10)
-    assert psgdsim.resume(twice).summary["way"] == "as one"
+    assert psgdsim.resume(twice).summary["engine"] == "vectorized"
     for file in FILES:
         assert len({(folder / file).read_bytes() for folder in (tmp_path / "unsaved", part, twice)}) == 1, file
 
@@ -127,7 +127,7 @@ def test_a_vectorized_run_is_extended_or_computed_again(tmp_path: Path, monkeypa
     psgdsim.run(scenario | {"max_steps": 5}, out=short)
     assert psgdsim.resume(short, overrides="max_steps=12").summary["params_sha256"] == whole.summary["params_sha256"]
     longer = psgdsim.resume(short, overrides=["max_steps=13", "max_time=100 s"])
-    assert (longer.summary["way"], longer.summary["steps"]) == ("rank by rank", 13)
+    assert (longer.summary["engine"], longer.summary["steps"]) == ("event-driven", 13)
     assert "computed from the start" in (short / "log.txt").read_text(encoding="utf-8")
 
 

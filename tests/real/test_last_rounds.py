@@ -34,7 +34,7 @@ def test_a_run_ends_as_one_of_as_many_steps(name, execution, tiny, tmp_path):
     assert 3 < ended.summary["steps"] < 50
     whole = train(tiny, tmp_path, name, max_steps=ended.summary["steps"], **changes)
     assert ended.summary["bytes"] == whole.summary["bytes"]
-    # A run that may be long is simulated as a whole, a short one rank by rank.
+    # A run that may be long takes a faster engine, a short one the event-driven engine.
     tolerance = 0 if execution == "exact" else 1e-5
     assert ended.summary["final"] == pytest.approx(whole.summary["final"], rel=tolerance, abs=tolerance)
     for leaf, other in zip(ended.params.values(), whole.params.values(), strict=True):

@@ -20,7 +20,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import numbers
 from psgdsim.sim.values.chains import Pending
-from psgdsim.sim.values.row_by_row import RowByRow
+from psgdsim.sim.values.vectorized import VectorizedValues
 
 TOP_K = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
 RUNS: dict[str, dict[str, Any]] = {
@@ -72,7 +72,7 @@ def model_of(name: str, kind: str) -> list[Any]:
 
 
 def one_by_one(name: str) -> dict[str, Any]:
-    """Run a scenario rank by rank; return its results, and the devices that computed the losses."""
+    """Run the event-driven engine; return its results, and the devices that computed the losses."""
     found, record = {}, RankLog.record
     with mock.patch.object(RankLog, "record", lambda log, row: (found.update({log.rank: row}), record(log, row))):
         outcome = outcome_of(name, "exact")
@@ -87,7 +87,7 @@ def one_by_one(name: str) -> dict[str, Any]:
 
 def places() -> dict[str, Any]:
     """Compute what all ranks have, and its sum; return where they are, and what they are."""
-    values = RowByRow(NUM)
+    values = VectorizedValues(NUM)
     rows = values.call(GRADIENT, (np.float32(1), PerRank(np.arange(NUM, dtype=np.float32))))
     total = values.call(SUM, ([1.0] * NUM, Each(rows, NUM)))
     return {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import graphlib
 import re
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
+import grimp
 import pytest
 
 import psgdsim
@@ -28,6 +30,13 @@ def test_imports_go_only_downwards() -> None:
     ended = _python("from importlinter.cli import lint_imports_command; lint_imports_command()")
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert " 0 broken" in ended.stdout
+
+
+def test_the_simulator_has_no_import_cycle_even_for_annotations() -> None:
+    graph = grimp.build_graph("psgdsim", exclude_type_checking_imports=False, cache_dir=None)
+    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.find_descendants("psgdsim.sim")}
+    order = list(graphlib.TopologicalSorter(imports).static_order())  # its error names a cycle
+    assert order.index("psgdsim.sim.ranks.node") < order.index("psgdsim.sim.simulation")
 
 
 @pytest.mark.parametrize("module", ["psgdsim", "psgdsim.cli", "psgdsim.scenario"])

@@ -1,4 +1,4 @@
-"""Checks that batched execution gives the same parameters, times and bytes as exact, rank-by-rank execution."""
+"""Checks that batched execution gives the same parameters, times and bytes as the event-driven engine."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from psgdsim.core.columns import RESERVED
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.sim.async_server import run as async_server
-from psgdsim.sim.run import can_be_in_step
+from psgdsim.sim.arrivals_first import run as arrivals_first
+from psgdsim.sim.run import can_vectorize
 from psgdsim.sim.simulation import Simulation
 from psgdsim.testing.training import run_scenario
 
@@ -76,7 +76,7 @@ def small_scenario(**changes: Any) -> dict[str, Any]:
 
 
 def check_executions(name: str, experiment: Experiment) -> Iterator[Check]:
-    """Run an experiment with each batched method that supports it, and compare the result with exact execution.
+    """Run an experiment with each faster engine that supports it, and compare the result with exact execution.
 
     Args:
         name: the label of the checks.
@@ -86,10 +86,10 @@ def check_executions(name: str, experiment: Experiment) -> Iterator[Check]:
         PsgdsimError: a run fails.
     """
     tolerance = TOLERANCE if experiment.task.codec.is_identity else CODED_TOLERANCE
-    for way, run in (("vectorized", run_vectorized), ("arrivals first", run_arrivals_first)):
+    for engine, run in (("vectorized", run_vectorized), ("arrivals first", run_arrivals_first)):
         if (outcome := run(experiment)) is not None:
             exact = run_scenario(with_execution(experiment, "exact"))
-            yield from compare_outcomes(f"{name}, {way}", exact, outcome, tolerance, rounding=1e-12)
+            yield from compare_outcomes(f"{name}, {engine}", exact, outcome, tolerance, rounding=1e-12)
 
 
 def with_execution(experiment: Experiment, kind: str) -> Experiment:
@@ -103,7 +103,7 @@ def with_execution(experiment: Experiment, kind: str) -> Experiment:
 
 
 def run_vectorized(experiment: Experiment) -> Outcome | None:
-    """Run all workers as one vectorized program, however few they are; return None if they cannot stay in lock step.
+    """Run the vectorized engine, however few workers there are; return None if it does not apply.
 
     Args:
         experiment: the experiment to run.
@@ -112,10 +112,10 @@ def run_vectorized(experiment: Experiment) -> Outcome | None:
         PsgdsimError: the run fails.
     """
     batched = _without_events(experiment)
-    if not can_be_in_step(batched):
+    if not can_vectorize(batched):
         return None
     try:
-        outcome = Simulation(batched, is_spmd=True).run()
+        outcome = Simulation(batched, is_vectorized=True).run()
     except Parted:
         return None
     if outcome.error is not None:
@@ -124,24 +124,24 @@ def run_vectorized(experiment: Experiment) -> Outcome | None:
 
 
 def run_arrivals_first(experiment: Experiment) -> Outcome | None:
-    """Run an asynchronous parameter server with the arrivals-first method, however few workers there are.
+    """Run an asynchronous parameter server with the arrivals-first engine, however few workers there are.
 
     Args:
         experiment: the experiment to run.
 
     Returns:
-        The outcome, or None if the method does not apply to the experiment.
+        The outcome, or None if the engine does not apply to the experiment.
 
     Raises:
-        PsgdsimError: the method applies, but cannot complete the run.
+        PsgdsimError: the engine applies, but cannot complete the run.
     """
     batched = _without_events(experiment)
-    if not async_server.can_run(batched):
+    if not arrivals_first.can_run(batched):
         return None
-    outcome = async_server.run(batched)
-    if outcome is None:
-        raise PsgdsimError(f"scenario {experiment.scenario.name!r} can only be run message by message")
-    return outcome
+    try:
+        return arrivals_first.run(batched)
+    except Parted:
+        raise PsgdsimError(f"scenario {experiment.scenario.name!r} can only be run message by message") from None
 
 
 def _without_events(experiment: Experiment) -> Experiment:

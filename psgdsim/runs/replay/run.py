@@ -21,6 +21,7 @@ from psgdsim.real import record_format
 from psgdsim.runs.replay.divergence import Divergence
 from psgdsim.runs.replay.node import ReplayNode
 from psgdsim.runs.replay.post import Post
+from psgdsim.runs.replay.unfused import as_recorded
 from psgdsim.runs.replay.views import Process, view
 from psgdsim.runs.results import RunResult, load_run, versions
 from psgdsim.scenario.experiment import Experiment, build
@@ -118,7 +119,7 @@ def _experiment(run: RunResult) -> Experiment:
         raise PsgdsimError(f"{run.folder / record_format.FOLDER}: nothing of rank {leader}, which leads the run")
     if begin.call != "begin" or begin.answer[0] != record_format.FORMAT:
         raise PsgdsimError(f"{files[leader, 1]}: expected format {record_format.FORMAT}: use the psgdsim that wrote it")
-    return replace(experiment, task=replace(experiment.task, first_step=begin.answer[1]))
+    return replace(experiment, task=as_recorded(replace(experiment.task, first_step=begin.answer[1]), begin))
 
 
 def _check_step(until: object, first: int, run: RunResult) -> None:
@@ -134,9 +135,8 @@ def _nodes(run: RunResult, experiment: Experiment, post: Post) -> Iterator[list[
     try:
         for (rank, incarnation), path in record_format.files(run.folder).items():
             entries = record_format.read(path)
-            begin = next(entries, None)
+            next(entries, None)  # `begin`
             nodes.append(ReplayNode(experiment, rank, incarnation, entries, post))
-            nodes[-1].fuses_steps = begin is not None and begin.call == "begin" and any(begin.answer[2:])
         yield nodes
     finally:
         for node in nodes:

@@ -31,7 +31,7 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, num_mode
     counted = round(sum(_until(report, outcome.time) for report in outcome.reports))
     counted += sum(row.get("samples", 0) for row in outcome.lost_rows)
     saved, strategy = experiment.resumed, experiment.strategy
-    if saved is not None and not outcome.way and not _has_counts(saved.ranks, experiment.world_size):
+    if saved is not None and not outcome.engine and not _has_counts(saved.ranks, experiment.world_size):
         counted = round(counted * steps / max(1, steps - saved.step))  # extrapolate to the earlier steps
     has_waste = any(
         report.has_several_blocks or (report.rows and report.rows[-1].get("dropped")) for report in outcome.reports

@@ -15,7 +15,7 @@ from psgdsim.base import trees
 from psgdsim.base.errors import Interrupted
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
-from psgdsim.core.trace import Outcome
+from psgdsim.core.trace import Engine, Outcome
 from psgdsim.data.report import describe
 from psgdsim.runs.results.progress import count_samples
 from psgdsim.scenario.experiment import Experiment
@@ -27,13 +27,16 @@ EVAL_COLUMNS: Final = ("time", "step", "model", "train_loss", "test_loss", "test
 WORKER_COLUMNS: Final = ("time", "step", "model", "worker", "samples")
 FINAL: Final = ("train_loss", "test_loss", "test_accuracy")
 
-ENGINES: Final = {
-    "rank by rank": "event-driven",
-    "as one": "vectorized",
-    "as they come": "arrivals first",
-    "without values": "time only",
+_WAYS: Final[dict[Engine, str]] = {
+    "event-driven": "rank by rank",
+    "vectorized": "as one",
+    "arrivals first": "as they come",
+    "time only": "without values",
 }
-"""The name of the simulation engine for each `Outcome.way`."""
+"""Each engine's name under the summary's key `way`."""
+
+ENGINE_OF_WAY: Final = {way: engine for engine, way in _WAYS.items()}
+"""For reading summaries, because some have only `way`."""
 
 MAX_LOSS: Final = 700.0
 """The cap on the loss when computing perplexity, which would otherwise overflow."""
@@ -84,7 +87,7 @@ def summarize(
     summary: dict[str, Any] = {
         "status": _status(outcome.error),
         **facts(experiment, mode),
-        **({"way": outcome.way, "engine": ENGINES[outcome.way]} if outcome.way else {}),
+        **({"way": _WAYS[outcome.engine], "engine": outcome.engine} if outcome.engine else {}),
         "data": describe(experiment.task.dataset),
         "steps": steps,
         "samples": count_samples(experiment, outcome, steps, max(1, len(finals), len(outcome.models))),

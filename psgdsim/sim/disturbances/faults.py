@@ -6,7 +6,7 @@ import itertools
 import math
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 import simpy
 
@@ -14,16 +14,37 @@ from psgdsim.base import rng
 from psgdsim.base.units import TIME
 from psgdsim.scenario.availability import Outage
 from psgdsim.scenario.changes import AS_USUAL, Effect
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.faults import Disconnect, Fault, Kill, Suspend, Throttle
 from psgdsim.scenario.link_rows import links_matching
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.disturbances.link_changes import LinkConditions
-
-if TYPE_CHECKING:
-    from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.disturbances.partitions import Partitions
+from psgdsim.sim.network.transport import Transport
+from psgdsim.sim.notes import Notes
+from psgdsim.topologies.base import Topology
 
 EVERYWHERE = -1
 """The placeholder for a rank in faults that affect links."""
+
+
+class _Target(Protocol):
+    """The parts of a simulation that faults act on."""
+
+    experiment: Experiment
+    env: Clock
+    bare: Topology
+    nodes: list[Any]
+    notes: Notes
+    transport: Transport
+    partitions: Partitions
+
+    def is_running(self, rank: int) -> bool: ...
+    def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None: ...
+    def restart(self, rank: int) -> None: ...
+    def freeze(self, rank: int, *, returns: bool) -> None: ...
+    def thaw(self, rank: int) -> None: ...
+    def look(self) -> None: ...
 
 
 class Faults:
@@ -35,7 +56,7 @@ class Faults:
 
     def __init__(
         self,
-        simulation: Simulation,
+        simulation: _Target,
         faults: Sequence[Fault],
         virtual: dict[int, tuple[int, ...]],
         conditions: LinkConditions,

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import numpy as np
 
+from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import LinkBin, LinkReport
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.network.ring_model import Traffic
-
-if TYPE_CHECKING:
-    from psgdsim.sim.network.network import Network
-    from psgdsim.sim.network.server_links import ServerLinks
+from psgdsim.topologies.base import Topology
 
 MAX_BINS: Final = 256
 MIN_BINS: Final = 16
@@ -128,13 +126,20 @@ class Occupancy:
         return [(each / now if now > 0 else 0.0, most) for each, most in zip(self._integral, self._max, strict=True)]
 
 
+class _Network(Protocol):
+    topology: Topology
+    model: NetworkModel
+
+    def counters(self, now: float) -> Floats: ...
+
+
 class LinkStats:
     """Statistics of the first `num_links` links of a network, which are those of its scenario.
 
     The code that advances the clock must call `series.advance` before it passes `series.edge`.
     """
 
-    def __init__(self, network: Network | ServerLinks, occupancy: Occupancy, num_links: int) -> None:
+    def __init__(self, network: _Network, occupancy: Occupancy, num_links: int) -> None:
         self._network, self._occupancy = network, occupancy
         self._names = [link.name for link in network.topology.links[:num_links]]
         self.series = Series(self._counters, num_bins_for(num_links))

@@ -144,7 +144,7 @@ class ServerLinks:
 
 
 class ServerCarrier(FlowCarrier):
-    """The equivalent of `FluidCarrier`, with exactly the floating-point arithmetic of `async_server`.
+    """The equivalent of `FluidCarrier`, with exactly the floating-point arithmetic of `arrivals_first`.
 
     The order in which workers arrive can depend on the last bit of a time, and the rest of the run depends on that
     order.

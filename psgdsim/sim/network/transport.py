@@ -10,19 +10,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import simpy
 
 from psgdsim.base.errors import PeerLost
 from psgdsim.core.node import Message
+from psgdsim.core.trace import RankLog
 from psgdsim.sim.network.network import Delivery, Network
 from psgdsim.sim.network.virtual_links import RELAY
 from psgdsim.topologies.base import Topology
 
 if TYPE_CHECKING:
     from psgdsim.sim.disturbances.link_changes import Delays
-    from psgdsim.sim.ranks.node import SimNode
 
 
 class Transfer:
@@ -51,6 +51,16 @@ class Transfer:
         self.is_over = False
 
 
+class _Endpoint(Protocol):
+    rank: int
+    host: int
+    log: RankLog
+    is_up: bool
+    fate: str
+
+    def lose(self, peer: int, cause: str) -> None: ...
+
+
 class Transport:
     """The transport of messages from rank to rank.
 
@@ -62,7 +72,7 @@ class Transport:
         self,
         env: simpy.Environment,
         network: Network,
-        nodes: Sequence[SimNode],
+        nodes: Sequence[_Endpoint],
         deliver: Callable[[int, Message], None],
         delay: Delays | None = None,
     ) -> None:

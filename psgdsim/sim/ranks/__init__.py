@@ -1,1 +1,1 @@
-"""Simulated ranks: the operations that programs await, per rank or for all workers as one program."""
+"""Simulated ranks: the operations that programs await, per rank or vectorized for all workers."""

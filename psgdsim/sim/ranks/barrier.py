@@ -2,50 +2,55 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
 
 import simpy
 
 from psgdsim.base.errors import RankFailed, StrategyError
 from psgdsim.core.node import check_together
+from psgdsim.core.views.quorum import Quorum
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
+from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.standstill import PassingTime
-
-if TYPE_CHECKING:
-    from psgdsim.sim.ranks.node import SimNode
-    from psgdsim.sim.simulation import Simulation
 
 
 class Barrier:
-    """Coordinates the leading ranks at the end of each step."""
+    """Coordinates the leading ranks at the end of each step.
 
-    def __init__(self, simulation: Simulation) -> None:
-        self._simulation = simulation
-        self._env: simpy.Environment = simulation.env
-        experiment = simulation.experiment
+    `evaluate(step, time)` returns the score of the models, and `fail(rank, error)` ends the run.
+    """
+
+    def __init__(
+        self,
+        env: simpy.Environment,
+        experiment: Experiment,
+        quorum: Quorum | None,
+        evaluate: Callable[[int, float], float | None],
+        fail: Callable[[int, Exception], None],
+    ) -> None:
+        self._env, self._quorum, self._evaluate, self._fail = env, quorum, evaluate, fail
         self._schedule, self._is_lock_step = experiment.task.schedule, experiment.strategy.is_lock_step
         self._leaders, self._awaits_lost = experiment.leaders, experiment.strategy.recovery.awaits_lost
         self._num_leading = len(self._leaders)
         self._time = PassingTime(experiment)
         self._barrier: simpy.Event = self._env.event()
         self._continues = True
-        self._arrived: list[SimNode] = []
+        self._arrived: list[Rank] = []
         self._decisions: dict[int, bool] = {}
         self._ended: list[int] = []
         self._is_reached = False
 
     @property
     def _num_expected(self) -> int:
-        views = self._simulation.views
-        return self._num_leading if views is None else len(views.quorum.state.members)
+        return self._num_leading if self._quorum is None else len(self._quorum.state.members)
 
     @property
     def have_all_ended(self) -> bool:
         """Whether the programs of all leading ranks have ended, except those that are permanently lost."""
         return len(self._ended) >= self._num_expected
 
-    def is_waiting(self, node: SimNode) -> bool:
+    def is_waiting(self, node: Rank) -> bool:
         """Whether a rank waits for others at the end of a step."""
         return node in self._arrived
 
@@ -56,11 +61,11 @@ class Barrier:
             self._ended += leading
             self._meet_if_all_are_there()
 
-    def crash(self, node: SimNode) -> None:
+    def crash(self, node: Rank) -> None:
         """Record a crash; fail the run if the other ranks wait for a rank that will not restart."""
         if self._awaits_lost and self._continues and not node.is_returning:
             fate = f"{node.fate}, and does not come back; the others wait for it, as the strategy says"
-            self._simulation.fail(node.rank, RankFailed(f"rank {node.rank}", f"step {node.log.step}", fate))
+            self._fail(node.rank, RankFailed(f"rank {node.rank}", f"step {node.log.step}", fate))
         if node.rank in self._leaders:
             self._num_leading -= not node.is_returning
             if node in self._arrived:
@@ -72,7 +77,7 @@ class Barrier:
         is_end = self._schedule.is_end(step, now, None)
         return not self._decisions.setdefault(step, not is_end) if self._is_lock_step else is_end
 
-    async def decide(self, node: SimNode) -> bool:
+    async def decide(self, node: Rank, *, is_first: bool) -> bool:
         """Return whether a node continues after its step; ranks wait only if an evaluation must be judged first.
 
         Otherwise, in lock step, the first rank to end a step decides for all. Models are evaluated as soon as the first
@@ -82,27 +87,27 @@ class Barrier:
         if (standstill := self._time.look(node.ranks[0], step, node.first_time)) is not None:
             raise standstill
         if not self._is_lock_step:
-            return await self._decide_alone(node)
+            return await self._decide_alone(node, is_first=is_first)
         if schedule.awaits_verdict(step):
             return await self._meet(node)
         continues = self._decisions.setdefault(step, not schedule.is_end(step, node.earliest, None))
-        if node is self._simulation.first and (schedule.is_evaluation(step) or not continues):
-            self._simulation.evaluate(step, node.first_time)
+        if is_first and (schedule.is_evaluation(step) or not continues):
+            self._evaluate(step, node.first_time)
         return continues
 
-    async def _decide_alone(self, node: SimNode) -> bool:
+    async def _decide_alone(self, node: Rank, *, is_first: bool) -> bool:
         """Let an asynchronous rank decide by its own step and time; the end is a barrier for all leading ranks."""
-        schedule, step, is_first = self._schedule, node.step, node is self._simulation.first
+        schedule, step = self._schedule, node.step
         is_evaluation = schedule.is_evaluation(step)
-        score = self._simulation.evaluate(step, self._env.now) if is_first and is_evaluation else None
+        score = self._evaluate(step, self._env.now) if is_first and is_evaluation else None
         self._is_reached |= schedule.is_reached(score)
         if not (self._is_reached or schedule.is_end(step, node.now, None)):
             return True
         if is_first and not is_evaluation:
-            self._simulation.evaluate(step, self._env.now)
+            self._evaluate(step, self._env.now)
         return await self._meet(node)
 
-    async def _meet(self, node: SimNode) -> bool:
+    async def _meet(self, node: Rank) -> bool:
         await node.catch_up()
         self._arrived.append(node)
         barrier = self._barrier
@@ -124,7 +129,7 @@ class Barrier:
             nodes = self._arrived if self._ended else alike
             check_together({rank: node.step for node in nodes for rank in node.ranks}, self._ended)
         except StrategyError as error:
-            self._simulation.fail(self._arrived[0].rank, error)
+            self._fail(self._arrived[0].rank, error)
         else:
             self._open_barrier()
 
@@ -138,9 +143,9 @@ class Barrier:
         """Evaluate the models if that is due, and return whether the run continues."""
         schedule = self._schedule
         is_evaluation = schedule.is_evaluation(step)
-        score = self._simulation.evaluate(step, self._env.now) if is_evaluation else None
+        score = self._evaluate(step, self._env.now) if is_evaluation else None
         is_late = not self._decisions.get(step, not schedule.is_end(step, self._env.now, None))
         continues = not (is_late or schedule.is_reached(score))
         if not (continues or is_evaluation):
-            self._simulation.evaluate(step, self._env.now)
+            self._evaluate(step, self._env.now)
         return continues

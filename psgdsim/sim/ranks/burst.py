@@ -1,4 +1,4 @@
-"""Messages between one rank and all ranks that run as one program, each sent at its own rank's time."""
+"""Messages between one rank and all vectorized ranks, each sent at its own rank's time."""
 
 from __future__ import annotations
 

@@ -6,9 +6,12 @@ import math
 from collections.abc import Callable
 from typing import Any
 
+from psgdsim.base import rng
 from psgdsim.base.lazy import jax
 from psgdsim.core.compute_times import Draw
 from psgdsim.core.node import Kernel
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.topologies.base import Topology
 
 
 class KernelTimes:
@@ -27,6 +30,17 @@ class KernelTimes:
     ) -> None:
         self._draw, self._rank_rows, self._speed, self._codec_rate = draw, rank_rows, speed, codec_rate
         self._update_rate, self._whole = update_rate, 0.0
+
+    @staticmethod
+    def of(experiment: Experiment, topology: Topology, rank: int) -> KernelTimes:
+        """Return the times of a rank of an experiment."""
+        return KernelTimes(
+            experiment.compute.start(rank, rng.stream(experiment.scenario.seed, "compute", rank)),
+            rank_rows=experiment.compute_rows,
+            speed=topology.speed(rank),
+            codec_rate=experiment.scenario.codec_rate,
+            update_rate=experiment.scenario.server_rate if rank >= experiment.world_size else None,
+        )
 
     def is_free(self, kernel: Kernel) -> bool:
         """Whether a kernel takes no time."""

@@ -4,89 +4,94 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import numpy as np
 import simpy
 
-from psgdsim.base import rng
 from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
 from psgdsim.base.per_rank import Each, Parted, PerRank
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
 from psgdsim.core.mailbox import Loss, Waiter
-from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Take, snapshot
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Take, snapshot
 from psgdsim.core.trace import Moment, RankReport
 from psgdsim.core.views.protocol import Request
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import Clock, Signal
+from psgdsim.sim.disturbances.faults import Faults
+from psgdsim.sim.network.network import Network
+from psgdsim.sim.network.transport import Transport
+from psgdsim.sim.ranks.barrier import Barrier
 from psgdsim.sim.ranks.burst import Burst
+from psgdsim.sim.ranks.collectives import Collectives
 from psgdsim.sim.ranks.coroutines import OrderedMailbox, SimJob, gather, wait
+from psgdsim.sim.ranks.frame_sizes import FrameSizes
 from psgdsim.sim.ranks.kernel_times import KernelTimes
+from psgdsim.sim.ranks.late_checks import LateChecks
 from psgdsim.sim.ranks.processor import Processor
-from psgdsim.sim.values import Digests
+from psgdsim.sim.ranks.rank import Rank
+from psgdsim.sim.ranks.resuming import Resuming
+from psgdsim.sim.ranks.views import Views
+from psgdsim.sim.values import Digests, Values
+from psgdsim.topologies.base import Topology
 
-if TYPE_CHECKING:
-    from psgdsim.sim.simulation import Simulation
+
+class Services(Protocol):
+    """The parts of a simulation that its nodes use; `Simulation` documents them."""
+
+    experiment: Experiment
+    env: Clock
+    topology: Topology
+    network: Network
+    transport: Transport
+    sizes: FrameSizes
+    nodes: list[Any]
+    vectorized: range
+    collectives: Collectives
+    faults: Faults
+    views: Views | None
+    ends: Barrier
+    resuming: Resuming
+    late_checks: LateChecks
+
+    def values_of(self, node: Rank) -> Values:
+        """Return the backend that computes a rank's values."""
+
+    async def checkpoint(self, node: Rank) -> bool:
+        """Return whether a node continues after the step that it has ended."""
+
+    def fail(self, rank: int, error: BaseException) -> None:
+        """End the run because of an error in a program."""
 
 
-class SimNode(Node):
-    """One rank in virtual time.
-
-    Args:
-        simulation: the simulation that it belongs to.
-        rank: its rank.
+class SimNode(Rank):
+    """One rank of the event-driven engine, or a server of the vectorized one.
 
     Attributes:
-        ranks: a range with only this rank.
-        log: what this rank did.
-        mailbox: the messages that it has received.
-        models: the models of the last checkpoint.
-        step: the last step that ended.
         host: the index of its host.
         processor: its CPU.
-        is_up: whether its process lives.
-        is_returning: whether it is down, but will be up again.
-        fate: why it is down.
         thaw: while it is frozen, the event that fires when it continues; otherwise None.
     """
 
-    def __init__(self, simulation: Simulation, rank: int) -> None:
-        self.rank, self.ranks = rank, range(rank, rank + 1)
-        self.world_size = simulation.experiment.world_size
-        self.num_servers = simulation.experiment.strategy.num_servers
-        self.log = simulation.experiment.start_log(rank, partial(getattr, simulation.env, "now"))
-        self.mailbox = OrderedMailbox()
-        self.models: Sequence[Any] = ()
-        self.step = 0
-        self._simulation = simulation
-        self._env: Clock = simulation.env
-        experiment, topology = simulation.experiment, simulation.topology
-        self._times = KernelTimes(
-            experiment.compute.start(rank, rng.stream(experiment.scenario.seed, "compute", rank)),
-            rank_rows=experiment.compute_rows,
-            speed=topology.speed(rank),
-            codec_rate=experiment.scenario.codec_rate,
-            update_rate=experiment.scenario.server_rate if rank >= self.world_size else None,
-        )
+    def __init__(self, simulation: Services, rank: int) -> None:
+        super().__init__(simulation.experiment, range(rank, rank + 1), partial(getattr, simulation.env, "now"))
+        self.rank, self._simulation, self._env = rank, simulation, simulation.env
+        self._times = KernelTimes.of(simulation.experiment, simulation.topology, rank)
         self._values = simulation.values_of(self)
-        self.fuses_steps = simulation.resuming.fuses_steps
-        self.host = topology.host_of(rank)
+        self.host = simulation.topology.host_of(rank)
         self.processor = Processor(simulation.env)
-        self.is_up, self.is_returning, self.fate = True, False, ""
         self.thaw: simpy.Event | None = None
-        self._incarnation = 1
         self._alarms = 0
         self._waiting: dict[Waiter, Signal] = {}
         self._jobs: dict[SimJob, None] = {}
-        self._bursts: dict[str, Any] = {}  # by tag, the messages of all workers that run as one program
+        self._bursts: dict[str, Any] = {}  # by tag, the messages of all vectorized workers
         self._burst_events: dict[str, simpy.Event] = {}
 
     @property
     def now(self) -> float:
         """The virtual time [s]."""
         return self._env.now
-
-    earliest = first_time = now
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         """Run the kernel now, and let the time pass that the machine needs for it."""
@@ -192,7 +197,7 @@ class SimNode(Node):
         return self._simulation.sizes.of(payload)
 
     def _check_peer(self, dst: int) -> None:
-        if dst in self._simulation.in_step:
+        if dst in self._simulation.vectorized:
             raise Parted(f"rank {self.rank} sends to rank {dst} alone")
         last = self.world_size + self.num_servers - 1
         if dst == self.rank or not 0 <= dst <= last:
@@ -229,8 +234,8 @@ class SimNode(Node):
         return message
 
     async def recv_each(self, srcs: Sequence[int], take: Take, *, tag: str) -> Sequence[Any]:
-        """Receive from ranks that run as one program, in one go."""
-        if not srcs or srcs != self._simulation.in_step:
+        """Receive from vectorized ranks, in one go."""
+        if not srcs or srcs != self._simulation.vectorized:
             return await super().recv_each(srcs, take, tag=tag)
         start = self.now
         if tag not in self._bursts:
@@ -254,12 +259,12 @@ class SimNode(Node):
                 self.log.add_event(event.kind, event.name, time, end=time)
 
     def note_received(self, tag: str, starts: Any, ends: Any, nbytes: int) -> None:
-        """Record one received message from each rank that runs as one program."""
+        """Record one received message from each vectorized rank."""
         for peer, (start, end) in enumerate(zip(starts.tolist(), ends.tolist(), strict=True)):
             self.log.add_event("receive", tag, start, end=end, peer=peer, nbytes=nbytes)
 
     def take_burst(self, tag: str, payload: Any, arrivals: Any) -> None:
-        """Take what has come from all ranks that run as one program."""
+        """Take what has come from all vectorized ranks."""
         if tag in self._bursts:
             raise Parted(f"messages {tag!r} wait for rank {self.rank}")
         self._bursts[tag] = payload, arrivals
@@ -268,8 +273,8 @@ class SimNode(Node):
             arrived.succeed()  # not immediately: the senders continue first
 
     async def send_each(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
-        """Send to ranks that run as one program, in one go."""
-        if not dsts or dsts != self._simulation.in_step:
+        """Send to vectorized ranks, in one go."""
+        if not dsts or dsts != self._simulation.vectorized:
             await super().send_each(dsts, payload, tag=tag)
             return
         workers: Any = self._simulation.nodes[dsts[0]]
@@ -323,21 +328,10 @@ class SimNode(Node):
             self._waiting[waiter].fail(error)
             self._waiting[waiter].defused = True  # the receive may be cancelled before it sees this
 
-    async def catch_up(self) -> None:
-        """Do nothing: a rank of its own is never ahead of the clock."""
-
-    def set_time(self, time: float) -> None:
-        """Do nothing: its time is the clock's."""
-
     @property
     def is_idle(self) -> bool:
         """Whether the rank is blocked until a message arrives or the others reach a barrier."""
         return not self._alarms and self.log.is_only_waiting
-
-    @property
-    def is_restarted(self) -> bool:
-        """Whether its program has crashed and begun anew."""
-        return self._incarnation > 1
 
     def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
         """Return the report of this rank.
@@ -347,7 +341,7 @@ class SimNode(Node):
             digests: of models; None if nothing more can be computed.
         """
         digest = "" if digests is None else digests.of(self.models)
-        unread = len(self.mailbox.unread) + len(self._simulation.in_step) * len(self._bursts)
+        unread = len(self.mailbox.unread) + len(self._simulation.vectorized) * len(self._bursts)
         return [self.log.report(read, digest, unread)]
 
     def end_jobs(self) -> None:

@@ -12,7 +12,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakValueDictionary
 
 import numpy as np
@@ -24,21 +24,21 @@ from psgdsim.base.per_rank import Each, PerRank
 from psgdsim.core.node import Kernel
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Journal
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.values import Value, Values, numbers
-from psgdsim.sim.values.row_by_row import RowByRow
 from psgdsim.sim.values.rows import Rows
 from psgdsim.sim.values.shapes import Blank, Shapes
 from psgdsim.sim.values.side_by_side import SideBySide
-
-if TYPE_CHECKING:
-    from psgdsim.scenario.experiment import Experiment
-    from psgdsim.sim.ranks.node import SimNode
-    from psgdsim.sim.ranks.spmd import SpmdNode
+from psgdsim.sim.values.vectorized import VectorizedValues
 
 _ASTRAY = (
     "the strategy's steps before the checkpoint are not those that were saved, as if they depended on where the run "
     "ends; start a new run"
 )
+
+_IS_CURRENT = "fuses_steps"
+"""The key that is true in a checkpoint whose calls are numbered as they are now."""
 
 
 class RankValues:
@@ -137,17 +137,17 @@ class RankValues:
         }
 
 
-class SpmdValues(RankValues):
-    """The values of all ranks in a checkpointed run whose workers are one program.
+class VectorizedRankValues(RankValues):
+    """The values of all ranks in a checkpointed run of the vectorized engine.
 
     Saving computes nothing, or rounding would depend on when a run is saved. A deferred call keeps its inputs alive,
     so these are saved, and the resumed run defers the call again.
     """
 
-    _values: RowByRow
+    _values: VectorizedValues
 
     def __init__(
-        self, values: RowByRow, shapes: Shapes, saved: Mapping[str, Any] | None, changed: set[RankValues]
+        self, values: VectorizedValues, shapes: Shapes, saved: Mapping[str, Any] | None, changed: set[RankValues]
     ) -> None:
         super().__init__(values, shapes, saved, changed)
         self._deferred = set() if saved is None else {tuple(place) for place in saved["deferred"]}
@@ -173,8 +173,13 @@ def _is_per_rank(arguments: tuple[Any, ...]) -> bool:
     return any(type(leaf) in (Rows, PerRank, Each) for leaf in jax.tree.leaves(arguments))
 
 
-def is_of_spmd(saved: RunState) -> bool:
-    """Return whether a checkpoint was written by workers that ran as one program."""
+def is_outdated(saved: RunState) -> bool:
+    """Return whether the programs that wrote a checkpoint made other calls than they do now."""
+    return not saved.ranks[0].get(_IS_CURRENT)
+
+
+def is_of_vectorized(saved: RunState) -> bool:
+    """Return whether a checkpoint was written by the vectorized engine."""
     return "deferred" in saved.ranks[0]
 
 
@@ -209,7 +214,6 @@ class Resuming:
         self._last_step = 0 if self._saved is None else self._saved.step
         self._former_ends: list[int] = [] if self._saved is None else self._saved.ranks[0]["ends"]
         self._ends = set(self._former_ends)
-        self.fuses_steps: bool = self._saved is None or self._saved.ranks[0].get("fuses_steps", False)
         self._changed: set[RankValues] = set()
         self._why = _ASTRAY
 
@@ -242,8 +246,8 @@ class Resuming:
         """The step after which the run was saved, and the rows of all evaluations until then."""
         return (0, []) if self._saved is None else (self._saved.step, self._saved.evals)
 
-    def start(self, node: SimNode | SpmdNode) -> Values:
-        """Return the `Values` that computes a node's values; workers that are one program share it with servers."""
+    def start(self, node: Rank) -> Values:
+        """Return the `Values` that computes a node's values; vectorized workers share it with servers."""
         rank = node.ranks[0]
         values = self._values.of_rank(rank) if isinstance(self._values, SideBySide) else self._values
         if self._saved is None and not self._is_saved:
@@ -251,14 +255,14 @@ class Resuming:
         saved = None if self._saved is None else self._saved.ranks[rank]
         if saved is not None:
             node.log.num_replaced = saved["num_replaced"]
-        if not isinstance(self._values, RowByRow):
+        if not isinstance(self._values, VectorizedValues):
             self._ranks[rank] = RankValues(values, self._shapes, saved, self._changed)
         elif rank == 0:
-            self._ranks[rank] = SpmdValues(self._values, self._shapes, saved, self._changed)
+            self._ranks[rank] = VectorizedRankValues(self._values, self._shapes, saved, self._changed)
         return self._ranks[rank if rank in self._ranks else 0]
 
     def end_step(
-        self, step: int, nodes: Iterable[SimNode], evals: Callable[[], list[dict[str, Any]]], *, is_end: bool
+        self, step: int, nodes: Iterable[Rank], evals: Callable[[], list[dict[str, Any]]], *, is_end: bool
     ) -> None:
         """Save a checkpoint if one is due, after the leading rank has ended a step, possibly the last."""
         if not self.is_due(step, is_end=is_end):
@@ -284,5 +288,5 @@ class Resuming:
         assert self._journal is not None
         self._last_step, self._saved_at = step, monotonic()
         ranks[0]["ends"] = sorted(self._ends | ({step} if step >= self._schedule.last_step else set()))
-        ranks[0]["fuses_steps"] = self.fuses_steps
+        ranks[0][_IS_CURRENT] = True
         self._journal.save(RunState(step, ranks, evals))

@@ -1,4 +1,4 @@
-"""The timeline of ranks that run as one program, stored as columns with one entry per rank until it is read."""
+"""The timeline of vectorized ranks, stored as columns with one entry per rank until it is read."""
 
 from __future__ import annotations
 

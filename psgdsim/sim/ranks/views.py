@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import simpy
 
@@ -11,36 +12,40 @@ from psgdsim.base.errors import RankFailed
 from psgdsim.core.views.protocol import Request, View, is_older
 from psgdsim.core.views.quorum import Quorum
 from psgdsim.core.views.rules import Evict
+from psgdsim.sim.clock import Clock
+from psgdsim.sim.disturbances.faults import Faults
+from psgdsim.sim.network.transport import Transport
 from psgdsim.sim.ranks.coroutines import wait
-
-if TYPE_CHECKING:
-    from psgdsim.sim.ranks.node import SimNode
-    from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.ranks.rank import Rank
 
 
 class Views:
-    """Connects the simulated workers to a `Quorum`.
+    """Connects the simulated workers to the membership, `quorum`; `fail(rank, error)` ends the run."""
 
-    Attributes:
-        quorum: the membership.
-    """
-
-    def __init__(self, simulation: Simulation, quorum: Quorum) -> None:
-        self._simulation, self._env, self.quorum = simulation, simulation.env, quorum
+    def __init__(
+        self,
+        env: Clock,
+        quorum: Quorum,
+        nodes: Sequence[Rank],
+        transport: Transport,
+        faults: Faults,
+        fail: Callable[[int, Exception], None],
+    ) -> None:
+        self._env, self.quorum, self._nodes = env, quorum, nodes
+        self._transport, self._faults, self._fail = transport, faults, fail
         self._front = 0
         self._answers: dict[tuple[int, str, int], simpy.Event] = {}
         self._alarm: float | None = None
 
     @property
-    def front(self) -> SimNode:
+    def front(self) -> Rank:
         """The member that has ended the most steps, or the first of them to get there."""
-        node: SimNode = self._simulation.nodes[self._front]
-        return node
+        return self._nodes[self._front]
 
-    async def consult(self, node: SimNode, request: Request) -> Any:
+    async def consult(self, node: Rank, request: Request) -> Any:
         """Pass on a worker's request, and wait for the answer."""
         answer = self._answers[node.rank, request.kind, request.view] = self._env.event()
-        self.quorum.on_request(node.rank, request._replace(lost=tuple(self._simulation.transport.lost_by(node.rank))))
+        self.quorum.on_request(node.rank, request._replace(lost=tuple(self._transport.lost_by(node.rank))))
         self._settle()
         if request.kind == "watch":
             return await wait(answer)
@@ -48,19 +53,19 @@ class Views:
             value = await wait(answer)
         if isinstance(value, View):
             node.log.step = value.step + 1
-            self._simulation.faults.begin_step(node.rank, value.step + 1)  # a new member has not begun it before
+            self._faults.begin_step(node.rank, value.step + 1)  # a new member has not begun it before
         node.mailbox.drop(partial(is_older, value.number if isinstance(value, View) else request.view))
         return value
 
-    def lose(self, node: SimNode, at_step: int | None) -> None:
+    def lose(self, node: Rank, at_step: int | None) -> None:
         """Report a crash; `at_step` is the step at which the worker is expected back."""
         self.quorum.lose(node.rank, node.fate, returns=node.is_returning, at_step=at_step)
         if node is self.front:
-            members = (self._simulation.nodes[rank] for rank in sorted(self.quorum.state.members))
+            members = (self._nodes[rank] for rank in sorted(self.quorum.state.members))
             self._front = max(members, key=lambda each: each.step, default=node).rank
         self._settle()
 
-    def end_step(self, node: SimNode) -> None:
+    def end_step(self, node: Rank) -> None:
         """Record that a member has ended a step."""
         if node.step > self.front.step:
             self._front = node.rank
@@ -70,7 +75,7 @@ class Views:
         self.quorum.end()
         self._settle()
 
-    def waits_of(self, node: SimNode) -> list[str]:
+    def waits_of(self, node: Rank) -> list[str]:
         """Describe what a worker waits for."""
         state = self.quorum.state
         return ["the others' votes"] * (node.rank in state.votes) + ["a new view"] * (node.rank in state.waiting)
@@ -79,7 +84,7 @@ class Views:
         try:
             effects = self.quorum.settle(float(self._env.now))
         except RankFailed as error:
-            self._simulation.fail(self.front.rank, error)
+            self._fail(self.front.rank, error)
             return
         for effect in effects:
             if isinstance(effect, Evict):
@@ -92,4 +97,4 @@ class Views:
 
     def _evict(self, timer: simpy.Event) -> None:
         eviction: Any = timer.value
-        self._simulation.faults.evict(*eviction)
+        self._faults.evict(*eviction)

@@ -30,7 +30,7 @@ MOST_KNOWN: Final = 1024
 
 
 class OneByOne:
-    """The values of ranks that are simulated one by one.
+    """The values of the event-driven engine.
 
     Ranks often repeat a computation, such as decoding one message or applying one sum to one model. Such a call runs
     only once.

@@ -1,4 +1,4 @@
-"""Compile the calls of ranks that run as one program: a function of one row (one rank), mapped over all and summed."""
+"""Compile the calls of vectorized ranks: a function of one row (one rank), mapped over all and summed."""
 
 from __future__ import annotations
 

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import weakref
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 from psgdsim.base.lazy import np
 from psgdsim.sim.values.devices import part
 from psgdsim.sim.values.handles import Value, code_of
-
-if TYPE_CHECKING:
-    from psgdsim.sim.values.row_by_row import RowByRow
-    from psgdsim.sim.values.tracing import Traced
+from psgdsim.sim.values.tracing import Traced
 
 
 class Rows(Value):
@@ -20,13 +18,13 @@ class Rows(Value):
     The tensors are a leaf of the result of `call`, which becomes None once they are computed.
     """
 
-    __slots__ = ("__weakref__", "_numbers", "_stack", "_values", "call", "code", "dtype", "leaf", "shape")
+    __slots__ = ("__weakref__", "_numbers", "_run", "_stack", "call", "code", "dtype", "leaf", "shape")
 
-    def __init__(self, values: RowByRow, aval: Any, call: Call, leaf: int) -> None:
+    def __init__(self, run: Callable[[list[Call]], object], aval: Any, call: Call, leaf: int) -> None:
         self.shape, self.dtype, self.code = tuple(aval.shape), aval.dtype, code_of(tuple(aval.shape), aval.dtype)
         self.call: Call | None = call
         self.leaf = leaf
-        self._values = values
+        self._run = run
         self._stack: Any = None
         self._numbers: Any = None
 
@@ -48,12 +46,12 @@ class Rows(Value):
     def array(self) -> Any:
         """The stacked tensors of all ranks, computed on demand."""
         if self.call is not None:
-            self._values.run([self.call])
+            self._run([self.call])
         return self._stack
 
     @property
     def numbers(self) -> Any:
-        """The tensors of all ranks as a numpy array; cached, because they are read rank by rank."""
+        """The tensors of all ranks as a numpy array; cached, because they are read for each rank."""
         if self._numbers is None:
             self._numbers = np.asarray(self.array)
         return self._numbers

@@ -11,12 +11,13 @@ from __future__ import annotations
 import math
 import os
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.xla import jaxprs
 from psgdsim.base.xla.jit import device_name
 from psgdsim.core.node import Kernel
 from psgdsim.scenario.memory import machine_memory
@@ -32,7 +33,7 @@ MEMORY_SHARE: Final = 0.5
 
 
 class SideBySide(OneByOne):
-    """The values of ranks that are simulated one by one, with their gradients in parallel.
+    """The values of the event-driven engine, with the ranks' gradients in parallel.
 
     Attributes:
         devices: those that the ranks take in turn; none unless there are several and a gradient is worth moving.
@@ -149,27 +150,16 @@ def _pure_equations(function: Callable[..., Any], arguments: tuple[Any, ...]) ->
     Neither a PyTorch module nor a stream of data may be used by two threads.
     """
     try:
-        equations = list(_equations(jax.make_jaxpr(lambda: function(*arguments))().jaxpr))
+        traced = jax.make_jaxpr(lambda: function(*arguments))()
     except Exception:  # a real call reports any other error than one of tracing
         return None
+    equations = list(jaxprs.equations(traced.jaxpr))
     return None if any("callback" in each.primitive.name or each.effects for each in equations) else equations
 
 
 def num_cores() -> int:
     """Return the number of cores that this process may run on."""
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-
-
-def _equations(jaxpr: Any) -> Iterator[Any]:
-    """Yield the operations of a traced function, those of its calls, loops and branches included."""
-    from jax.extend.core import jaxprs_in_params
-
-    for equation in jaxpr.eqns:
-        nested = list(jaxprs_in_params(equation.params))
-        if not nested:
-            yield equation
-        for inner in nested:
-            yield from _equations(inner)
 
 
 def _size(leaf: Any) -> int:

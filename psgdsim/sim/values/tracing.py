@@ -63,7 +63,7 @@ def trace(kernel: Kernel, tree: Any, leaves: Leaves) -> Traced | None:
         try:
             traced = _trace(kernel, tree, leaves, tuple(dynamic))
             return traced if objective is None else _with_objective(traced, objective)
-        except Exception:  # noqa: S112 - retry with static numbers; a real call reports any other error
+        except _Untraceable:  # retry with static numbers
             continue
     return None
 
@@ -82,8 +82,8 @@ def _with_objective(traced: Traced, objective: Traced) -> Traced:
     return dataclasses.replace(traced, objective=objective) if fits else traced
 
 
-class _NeedsStaticNumber(Exception):
-    """A kernel computes with a plain number outside jitted code, where Python's arithmetic differs from jax's."""
+class _Untraceable(Exception):
+    """A kernel needs the contents of an argument that is traced."""
 
 
 def _trace(kernel: Kernel, tree: Any, leaves: Leaves, dynamic: tuple[int, ...]) -> Traced:
@@ -95,7 +95,10 @@ def _trace(kernel: Kernel, tree: Any, leaves: Leaves, dynamic: tuple[int, ...]) 
             filled[i] = leaf
         return kernel.function(*tree.unflatten(filled))
 
-    closed, shapes = jax.make_jaxpr(function, return_shape=True)(*[_example(leaves[i]) for i in dynamic])
+    try:
+        closed, shapes = jax.make_jaxpr(function, return_shape=True)(*[_example(leaves[i]) for i in dynamic])
+    except Exception as error:  # a user's kernel may raise anything for a tracer; a real call reports any other error
+        raise _Untraceable from error
     if not kernel.is_weighted_sum:
         _check_numbers(closed.jaxpr, [place for place, i in enumerate(dynamic) if not _is_data(leaves[i])])
     avals, out_tree = jax.tree.flatten(shapes)
@@ -126,13 +129,13 @@ def _trace(kernel: Kernel, tree: Any, leaves: Leaves, dynamic: tuple[int, ...]) 
 
 
 def _check_numbers(jaxpr: Any, places: Leaves) -> None:
-    """Raise unless plain numbers are only passed directly to nested jitted functions."""
+    """Raise unless plain numbers go directly to jitted functions, because Python's arithmetic differs from jax's."""
     numbers = {jaxpr.invars[place] for place in places}
     for equation in jaxpr.eqns:
         if equation.primitive.name not in ("jit", "pjit"):
             for var in equation.invars:
                 if not hasattr(var, "val") and var in numbers:
-                    raise _NeedsStaticNumber
+                    raise _Untraceable
 
 
 def _work_nbytes(jaxpr: Any) -> int:

@@ -15,6 +15,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array
 from psgdsim.core.node import MAX_CHAINED, Kernel, Node
 from psgdsim.core.task import Task, TrainState
+from psgdsim.strategies.common.fusing import can_fuse
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import placeholder
 
@@ -37,7 +38,7 @@ async def local_step(node: Node, task: Task, state: TrainState, ids: Array, step
 
 async def begin_local_step(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, Finish]:
     """Like `local_step`, for a program that does something else between the gradient and the update."""
-    if not (node.fuses_steps and task.on_nonfinite is None and len(ids) <= MAX_ROWS and task.gains_from_loops):
+    if not (can_fuse(node, task) and len(ids) <= MAX_ROWS and task.gains_from_loops):
         loss, gradient = await own_gradient(node, task, state.params, ids, step)
         return loss, functools.partial(node.compute, task.apply, state, gradient)
     kernel = task.training_kernel(_steps, _rows, wrap=_chained_kernel)

@@ -17,15 +17,13 @@ from psgdsim.base import rng
 from psgdsim.base.errors import PeerLost
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Params
-from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.data.order import split_rows
-from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, ZEROS
 from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.common.workers import LEAVE, PUSH
-from psgdsim.strategies.federated.local_steps import Carry, Settings, correct, train
+from psgdsim.strategies.federated.local_steps import Settings, train
 from psgdsim.strategies.federated.sharing import Sharing
 
 MODEL: Final = "model"
@@ -146,7 +144,7 @@ class _Client:
             call = Call(*(await node.recv(self._server, tag=MODEL)).payload)
             if job is not None:
                 await self._end(job)
-            self._hear(call.staleness)
+            self._end_open_step(call.staleness)
             if call.params is None:
                 if self._clients.sends_leave:
                     await node.send(self._server, LEAVE, tag=PUSH)
@@ -160,7 +158,7 @@ class _Client:
         else:
             job.cancel()
 
-    def _hear(self, staleness: int | None) -> None:
+    def _end_open_step(self, staleness: int | None) -> None:
         """End the step of the last update, if the server has used it."""
         if self._open is not None and staleness is not None:
             loss, number, moment = self._open
@@ -208,50 +206,20 @@ class _Client:
 
     async def _train(self, call: Call) -> tuple[TrainState, Any, Any]:
         """Return the state after all local steps, their mean loss, and the change in the control variate."""
-        node, task = self._node, self._task
-        state = self._fresh._replace(params=self._clients.sharing.joined(call.params, self._fresh.params))
-        work = self._clients.work_done(task.seed, node.rank, call.serial)
-        num_steps = work if self._clients.local_steps else work * -(-len(self._shard) // self._batch)
-        batches = list(itertools.islice(self._batches(call.serial), num_steps))
-        is_fused = node.fuses_steps and task.on_nonfinite is None  # each gradient's check is a kernel of its own
-        state, loss, total = await (self._steps_at_once if is_fused else self._step_by_step)(state, batches, call)
-        if total is None:
-            return state, loss, None
-        return state, loss, await node.compute(task.weighted_sum, [1 / num_steps, -1.0], [total, self._control])
-
-    async def _steps_at_once(self, state: TrainState, batches: list[tuple[int, np.ndarray]], call: Call) -> Carry:
-        """Make the local steps in a compiled loop."""
         node, task, clients = self._node, self._task, self._clients
+        state = self._fresh._replace(params=clients.sharing.joined(call.params, self._fresh.params))
+        work = clients.work_done(task.seed, node.rank, call.serial)
+        num_steps = work if clients.local_steps else work * -(-len(self._shard) // self._batch)
+        batches = list(itertools.islice(self._batches(call.serial), num_steps))
         settings = Settings(
             step=None if task.optimizer.schedule is None else call.number - 1,
             proximal=(clients.proximal, call.params) if clients.proximal else None,
             controls=None if call.control is None else (call.control, self._control),
         )
-        total = None if call.control is None else await node.compute(ZEROS, call.control)
-        return await train(node, task, clients.sharing, Carry(state, np.float32(0), total), settings, batches)
-
-    async def _step_by_step(self, state: TrainState, batches: list[tuple[int, np.ndarray]], call: Call) -> Carry:
-        """Make the local steps with a call for each of their parts."""
-        node, task = self._node, self._task
-        num_rows, loss, total = sum(len(ids) for _, ids in batches), 0.0, None
-        for epoch, ids in batches:
-            own, gradient = await own_gradient(node, task, state.params, ids, call.number, draw=epoch)
-            if call.control is not None:
-                total = gradient if total is None else await node.compute(MOVE, total, gradient)
-            if task.optimizer.schedule is not None:
-                state = state._replace(step=call.number - 1)  # schedules count rounds
-            state = await node.compute(task.apply, state, await self._corrected(gradient, state.params, call))
-            loss = await node.compute(ADD_LOSS, loss, own, len(ids) / num_rows)
-        return Carry(state, loss, total)
-
-    async def _corrected(self, gradient: Params, params: Params, call: Call) -> Any:
-        """Return the gradient with the drift corrections: the proximal term and the control variates."""
-        if self._clients.proximal:
-            anchor = self._clients.sharing.joined(call.params, params)  # local parameters are not pulled
-            gradient = await self._node.compute(CORRECT, gradient, self._clients.proximal, params, anchor)
-        if call.control is not None:
-            gradient = await self._node.compute(CORRECT, gradient, 1.0, call.control, self._control)
-        return gradient
+        state, loss, total = await train(node, task, clients.sharing, state, settings, batches, call.number)
+        if total is None:
+            return state, loss, None
+        return state, loss, await node.compute(task.weighted_sum, [1 / num_steps, -1.0], [total, self._control])
 
     def _batches(self, serial: int) -> Iterator[tuple[int, np.ndarray]]:
         """Yield the epoch and the sample ids of the local steps of a call, at least as many as it needs."""
@@ -260,9 +228,3 @@ class _Client:
             order = rng.stream(self._task.seed, "local epoch", self._node.rank, epoch).permutation(self._shard)
             for start in range(0, len(order), self._batch):
                 yield epoch, order[start : start + self._batch]
-
-
-CORRECT: Final = Kernel("correct", lazy_jit(correct))
-"""`(tree, factor, plus, minus) -> tree + factor (plus - minus)`."""
-
-ADD_LOSS: Final = Kernel("add_loss", lazy_jit(lambda total, loss, share: total + share * loss))

@@ -15,8 +15,9 @@ from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.common.peer_loss import FailOrDrop
-from psgdsim.strategies.federated.client import CORRECT, Call, Clients
+from psgdsim.strategies.federated.client import Call, Clients
 from psgdsim.strategies.federated.fedavg import Epochs, Fraction, Strength, federated
+from psgdsim.strategies.federated.local_steps import CORRECT
 from psgdsim.strategies.federated.server import FederatedServer
 
 Staleness = Annotated[int, Field(ge=0)]

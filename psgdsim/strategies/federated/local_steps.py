@@ -1,17 +1,20 @@
-"""The local steps of a federated client as one compiled loop: gradient, drift correction, update and mean loss."""
+"""A federated client's local steps (gradient, drift correction, update, mean loss), if possible as a compiled loop."""
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import trees
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Params, PyTree
+from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
-from psgdsim.strategies.common.ops import add_change
+from psgdsim.strategies.common.fusing import can_fuse
+from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.ops import MOVE, ZEROS
 from psgdsim.strategies.federated.sharing import Sharing
 
 MAX_STEPS: Final = 64
@@ -55,24 +58,65 @@ class _Batches(NamedTuple):
     share: float
 
 
-def correct(tree: PyTree, factor: float, plus: Any, minus: Any) -> Any:
-    """Return `tree + factor (plus - minus)`."""
+def _correct(tree: PyTree, factor: float, plus: Any, minus: Any) -> Any:
     return jax.tree.map(lambda leaf, a, b: leaf + factor * (a - b), tree, plus, minus)
 
 
+CORRECT: Final = Kernel("correct", lazy_jit(_correct))
+"""`(tree, factor, plus, minus) -> tree + factor (plus - minus)`."""
+
+_ADD_LOSS: Final = Kernel("add_loss", lazy_jit(lambda total, loss, share: total + share * loss))
+
+
+class _Update(NamedTuple):
+    """The part of a local step after its gradient; `compute` runs a kernel, on a node or in a compiled loop."""
+
+    compute: Callable[..., Awaitable[Any]]
+    apply: Kernel
+    sharing: Sharing
+    settings: Settings
+
+    async def __call__(self, carry: Carry, own_loss: Any, slope: Params, share: float) -> Carry:
+        """Apply a gradient with the drift corrections: FedProx's proximal term and SCAFFOLD's control variates."""
+        (compute, apply, sharing, settings), (state, loss, total) = self, carry
+        if settings.controls is not None:
+            total = slope if total is None else await compute(MOVE, total, slope)
+        if settings.proximal is not None:
+            strength, anchor = settings.proximal  # local parameters are not pulled
+            slope = await compute(CORRECT, slope, strength, state.params, sharing.joined(anchor, state.params))
+        if settings.controls is not None:
+            slope = await compute(CORRECT, slope, 1.0, *settings.controls)
+        if settings.step is not None:
+            state = state._replace(step=settings.step)
+        return Carry(await compute(apply, state, slope), await compute(_ADD_LOSS, loss, own_loss, share), total)
+
+
 async def train(
-    node: Node, task: Task, sharing: Sharing, carry: Carry, settings: Settings, batches: Sequence[tuple[int, Any]]
+    node: Node,
+    task: Task,
+    sharing: Sharing,
+    state: TrainState,
+    settings: Settings,
+    batches: Sequence[tuple[int, Any]],
+    number: int,
 ) -> Carry:
-    """Make one step per batch, which is given by its epoch and its sample ids."""
-    kernel = _kernel(task, sharing)
-    for num, padded in _stacked(task, batches):
-        carry = await node.iterate(kernel, num, carry, padded, settings)
+    """Make the steps of round `number`, one per batch, which is given by its epoch and its sample ids."""
+    num_rows = sum(len(ids) for _, ids in batches)
+    if can_fuse(node, task):
+        total = None if settings.controls is None else await node.compute(ZEROS, settings.controls[0])
+        carry, kernel = Carry(state, np.float32(0), total), task.training_kernel(_steps, _rows, sharing)
+        for num, padded in _stacked(task, batches, num_rows):
+            carry = await node.iterate(kernel, num, carry, padded, settings)
+        return carry
+    carry, update = Carry(state, 0.0, None), _Update(node.compute, task.apply, sharing, settings)
+    for epoch, ids in batches:
+        loss, slope = await own_gradient(node, task, carry.state.params, ids, number, draw=epoch)
+        carry = await update(carry, loss, slope, len(ids) / num_rows)
     return carry
 
 
-def _stacked(task: Task, batches: Sequence[tuple[int, Any]]) -> Iterator[tuple[int, _Batches]]:
+def _stacked(task: Task, batches: Sequence[tuple[int, Any]], num_rows: int) -> Iterator[tuple[int, _Batches]]:
     """Yield consecutive batches of one size as padded arrays, with their number."""
-    num_rows = sum(len(ids) for _, ids in batches)
     for rows, alike in itertools.groupby(batches, key=lambda batch: len(batch[1])):
         most = 1 if task.has_convolutions else max(1, min(MAX_STEPS, MAX_IDS // rows))
         while some := list(itertools.islice(alike, most)):
@@ -81,11 +125,8 @@ def _stacked(task: Task, batches: Sequence[tuple[int, Any]]) -> Iterator[tuple[i
             yield len(some), _Batches(ids, tuple(draw for [draw] in task.draws(epochs)), rows / num_rows)
 
 
-def _kernel(task: Task, sharing: Sharing) -> Kernel:
-    def rows(_carry: Carry, _first: int, _stop: int, batches: _Batches, _settings: Settings) -> int:
-        return int(batches.ids.shape[1])
-
-    return task.training_kernel(_steps, rows, sharing)
+def _rows(_carry: Carry, _first: int, _stop: int, batches: _Batches, _settings: Settings) -> int:
+    return int(batches.ids.shape[1])
 
 
 def _steps(
@@ -93,22 +134,28 @@ def _steps(
 ) -> Any:
     """Return the carry after the batches from `first` to before `stop`."""
     first, stop, batches, settings = arguments
+    if settings.step is not None:
+        settings = settings._replace(step=jnp.int32(settings.step))
+    update = _Update(_call, Kernel("apply", apply), sharing, settings)
 
-    def step(i: Any, carry: Carry) -> Carry:
-        state, loss, total = carry
-        own, slope = gradient(state.params, batches.ids[i], *[draws[i] for draws in batches.draws])
-        total = None if total is None else add_change(total, slope)
-        if settings.proximal is not None:
-            strength, anchor = settings.proximal  # local parameters are not pulled
-            slope = correct(slope, strength, state.params, sharing.joined(anchor, state.params))
-        if settings.controls is not None:
-            slope = correct(slope, 1.0, *settings.controls)
-        if settings.step is not None:
-            state = state._replace(step=jnp.int32(settings.step))
-        return Carry(apply(state, slope), loss + batches.share * own, total)
+    def step(i: Any, carry: Carry) -> Any:
+        loss, slope = gradient(carry.state.params, batches.ids[i], *[draws[i] for draws in batches.draws])
+        return _result(update(carry, loss, slope, batches.share))
 
     if len(batches.ids) == 1:
         return step(0, carry)
     if trees.types(jax.eval_shape(step, first, carry)) != trees.types(carry):  # the first update widens the state
         first, carry = first + 1, step(first, carry)
     return jax.lax.fori_loop(first, stop, step, carry)
+
+
+async def _call(kernel: Kernel, *arguments: Any) -> Any:
+    return kernel.function(*arguments)
+
+
+def _result(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    """Run a coroutine that never waits."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return stop.value

@@ -18,6 +18,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic, refuse_beside
+from psgdsim.strategies.common.fusing import SUPPORTED, can_fuse
 from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
@@ -239,7 +240,8 @@ class _InTurn(Stateful):
     async def start(self, params: Params) -> None:
         """Initialize the codec state."""
         node, task, rows = self._node, self._task, self._contribution.rows
-        total = await self._reducer.start_sum(node, task, params, rows) if node.fuses_steps else None
+        is_fused = can_fuse(node, task, SUPPORTED | {"on_nonfinite"})  # the gradient is still a call of its own
+        total = await self._reducer.start_sum(node, task, params, rows) if is_fused else None
         self.is_sum = total is not None
         self._average = total or await self._reducer.start(node, task, params, rows=rows)
 

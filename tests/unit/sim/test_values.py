@@ -18,12 +18,12 @@ from psgdsim.core.node import Kernel
 from psgdsim.core.task import Task
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.values import numbers, row_by_row, wrap
+from psgdsim.sim.values import numbers, vectorized, wrap
 from psgdsim.sim.values.devices import Devices
 from psgdsim.sim.values.one_by_one import MOST_KNOWN, OneByOne
-from psgdsim.sim.values.row_by_row import MAX_PENDING, RowByRow
 from psgdsim.sim.values.row_programs import Plan
 from psgdsim.sim.values.rows import Rows, row_of
+from psgdsim.sim.values.vectorized import MAX_PENDING, VectorizedValues
 
 NUM = 11
 
@@ -129,31 +129,31 @@ class Ranks:
     """Ranks that run a program: `call` and `add_up` take and return what all of them have.
 
     Args:
-        is_one: whether they are run as one.
+        is_vectorized: whether the vectorized engine runs them.
     """
 
-    def __init__(self, *, is_one: bool) -> None:
-        self.is_one = is_one
-        self.values: Any = RowByRow(NUM) if is_one else OneByOne()
+    def __init__(self, *, is_vectorized: bool) -> None:
+        self.is_vectorized = is_vectorized
+        self.values: Any = VectorizedValues(NUM) if is_vectorized else OneByOne()
 
     def each(self, make: Callable[[int], Any]) -> Any:
         """Return numbers that each rank has of its own."""
         items = [make(rank) for rank in range(NUM)]
-        return PerRank(items) if self.is_one else items
+        return PerRank(items) if self.is_vectorized else items
 
     def call(self, kernel: Kernel, *arguments: Any) -> Any:
-        if self.is_one:
+        if self.is_vectorized:
             return self.values.call(kernel, arguments)
         own = [each if isinstance(each, list) else [each] * NUM for each in arguments]
         results = [self.values.call(kernel, each) for each in zip(*own, strict=True)]
         return tuple(map(list, zip(*results, strict=True))) if isinstance(results[0], tuple) else results
 
     def add_up(self, task: Task, weights: list[float], tree: Any) -> Any:
-        return self.values.call(task.weighted_sum, (weights, Each(tree, NUM) if self.is_one else tree))
+        return self.values.call(task.weighted_sum, (weights, Each(tree, NUM) if self.is_vectorized else tree))
 
     def read(self, tree: Any) -> list[Any]:
         """Return the numbers of each rank."""
-        if self.is_one:
+        if self.is_vectorized:
             tree = [jax.tree.map(lambda leaf, rank=rank: row_of(leaf, rank), tree) for rank in range(NUM)]
         return [np.asarray(leaf) for leaf in jax.tree.leaves(numbers(tree))]
 
@@ -214,7 +214,7 @@ def test_all_ranks_at_once_have_the_numbers_of_each(
 ) -> None:
     monkeypatch.setattr("psgdsim.sim.values.row_programs.CHUNK_NBYTES", most)
     monkeypatch.setattr("psgdsim.sim.values.row_programs.SMALLEST_CHUNK", 4)  # of 11 rows: two whole, and a rest
-    one, alone = (program(Ranks(is_one=is_one), task) for is_one in (True, False))
+    one, alone = (program(Ranks(is_vectorized=is_vectorized), task) for is_vectorized in (True, False))
     for found, expected in zip(jax.tree.leaves(one), jax.tree.leaves(alone), strict=True):
         np.testing.assert_allclose(found, expected, rtol=1e-5, atol=1e-5)
 
@@ -237,20 +237,20 @@ def test_chunks_follow_the_device(platform: str, stats: Any, nbytes: Any, monkey
 def plans(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Plan]]:
     """Return a list that gets each plan that is compiled."""
     found: list[Plan] = []
-    original = row_by_row.compile_plan
+    original = vectorized.compile_plan
 
     def watched(plan: Plan, devices: Any) -> Any:
         found.append(plan)
         return original(plan, devices)
 
-    monkeypatch.setattr(row_by_row, "compile_plan", watched)
+    monkeypatch.setattr(vectorized, "compile_plan", watched)
     return found
 
 
 def gradients_of(ranks: Ranks, task: Task, params: Any) -> tuple[Any, Any]:
     """Return the losses and gradients of all ranks at one model."""
     ids = ranks.each(lambda rank: task.blocks(NUM).ids(1, rank))
-    if ranks.is_one:
+    if ranks.is_vectorized:
         [loss], [gradient] = ranks.values.call(task.gradients, ([params], [ids]))
         return loss, gradient
     found = [ranks.values.call(task.gradients, ([params], [each])) for each in ids]
@@ -265,7 +265,7 @@ def close(got: Any, expected: Any) -> None:
 def test_a_sum_of_gradients_is_one_gradient(task: Task, plans: list[Plan]) -> None:
     weights, half = [1.0 + i / 10 for i in range(NUM)], 0.5
     results = []
-    for ranks in (Ranks(is_one=True), Ranks(is_one=False)):
+    for ranks in (Ranks(is_vectorized=True), Ranks(is_vectorized=False)):
         params = ranks.values.call(task.init, (0, None)).params
         loss, gradient = gradients_of(ranks, task, params)
         scaled = ranks.call(Kernel("half", lambda g: jax.tree.map(lambda x: half * x, g), is_linear=True), gradient)
@@ -278,7 +278,7 @@ def test_a_sum_of_gradients_is_one_gradient(task: Task, plans: list[Plan]) -> No
 def test_what_is_added_to_each_gradient_is_added_as_often(task: Task, plans: list[Plan]) -> None:
     """A sum with a tree that all ranks share is linear in both: it is not the tree plus the gradient of the sum."""
     results = []
-    for ranks in (Ranks(is_one=True), Ranks(is_one=False)):
+    for ranks in (Ranks(is_vectorized=True), Ranks(is_vectorized=False)):
         params = ranks.values.call(task.init, (0, None)).params
         _, gradient = gradients_of(ranks, task, params)
         decay = Kernel("decay", lambda p, g: jax.tree.map(lambda x, y: 0.1 * x + y, p, g), is_linear=True)
@@ -288,7 +288,7 @@ def test_what_is_added_to_each_gradient_is_added_as_often(task: Task, plans: lis
 
 
 def test_rounds_share_what_is_compiled(task: Task, plans: list[Plan]) -> None:
-    ranks = Ranks(is_one=True)
+    ranks = Ranks(is_vectorized=True)
     state = ranks.values.call(task.init, (0, None))
     for _ in range(5):
         loss, gradient = gradients_of(ranks, task, state.params)
@@ -298,7 +298,7 @@ def test_rounds_share_what_is_compiled(task: Task, plans: list[Plan]) -> None:
 
 
 def test_what_nobody_reads_does_not_pile_up() -> None:
-    values, held = RowByRow(3), []
+    values, held = VectorizedValues(3), []
     for i in range(2 * MAX_PENDING):
         held.append(
             values.call(GRADIENT, ({"w": frozen(i), "b": frozen(i)[0]}, PerRank([frozen(0), frozen(1), frozen(2)])))
@@ -308,7 +308,7 @@ def test_what_nobody_reads_does_not_pile_up() -> None:
 
 def test_plain_numbers_may_differ_from_round_to_round() -> None:
     add = Kernel("add", jax.jit(lambda total, flag, number, own: total + jnp.where(flag, 100, number) + own))
-    values = RowByRow(3)
+    values = VectorizedValues(3)
     total: Any = np.zeros((), np.float32)
     for flag, number in ((False, 1), (True, 1), (False, 2), (True, 1), (True, 1)):
         total = values.call(add, (total, flag, number, PerRank([0, 1000, 2000])))
@@ -324,7 +324,7 @@ def test_plain_numbers_may_differ_from_round_to_round() -> None:
     ],
 )
 def test_python_computes_with_plain_numbers_as_ever(function: Any, number: float) -> None:
-    kernel, values = Kernel("plain", function), RowByRow(2)
+    kernel, values = Kernel("plain", function), VectorizedValues(2)
     for each in (number, 2 * number):
         found = values.call(kernel, (PerRank([frozen(1), frozen(2)]), each))
         np.testing.assert_allclose(found.numbers[:, 0], [function(1.0, each), function(2.0, each)], rtol=1e-6)
@@ -333,4 +333,4 @@ def test_python_computes_with_plain_numbers_as_ever(function: Any, number: float
 def test_a_kernel_that_must_know_a_number_of_each_rank_parts_them() -> None:
     kernel = Kernel("repeat", jnp.repeat)
     with pytest.raises(Parted, match="'repeat' needs numbers of its own"):
-        RowByRow(2).call(kernel, (frozen(1), PerRank([1, 2])))
+        VectorizedValues(2).call(kernel, (frozen(1), PerRank([1, 2])))

@@ -5,31 +5,39 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn, Protocol
 
 from psgdsim.base.errors import ProgramError
 from psgdsim.core.columns import as_columns
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Node
+from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import Request
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.ranks.coroutines import Running, wait
+from psgdsim.sim.ranks.node import Services, SimNode
 from psgdsim.sim.values.shapes import Shapes
+from psgdsim.strategies.base import Program
 
-if TYPE_CHECKING:
-    from psgdsim.sim.ranks.node import SimNode
-    from psgdsim.sim.simulation import Simulation
-    from psgdsim.strategies.base import Program
+
+class TimedServices(Services, Protocol):
+    """The parts of a simulation that the pairs use."""
+
+    clock_task: Task
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether an error or a signal has ended the run."""
 
 
 class Pairs(ABC):
-    """The leaders and followers of a simulation.
+    """The timed nodes and followers of a simulation.
 
     Attributes:
-        shapes: the backend of the leaders' values.
+        shapes: the backend of the timed nodes' values.
         env: schedules the followers' coroutines; its time stays 0.
     """
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: TimedServices) -> None:
         self.simulation, self.shapes, self.env = simulation, Shapes(), Clock()
 
     @abstractmethod
@@ -38,11 +46,11 @@ class Pairs(ABC):
 
     @abstractmethod
     def advance(self) -> None:
-        """Let the followers catch up with a leader that ends a step."""
+        """Let the followers catch up with a timed node that ends a step."""
 
     @abstractmethod
     def finish(self) -> None:
-        """End the followers, after the leaders have ended."""
+        """End the followers, after the timed nodes have ended."""
 
 
 class _Side(Node):
@@ -57,7 +65,7 @@ class Follower(_Side):
     """The node of the small model.
 
     Attributes:
-        ended: the recorded values and the models of the steps that its leader has yet to end.
+        ended: the recorded values and the models of the steps that its timed node has yet to end.
     """
 
     def __init__(self, pairs: Pairs, node: SimNode) -> None:
@@ -88,7 +96,7 @@ class Follower(_Side):
             running.cancel()
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        """Run a kernel; an error ends the run, because the leader cannot have the same one."""
+        """Run a kernel; an error ends the run, because the timed node cannot have the same one."""
         if kernel.forwards is not None:
             return tuple([arguments[place] for place in kernel.forwards])
         try:
@@ -105,7 +113,7 @@ class Follower(_Side):
         return self._values.read(value)
 
     def record(self, **values: Any) -> None:
-        """Keep the tensors for the row of the current step; the leader records the plain numbers."""
+        """Keep the tensors for the row of the current step; the timed node records the plain numbers."""
         tensors = {name: value for name, value in values.items() if hasattr(value, "dtype")}
         self._recorded |= as_columns(self.rank, tensors)
 
@@ -123,7 +131,7 @@ class Follower(_Side):
         raise error
 
 
-class Leader(_Side):
+class TimedNode(_Side):
     """The node of the large model: the simulated rank itself, but with the follower's losses and models."""
 
     def __init__(self, pairs: Pairs, node: SimNode, follower: Follower) -> None:

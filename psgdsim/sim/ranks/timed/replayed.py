@@ -1,7 +1,7 @@
-"""Followers that repeat the operations of their leaders, with the same outcomes and in the same order.
+"""Followers that repeat the operations of their timed nodes, with the same outcomes and in the same order.
 
-A leader logs each operation when it calls it, and again when it resumes from it. The follower's next operation must be
-the same one. It waits if the leader's did, and ends with the same sender, timeout or lost peer.
+A timed node logs each operation when it calls it, and again when it resumes from it. The follower's next operation must
+be the same one. It waits if the timed node's did, and ends with the same sender, timeout or lost peer.
 """
 
 from __future__ import annotations
@@ -10,24 +10,21 @@ import types
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.views.protocol import Request
 from psgdsim.sim.clock import Signal
 from psgdsim.sim.ranks.coroutines import Running, wait
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
-from psgdsim.sim.ranks.timed.pairs import Follower, Leader, Pairs
-
-if TYPE_CHECKING:
-    from psgdsim.sim.ranks.node import SimNode
-    from psgdsim.sim.simulation import Simulation
-    from psgdsim.strategies.base import Program
+from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.ranks.timed.pairs import Follower, Pairs, TimedNode, TimedServices
+from psgdsim.strategies.base import Program
 
 
 @dataclass(eq=False, slots=True)
 class _Call:
-    """One operation of a leader; `resumed` exists if the follower must wait for its outcome."""
+    """One operation of a timed node; `resumed` exists if the follower must wait for its outcome."""
 
     name: str
     resumed: Signal | None = None
@@ -37,7 +34,7 @@ class _Call:
 
 @dataclass(eq=False, slots=True)
 class _Parcel:
-    """The payloads of one message. The leader sends it; its follower adds `small` before any follower receives it."""
+    """The payloads of one message. The timed node sends it; its follower adds `small` before any receive."""
 
     large: Any
     small: Any = None
@@ -52,10 +49,10 @@ class Replayed(Pairs):
     """Pairs whose followers replay a log.
 
     Attributes:
-        log: the starts, resumptions and ends of the leaders' coroutines: a follower, the time [s], and its action.
+        log: the starts, resumptions and ends of the timed nodes' coroutines: a follower, the time [s], and its action.
     """
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: TimedServices) -> None:
         super().__init__(simulation)
         simulation.sizes = _ParcelSizes()
         self.log: deque[tuple[_Replaying, float, Callable[[], object]]] = deque()
@@ -83,8 +80,8 @@ class Replayed(Pairs):
         self.advance()
 
 
-class _Logging(Leader):
-    """A leader that logs its operations."""
+class _Logging(TimedNode):
+    """A timed node that logs its operations."""
 
     _pairs: Replayed
     _follower: _Replaying
@@ -155,13 +152,13 @@ class _Job:
 
 
 class _Replaying(Follower):
-    """A follower that repeats its leader's operations.
+    """A follower that repeats its timed node's operations.
 
     Attributes:
-        time: the leader's time at the place that the follower has reached [s].
-        calls: the leader's operations after that place.
+        time: the timed node's time at the place that the follower has reached [s].
+        calls: the timed node's operations after that place.
         parcels: the messages among them.
-        rows: the rows that the leader has closed with `end_step` since then.
+        rows: the rows that the timed node has closed with `end_step` since then.
     """
 
     def __init__(self, pairs: Replayed, node: SimNode) -> None:

@@ -40,7 +40,7 @@ class ViewNode(Node):
     def __init__(self, node: Node, view: View, steps: Steps) -> None:
         self._places = {rank: place for place, rank in enumerate(view.members)}
         self.rank, self.world_size, self.num_servers = self._places[node.rank], len(view.members), 0
-        self.fuses_steps, self.has_failed = node.fuses_steps, False
+        self.has_failed = False
         self._node, self._view, self._steps = node, view, steps
         self._jobs: dict[object, Job | None] = {}
 

@@ -9,23 +9,24 @@ from typing import Any, Final
 import numpy as np
 
 from psgdsim.base import rng
-from psgdsim.base.errors import Interrupted, ScenarioError, Standstill
+from psgdsim.base.errors import Interrupted, Standstill
 from psgdsim.base.lazy import jax
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.signals import signals_to
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.async_server.arrivals import Arrivals, Frames
-from psgdsim.sim.async_server.gradients import Values
-from psgdsim.sim.async_server.reports import ServerRows, WorkerRows
-from psgdsim.sim.async_server.timeline import Timeline
+from psgdsim.sim.arrivals_first.arrivals import Arrivals, Frames
+from psgdsim.sim.arrivals_first.gradients import Values
+from psgdsim.sim.arrivals_first.reports import ServerRows, WorkerRows
+from psgdsim.sim.arrivals_first.timeline import Timeline
 from psgdsim.sim.garbage import rare_collections
 from psgdsim.sim.network.link_stats import LinkStats, Occupancy
 from psgdsim.sim.network.server_links import ServerLinks
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
 from psgdsim.sim.ranks.resuming import Resuming
 from psgdsim.sim.ranks.standstill import PassingTime
+from psgdsim.sim.supported import COMMON, is_supported
 from psgdsim.sim.values import Computed, Digests, numbers
 from psgdsim.sim.values.evaluations import Evaluations
 from psgdsim.sim.values.shapes import Shapes
@@ -34,19 +35,16 @@ from psgdsim.strategies.async_updates import AsyncUpdates
 MAX_OPEN: Final = 2**16
 """The maximum number of unsettled worker steps when only each worker's last one is kept."""
 
+SUPPORTED: Final = COMMON | {"max_time", "network.message_overhead.nbytes"}
+"""The scenario keys that this engine supports."""
+
 
 def can_run(experiment: Experiment) -> bool:
-    """Whether an experiment qualifies for this fast path, without checking its network.
-
-    Args:
-        experiment: what is to be run.
-    """
-    scenario, task = experiment.scenario, experiment.task
+    """Whether this engine supports an experiment, without checking its topology."""
+    task = experiment.task
     return (
         experiment.strategy.engines.arrivals_first is not None
-        and not experiment.strategy.models.is_bitwise
-        and scenario.execution == "batched"
-        and not (experiment.faults or experiment.changes or scenario.codec_rate or scenario.server_rate)
+        and is_supported(experiment, SUPPORTED)
         and task.codec.pack is None
         and task.codec.unpack is None
         and task.global_rows % experiment.world_size == 0
@@ -55,37 +53,28 @@ def can_run(experiment: Experiment) -> bool:
 
 
 def has_written(saved: RunState) -> bool:
-    """Return whether a checkpoint was written by this fast path."""
+    """Return whether a checkpoint was written by this engine."""
     return "updates" in saved.ranks[0]
 
 
-def run(experiment: Experiment, progress: Progress | None = None, journal: Journal | None = None) -> Outcome | None:
-    """Run an experiment.
+def run(experiment: Experiment, progress: Progress | None = None, journal: Journal | None = None) -> Outcome:
+    """Run an experiment for which `can_run` is true; `progress` is called after every step of the server.
 
-    Args:
-        experiment: an experiment for which `can_run` is true.
-        progress: called after every step of the server.
-        journal: writes intermediate results periodically.
-
-    Returns:
-        The outcome. None if `ServerLinks` cannot model the network's contention, or after an error, which a
-        rank-by-rank run reports in more detail.
+    Raises:
+        Parted: the network, a kernel or an update turns out to need the event-driven engine.
     """
     links = ServerLinks.of(experiment, experiment.topology.build(experiment.num_ranks))
     rule = experiment.strategy.engines.arrivals_first
     if links is None or rule is None:
-        return None
-    whole: _Run | None = None
-    try:
-        with rare_collections(experiment.num_ranks):
-            whole = _Run(experiment, links, rule, progress, journal)
+        raise Parted("messages may meet on other links than the server's")
+    with rare_collections(experiment.num_ranks):
+        whole = _Run(experiment, links, rule, progress, journal)
+        try:
             return whole.run()
-    except (Parted, Exception) as error:
-        if whole is not None and whole.interrupted is not None:
-            raise whole.interrupted from error  # an interrupted run must not start again
-        if isinstance(error, ScenarioError) and experiment.resumed is not None:
-            raise  # it would end before its checkpoint
-        return None  # the rank-by-rank run reproduces the error, and reports its rank, step and line
+        except BaseException as error:
+            if whole.interrupted is not None:
+                raise whole.interrupted from error  # an interrupted run must not start again
+            raise
 
 
 class _Run:
@@ -147,7 +136,7 @@ class _Run:
 
         return [drawer(rank) for rank in range(experiment.world_size)]
 
-    def run(self) -> Outcome | None:
+    def run(self) -> Outcome:
         """Run to the end or, after a signal, to the end of the server's current step."""
         with signals_to(self._interrupt):
             while self._step():
@@ -228,14 +217,14 @@ class _Run:
 
     # --- the end ----------------------------------------------------------------------------------------------
 
-    def _outcome(self) -> Outcome | None:
+    def _outcome(self) -> Outcome:
         now, digests = self._arrivals.now, Digests()
         self._workers.settle(*self._values.take())
         models = numbers([self._values.params()])
         if self._experiment.task.encode.judge is not None:
             self._judge_last()
         if self._has_failed and not self.is_interrupted:
-            return None
+            raise Parted("an update must not be used, and the error must name its rank and step")
         reports = [*self._workers.reports(digests.of(())), self._server.report(digests.of(models))]
         if self._timeline is not None:
             for report, events, num in zip(reports, self._timeline.events, self._timeline.num_dropped, strict=True):

@@ -12,34 +12,31 @@ import functools
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import numpy as np
 import simpy
 
 from psgdsim.base.errors import ProgramError, ScenarioError, SimulationError
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import Each, Parted
 from psgdsim.core import wire
 from psgdsim.core.collectives import RingInChunks, ring_all_reduce
-from psgdsim.core.collectives.base import ADD, CUT, JOIN, offsets
+from psgdsim.core.collectives.base import offsets
 from psgdsim.core.node import Collective
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.network import ring_model
+from psgdsim.sim.network.link_stats import LinkStats
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import Paths
 from psgdsim.sim.network.ring_in_chunks import ChunkedRing
 from psgdsim.sim.network.slow_start import SlowStart
+from psgdsim.sim.network.transport import Transport
 from psgdsim.sim.network.virtual_links import with_virtual_links
 from psgdsim.sim.ranks.coroutines import wait
+from psgdsim.sim.ranks.frame_sizes import FrameSizes
+from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.values import Computed
-
-if TYPE_CHECKING:
-    from psgdsim.scenario.experiment import Experiment
-    from psgdsim.sim.ranks.node import SimNode
-    from psgdsim.sim.ranks.spmd import SpmdNode
-    from psgdsim.sim.simulation import Simulation
-    from psgdsim.topologies.base import Topology
-
+from psgdsim.topologies.base import Topology
 
 _NO_PLAIN_RING: Final = (
     "strategy.chunk: expected a ring whose messages never share a link, as in a star, and no changes, "
@@ -112,10 +109,20 @@ class Collectives:
     time only in a message-by-message simulation.
     """
 
-    def __init__(self, simulation: Simulation, *, is_enabled: bool = True) -> None:
-        self._simulation, self._is_enabled = simulation, is_enabled
+    def __init__(
+        self,
+        env: simpy.Environment,
+        experiment: Experiment,
+        topology: Topology,
+        transport: Transport,
+        link_stats: LinkStats,
+        *,
+        is_enabled: bool,
+    ) -> None:
+        self._env, self._experiment, self._topology = env, experiment, topology
+        self._transport, self._link_stats = transport, link_stats
+        self._num, self._is_enabled, self._sizes = experiment.world_size, is_enabled, FrameSizes()
         self.has_served = False
-        self._num = simulation.experiment.world_size
         self._rings: dict[Any, tuple[ring_model.Ring, Ints, Ints]] = {}  # keyed by shape, dtype and chunk size
         self._calls: dict[int, _Call] = {}  # the calls of ranks that wait for the others
         self._inside: dict[int, str] = {}  # the tags of ranks that have entered and not finished
@@ -126,26 +133,21 @@ class Collectives:
             if self._ways is None:
                 raise SimulationError(_NO_PLAIN_RING)
             return functools.partial(self.take, chunk=operation.nbytes)
-        if operation is not ring_all_reduce or self._num < 3 or self._has_events or self._slow_start is not None:
+        if operation is not ring_all_reduce or self._num < 3 or self.slow_start is not None:
             return operation
         return operation if self._ways is None or not self._is_enabled else self.take
 
     @cached_property
-    def _slow_start(self) -> SlowStart | None:
+    def slow_start(self) -> SlowStart | None:
         """The TCP congestion windows of a chunked ring's connections."""
-        links = self._simulation.topology.links
-        return SlowStart.of(self._simulation.experiment.scenario.network.tcp_model, [link.bandwidth for link in links])
-
-    @property
-    def _has_events(self) -> bool:
-        """Whether each message is an event of a rank's own timeline."""
-        return self._simulation.experiment.trace == "full" and not self._simulation.in_step
+        links = self._topology.links
+        return SlowStart.of(self._experiment.scenario.network.tcp_model, [link.bandwidth for link in links])
 
     @cached_property
     def _ways(self) -> ring_model.Ways | None:
-        return ring_ways(self._simulation.experiment, self._simulation.topology)
+        return ring_ways(self._experiment, self._topology)
 
-    def refuse(self, node: SimNode, tag: str) -> None:
+    def refuse(self, node: Rank, tag: str) -> None:
         """Raise if a message must not be sent now because a rank is in a collective."""
         if self._inside:
             rank, name = next(iter(self._inside.items()))
@@ -154,19 +156,19 @@ class Collectives:
     def _fail(self, what: str) -> NoReturn:
         raise Crowded(f"{what}: nothing else may be in flight during a ring in chunks; leave strategy.chunk out")
 
-    def waits_of(self, node: SimNode) -> list[str]:
+    def waits_of(self, node: Rank) -> list[str]:
         """Describe what a rank waits for, if it is waiting for others to enter a collective."""
         call = self._calls.get(node.rank)
         return [] if call is None else [f"the other workers in collective(tag={call.tag!r})"]
 
     # --- a ring all-reduce ------------------------------------------------------------------------------------
 
-    async def take(self, node: SimNode, vector: Any, *, tag: str, chunk: float | None = None) -> Any:
+    async def take(self, node: Rank, vector: Any, *, tag: str, chunk: float | None = None) -> Any:
         """Simulate `collectives.ring_all_reduce`, or `RingInChunks` with a `chunk` size [byte]."""
         self.has_served = True
         self._check(node, vector, tag)
         self._inside[node.rank] = tag
-        call = self._calls[node.rank] = _Call(node.now, tag, vector, _End(self._simulation.env))
+        call = self._calls[node.rank] = _Call(node.now, tag, vector, _End(self._env))
         node.log.enter("wait")
         try:
             if len(self._calls) == self._num:
@@ -179,14 +181,14 @@ class Collectives:
         node.log.count_sent(*sizes)
         return total
 
-    def _check(self, node: SimNode, vector: Any, tag: str) -> None:
+    def _check(self, node: Rank, vector: Any, tag: str) -> None:
         wire.check_tag(f"{tag} rs{self._num - 2}")
         if node.rank >= self._num or node.rank in self._inside:
             raise ProgramError(
                 f"rank {node.rank}: collective {tag!r}: expected a worker that is in no other collective; got "
                 f"{self._inside.get(node.rank, 'a server')!r}"
             )
-        if not self._inside and self._simulation.transport.is_busy:
+        if not self._inside and self._transport.is_busy:
             self._fail(f"rank {node.rank} begins collective {tag!r} while a message is in flight")
         rank, first = next(iter(self._calls.items()), (node.rank, None))
         if first is not None and not _are_alike(first, tag, vector):
@@ -195,71 +197,32 @@ class Collectives:
                 f"{_what(first.tag, first.vector)}"
             )
 
-    async def _settle(self, node: SimNode, chunk: float | None) -> None:
+    async def _settle(self, node: Rank, chunk: float | None) -> None:
         """Compute the ring's timing once all ranks have entered, and wake each rank when it finishes."""
         calls, self._calls = [self._calls[rank] for rank in range(self._num)], {}
-        course, sent = self._course(calls[0].vector, np.array([call.time for call in calls]), chunk)
+        course, sent = self.course(calls[0].vector, np.array([call.time for call in calls]), chunk)
         total = await node.compute(ring_model.SUM, [call.vector for call in calls])
         results = zip(calls, course.ends.tolist(), course.transfer.tolist(), sent.tolist(), strict=True)
         for call, end, seconds, nbytes in results:
             call.end.fire_at(end, (total, seconds, nbytes))
 
-    def _course(self, vector: Any, starts: Floats, chunk: float | None) -> tuple[ring_model.Course, Ints]:
+    def course(self, vector: Any, starts: Floats, chunk: float | None) -> tuple[ring_model.Course, Ints]:
         """Compute the ring's timing for vectors like this one, and record its link traffic.
 
         Returns the timing and, for each rank, the total size of the frames that it sends and of the tensors in them
         [byte].
         """
-        found, sent, _ = self._ring(vector, chunk)
-        if self._slow_start is not None:
-            begins = starts + self._slow_start.waits(found.ways.paths, sent[:, 0], starts)
+        found, sent, _ = self.ring(vector, chunk)
+        if self.slow_start is not None:
+            begins = starts + self.slow_start.waits(found.ways.paths, sent[:, 0], starts)
             course = found.course(begins)
             course = dataclasses.replace(course, transfer=course.transfer + begins - starts)
         else:
             course = found.course(starts)
-        self._simulation.link_stats.book(course.traffic)
+        self._link_stats.book(course.traffic)
         return course, sent
 
-    async def take_together(self, node: SpmdNode, operation: Collective, vector: Any, *, tag: str) -> Any:
-        """Like `take`, for workers that run as one program."""
-        if self.way_of(operation) is operation or vector.dtype != np.float32 or self._slow_start is not None:
-            raise Parted("a collective of many messages")
-        wire.check_tag(f"{tag} rs{self._num - 2}")
-        if self._simulation.transport.is_busy:
-            raise Parted(f"collective {tag!r} while a message is in flight")
-        node.log.enter("wait")
-        await node.catch_up()
-        chunk = operation.nbytes if isinstance(operation, RingInChunks) else None
-        course, sent = self._course(vector, node.times, chunk)
-        if node.timeline.is_kept:
-            self._record_messages(node, self._ring(vector, chunk), tag)
-        arguments = np.ones(self._num, np.float32), Each(vector, self._num)
-        total = node.values.call(self._simulation.experiment.task.weighted_sum, arguments)
-        now = node.clock_time
-        node.times = now + np.maximum(0.0, course.ends - now)
-        node.log.leave("wait")
-        node.log.charge_wait("transfer", course.transfer)  # type: ignore[arg-type]
-        node.log.count_sent(sent[:, 0], sent[:, 1])  # type: ignore[arg-type]
-        return total
-
-    def _record_messages(self, node: SpmdNode, ring: tuple[ring_model.Ring, Ints, Ints], tag: str) -> None:
-        """Record the compute, send and receive events of `collectives.ring_all_reduce`."""
-        found, _, frames = ring
-        ranks, num, step, add = np.arange(self._num), self._num, node.log.step, node.timeline.add
-        done, before, after = node.times, (ranks - 1) % num, (ranks + 1) % num
-        sizes = frames
-        add("compute", CUT.name, done, done, step)
-        for phase, (begin, end) in enumerate(found.phases(done)):
-            name = f"{tag} rs{phase}" if phase < num - 1 else f"{tag} ag{phase - num + 1}"
-            add("send", name, begin, end, step, peer=after, nbytes=sizes)
-            arrival, sizes = end[before], sizes[before]  # a rank forwards the chunk that it received
-            add("receive", name, begin[before], arrival, step, peer=before, nbytes=sizes)
-            done = np.maximum(end, arrival)
-            if phase < num - 1:
-                add("compute", ADD.name, done, done, step)
-        add("compute", JOIN.name, done, done, step)
-
-    def _ring(self, vector: Any, chunk: float | None) -> tuple[ring_model.Ring, Ints, Ints]:
+    def ring(self, vector: Any, chunk: float | None) -> tuple[ring_model.Ring, Ints, Ints]:
         """Return the cached result of `_find_ring`."""
         key = vector.shape, vector.dtype, chunk
         if key not in self._rings:
@@ -267,14 +230,14 @@ class Collectives:
         return self._rings[key]
 
     def _find_ring(self, vector: Any, chunk: float | None) -> tuple[ring_model.Ring, Ints, Ints]:
-        """Return the ring for such vectors, the bytes that each rank sends (see `_course`), and the frame sizes."""
+        """Return the ring for such vectors, the bytes that each rank sends (see `course`), and the frame sizes."""
         assert self._ways is not None
         lengths = np.diff(offsets(vector.shape[0], self._num)).tolist()
         make: Any = jax.ShapeDtypeStruct
         chunks = {length: Computed(make((length, *vector.shape[1:]), vector.dtype)) for length in set(lengths)}
-        sizes = {length: self._simulation.sizes.of(chunk) for length, chunk in chunks.items()}
+        sizes = {length: self._sizes.of(chunk) for length, chunk in chunks.items()}
         frames = np.array([sizes[length] for length in lengths])
-        overhead = self._simulation.experiment.scenario.network.message_overhead.nbytes
+        overhead = self._experiment.scenario.network.message_overhead.nbytes
         # A rank sends every chunk twice, except those that its two successors start with.
         sent = 2 * frames.sum(axis=0) - np.roll(frames, -1, axis=0) - np.roll(frames, -2, axis=0)
         nbits = 8.0 * (frames[:, 0] + overhead)

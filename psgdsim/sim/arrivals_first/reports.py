@@ -10,7 +10,7 @@ import numpy as np
 
 from psgdsim.core.columns import ACTIVITIES, Step, row_of
 from psgdsim.core.trace import RankReport
-from psgdsim.sim.async_server.arrivals import Arrivals, Columns, Frames, FrameSize
+from psgdsim.sim.arrivals_first.arrivals import Arrivals, Columns, Frames, FrameSize
 
 
 def _rows(table: Mapping[str, Any]) -> Iterator[dict[str, Any]]:

@@ -12,7 +12,7 @@ from typing import Final
 
 from psgdsim.base.per_rank import Parted
 from psgdsim.core.columns import ACTIVITIES
-from psgdsim.sim.async_server.timeline import Timeline
+from psgdsim.sim.arrivals_first.timeline import Timeline
 from psgdsim.sim.network.link_stats import Occupancy, Series
 from psgdsim.sim.network.server_links import ServerLinks
 

@@ -1,24 +1,21 @@
-"""Followers whose values do not depend on time: they make each step together, when the first leader ends it."""
+"""Followers whose values do not depend on time: they make each step together, when the first timed node ends it."""
 
 from __future__ import annotations
 
 from collections.abc import Coroutine, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from psgdsim.core.collectives import RingInChunks, ring_all_reduce
 from psgdsim.core.mailbox import Mailbox, Waiter
 from psgdsim.core.node import ANY, Collective, Job, Message, snapshot
 from psgdsim.sim.network import ring_model
 from psgdsim.sim.ranks.coroutines import SimJob, gather, wait
-from psgdsim.sim.ranks.timed.pairs import Follower, Leader, Pairs
-
-if TYPE_CHECKING:
-    from psgdsim.sim.ranks.node import SimNode
-    from psgdsim.sim.simulation import Simulation
-    from psgdsim.strategies.base import Program
+from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.ranks.timed.pairs import Follower, Pairs, TimedNode, TimedServices
+from psgdsim.strategies.base import Program
 
 
-class InStep(Pairs):
+class LockStep(Pairs):
     """Pairs whose followers exchange their own messages, instantly.
 
     Attributes:
@@ -26,7 +23,7 @@ class InStep(Pairs):
         rings: for the tag of each unfinished ring all-reduce, the vectors so far by rank, and the event of their sum.
     """
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: TimedServices) -> None:
         super().__init__(simulation)
         self.followers: list[_Free] = []
         self.next_step = self.env.event()
@@ -34,11 +31,11 @@ class InStep(Pairs):
 
     async def run(self, program: Program, node: SimNode) -> None:
         """Run a rank's program with both models."""
-        if not self.followers:  # all at once, because a leader may end its first step before the others start
+        if not self.followers:  # all at once, because a timed node may end its first step before the others start
             self.followers = [_Free(self, each) for each in self.simulation.nodes]
             for follower in self.followers:
                 follower.start(self._follow(follower), is_program=True)
-        await program(Leader(self, node, self.followers[node.rank]), self.simulation.clock_task)
+        await program(TimedNode(self, node, self.followers[node.rank]), self.simulation.clock_task)
 
     async def _follow(self, follower: _Free) -> None:
         experiment = self.simulation.experiment
@@ -61,9 +58,9 @@ class InStep(Pairs):
 class _Free(Follower):
     """A follower that waits only for the messages of other followers, and for the next step."""
 
-    _pairs: InStep
+    _pairs: LockStep
 
-    def __init__(self, pairs: InStep, node: SimNode) -> None:
+    def __init__(self, pairs: LockStep, node: SimNode) -> None:
         super().__init__(pairs, node)
         self.mailbox = Mailbox()
         self._jobs: dict[SimJob, None] = {}
@@ -107,7 +104,7 @@ class _Free(Follower):
         return await wait(summed)
 
     async def sleep(self, seconds: float) -> None:
-        """Do nothing: only the leader takes time."""
+        """Do nothing: only the timed node takes time."""
 
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
         return await gather(self._pairs.env, coroutines)

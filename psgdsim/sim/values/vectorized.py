@@ -1,4 +1,4 @@
-"""Compute the values of ranks that run as one program, as a function of one row (one rank) mapped over all.
+"""Compute the values of vectorized ranks, as a function of one row (one rank) mapped over all.
 
 Nothing in a simulation depends on a value until it is read. The ranks' calls are therefore deferred until a sum over
 the ranks or a value's contents are needed. The required calls are then compiled into one function of a row, and mapped
@@ -35,8 +35,8 @@ _Held = tuple[tuple[Source, bool], ...]
 """Results that are still referenced, each with whether it is needed now."""
 
 
-class RowByRow:
-    """The values of ranks that run as one program."""
+class VectorizedValues:
+    """The values of vectorized ranks."""
 
     def __init__(self, num_ranks: int) -> None:
         self._num = num_ranks
@@ -103,7 +103,7 @@ class RowByRow:
         if traced.kernel.kind == "gradient":  # compute pending models first: deferring one step is enough
             self.run(_calls_of(data))
         call = Call(traced, data)
-        results = [Rows(self, aval, call, leaf) for leaf, aval in enumerate(traced.out_avals)]
+        results = [Rows(self.run, aval, call, leaf) for leaf, aval in enumerate(traced.out_avals)]
         call.results = [
             None if traced.forwards[leaf] is not None else weakref.ref(rows) for leaf, rows in enumerate(results)
         ]

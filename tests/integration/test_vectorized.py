@@ -1,4 +1,4 @@
-"""Workers that do the same are simulated as one; nobody sees that but by the clock on the wall."""
+"""The vectorized engine has the results of the event-driven one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from psgdsim.data.order import SampleOrder
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.clock import Clock
-from psgdsim.sim.run import can_be_in_step, run_sim
+from psgdsim.sim.run import can_vectorize, run_sim
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
 
@@ -69,8 +69,8 @@ def experiment_of(**changes: Any) -> Experiment:
 
 
 def run_both_ways(experiment: Experiment) -> tuple[Outcome, Outcome]:
-    """Return the outcomes of running ranks one by one, and as one."""
-    one, other = (Simulation(experiment, is_spmd=is_spmd).run() for is_spmd in (False, True))
+    """Return the outcomes of the event-driven and the vectorized engine."""
+    one, other = (Simulation(experiment, is_vectorized=each).run() for each in (False, True))
     for outcome in (one, other):
         if outcome.error is not None:
             raise outcome.error
@@ -90,9 +90,9 @@ def assert_alike(one: Any, other: Any) -> None:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_ranks_that_are_carried_on_as_one_are_those_that_are_not(case: str) -> None:
+def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     experiment = experiment_of(**CASES[case])
-    assert can_be_in_step(experiment)
+    assert can_vectorize(experiment)
     one, other = run_both_ways(experiment)
     is_coded = "top_k" in case or "qsgd" in case or "downlink" in case
     assert wrong(compare_outcomes(case, one, other, CODED_TOLERANCE if is_coded else 10 * TOLERANCE)) == []
@@ -106,7 +106,7 @@ def test_ranks_that_are_carried_on_as_one_are_those_that_are_not(case: str) -> N
 
 
 @pytest.mark.parametrize("case", ["server", "server_constant", "server_downlink", "ring", "local_average"])
-def test_ranks_that_are_carried_on_as_one_have_the_timeline_of_those_that_are_not(case: str) -> None:
+def test_the_timeline_is_that_of_the_event_driven_engine(case: str) -> None:
     one, other = run_both_ways(experiment_of(**{**CASES[case], "trace": "full", "world_size": 6}))
     for report, same in zip(one.reports, other.reports, strict=True):
         assert_same_events(report.events, same.events)
@@ -130,10 +130,10 @@ def test_rounds_restore_what_the_rounds_before_them_have_left() -> None:
     assert wrong(compare_outcomes("schedule", one, other, 10 * TOLERANCE)) == []
 
 
-def test_replicas_carried_on_as_one_end_with_the_same_parameters() -> None:
-    outcome = Simulation(experiment_of(), is_spmd=True).run()
+def test_replicas_end_with_the_same_parameters() -> None:
+    outcome = Simulation(experiment_of(), is_vectorized=True).run()
     assert len({report.digest for report in outcome.reports}) == 1
-    apart = Simulation(experiment_of(strategy=LOCAL, max_steps=2), is_spmd=True).run()
+    apart = Simulation(experiment_of(strategy=LOCAL, max_steps=2), is_vectorized=True).run()
     assert len({report.digest for report in apart.reports}) == 1  # of the average, which is what counts
 
 
@@ -148,8 +148,8 @@ def test_replicas_carried_on_as_one_end_with_the_same_parameters() -> None:
         {"faults": [{"kind": "crash", "rank": 1, "at_step": 2}]},
     ],
 )
-def test_who_may_part_is_simulated_rank_by_rank(changes: dict[str, Any]) -> None:
-    assert not can_be_in_step(experiment_of(**changes))
+def test_settings_that_treat_ranks_differently_are_not_supported(changes: dict[str, Any]) -> None:
+    assert not can_vectorize(experiment_of(**changes))
 
 
 # --- programs that part -----------------------------------------------------------------------------------------------
@@ -180,14 +180,14 @@ async def by_loss(node: Node, task: Task) -> None:
 
 
 @pytest.mark.parametrize("program", [by_rank, to_a_neighbour, at_once, by_loss])
-def test_ranks_that_part_are_simulated_one_by_one(
+def test_ranks_that_part_take_the_event_driven_engine(
     program: Callable[[Node, Task], Coroutine[Any, Any, None]],
 ) -> None:
     experiment = dataclasses.replace(
         experiment_of(max_steps=1), strategy=Strategy(program, is_spmd=True, is_replicated=False)
     )
     with pytest.raises(Parted):
-        Simulation(experiment, is_spmd=True).run()
+        Simulation(experiment, is_vectorized=True).run()
     outcome, single = run_sim(experiment), Simulation(experiment).run()
     assert outcome.error is None
     assert [report.rows for report in outcome.reports] == [report.rows for report in single.reports]
@@ -236,14 +236,14 @@ def test_each_rank_has_the_digest_of_its_own_model() -> None:
         await node.checkpoint(1, [gradients[0]["layers"][0]["bias"]])
 
     strategy = Strategy(program, is_spmd=True, is_replicated=False)
-    simulation = Simulation(dataclasses.replace(experiment_of(), strategy=strategy), is_spmd=True)
-    simulation.evaluate = lambda step, time: None  # type: ignore[method-assign]
+    simulation = Simulation(dataclasses.replace(experiment_of(), strategy=strategy), is_vectorized=True)
+    simulation.evaluations.add = lambda *_: None  # type: ignore[method-assign]
     assert len({report.digest for report in simulation.run().reports}) == 40
 
 
 def test_without_a_trace_older_rows_are_those_of_the_first_rank() -> None:
     experiment = experiment_of(strategy=SERVER, trace="off")
-    simulation = Simulation(experiment, is_spmd=True)
+    simulation = Simulation(experiment, is_vectorized=True)
     simulation.run()
     rows = simulation.nodes[0].log.rows
     assert [isinstance(row["time"], float) for row in rows] == [True] * 6 + [False]
@@ -288,13 +288,13 @@ def test_updates_that_are_left_out_are_counted_for_each_rank() -> None:
         evaluate={"every": None},
         model={"kind": "mlp", "hidden": [8], "activation": "relu"},  # tanh saturates, and need not overflow
     )
-    one, other = (Simulation(experiment, is_spmd=is_spmd).run() for is_spmd in (False, True))
+    one, other = (Simulation(experiment, is_vectorized=each).run() for each in (False, True))
     assert (one.error, other.error) == (None, None)
     assert [each.num_replaced for each in one.reports] == [each.num_replaced for each in other.reports]
     assert sum(each.num_replaced for each in one.reports) > 0
 
 
-def test_a_run_of_many_ranks_in_step_takes_few_events(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_run_of_many_ranks_takes_few_events(monkeypatch: pytest.MonkeyPatch) -> None:
     counts: list[int] = []
     step = Clock.step
     monkeypatch.setattr(Clock, "step", lambda clock: (counts.append(1), step(clock))[1])

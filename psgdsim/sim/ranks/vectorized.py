@@ -1,73 +1,57 @@
-"""SPMD simulation: one program runs for all workers, and each worker has its own time.
+"""The vectorized engine: one program runs for all workers, and each worker has its own time.
 
 Values do not affect timing, so the program may run ahead of the clock: a computation advances the ranks' times, and the
 program waits for the clock only to communicate. Messages leave at their rank's time, and the program continues when the
 last one has arrived; the next send must not be due earlier. If the ranks' actions or data would diverge, `Parted` is
-raised and the run restarts rank by rank (`run_sim`).
+raised and the run restarts with the event-driven engine (`run_sim`).
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, NoReturn
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, NoReturn
 
 import numpy as np
 
-from psgdsim.base import rng
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import Parted, PerRank, per_rank
+from psgdsim.base.per_rank import Each, Parted, PerRank, per_rank
 from psgdsim.core import wire
+from psgdsim.core.collectives import RingInChunks
+from psgdsim.core.collectives.base import ADD, CUT, JOIN
 from psgdsim.core.columns import Activity
-from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, snapshot
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.trace import RankReport
+from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.ring_model import Ring
 from psgdsim.sim.ranks.burst import Burst
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.kernel_times import KernelTimes
+from psgdsim.sim.ranks.node import Services
+from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.timeline import Timeline
 from psgdsim.sim.values import Digests
 from psgdsim.sim.values.rows import Rows, row_of
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
-    from psgdsim.sim.network.max_min import Floats
-    from psgdsim.sim.simulation import Simulation
-
-
-class SpmdNode(Node):
+class VectorizedNode(Rank):
     """All workers in virtual time, as long as they do the same.
 
     Each has a time of its own in `times` [s], which is never changed in place; `log` has arrays where they differ.
-    `models` are those of the first rank at the last checkpoint.
     """
 
     rank: Any
-    is_up, is_returning, is_restarted = True, False, False
-    fuses_steps = False  # `RowByRow` compiles a step's calls together, for all ranks
 
-    def __init__(self, simulation: Simulation, ranks: range) -> None:
+    def __init__(self, simulation: Services, ranks: range) -> None:
         experiment, topology = simulation.experiment, simulation.topology
-        self.rank, self.ranks = PerRank(ranks), ranks
-        self.world_size, self.num_servers = experiment.world_size, experiment.strategy.num_servers
         self.times: Floats = np.zeros(len(ranks))
-        self.log = experiment.start_log(ranks[0], lambda: self.times)  # type: ignore[arg-type, return-value]
-        self.models: Sequence[Any] = ()
-        self.step = 0
+        super().__init__(experiment, ranks, lambda: self.times)
+        self.rank, self._simulation, self._env = PerRank(ranks), simulation, simulation.env
         self.timeline = Timeline(len(ranks), experiment.max_events)
         self.hosts = [topology.host_of(rank) for rank in ranks]
-        self._simulation, self._env = simulation, simulation.env
         self.values = simulation.resuming.start(self)
         self._all_models: Sequence[Any] = ()
-        self._kernel_times = [
-            KernelTimes(
-                experiment.compute.start(rank, rng.stream(experiment.scenario.seed, "compute", rank)),
-                rank_rows=experiment.compute_rows,
-                speed=topology.speed(rank),
-                codec_rate=experiment.scenario.codec_rate,
-            )
-            for rank in ranks
-        ]
+        self._kernel_times = [KernelTimes.of(experiment, topology, rank) for rank in ranks]
         self._is_untraced = experiment.trace == "off"
         self._waits_for: tuple[int | None, str] | None = None
 
@@ -85,11 +69,6 @@ class SpmdNode(Node):
     def first_time(self) -> float:
         """The time of the first rank [s]."""
         return float(self.times[0])
-
-    @property
-    def clock_time(self) -> float:
-        """The time of the clock [s]."""
-        return float(self._env.now)
 
     # --- values -----------------------------------------------------------------------------------------------
 
@@ -178,7 +157,43 @@ class SpmdNode(Node):
 
     async def collective(self, operation: Collective, vector: Any, *, tag: str) -> Any:
         """Compute the result of a collective of all workers without simulating its messages."""
-        return await self._simulation.collectives.take_together(self, operation, vector, tag=tag)
+        shortcuts = self._simulation.collectives
+        if shortcuts.way_of(operation) is operation or vector.dtype != np.float32 or shortcuts.slow_start is not None:
+            raise Parted("a collective of many messages")
+        wire.check_tag(f"{tag} rs{self.world_size - 2}")
+        if self._simulation.transport.is_busy:
+            raise Parted(f"collective {tag!r} while a message is in flight")
+        self.log.enter("wait")
+        await self.catch_up()
+        chunk = operation.nbytes if isinstance(operation, RingInChunks) else None
+        course, sent = shortcuts.course(vector, self.times, chunk)
+        if self.timeline.is_kept:
+            self._record_messages(shortcuts.ring(vector, chunk), tag)
+        arguments = np.ones(self.world_size, np.float32), Each(vector, self.world_size)
+        total = self.values.call(self._simulation.experiment.task.weighted_sum, arguments)
+        now = float(self._env.now)
+        self.times = now + np.maximum(0.0, course.ends - now)
+        self.log.leave("wait")
+        self.log.charge_wait("transfer", course.transfer)  # type: ignore[arg-type]
+        self.log.count_sent(sent[:, 0], sent[:, 1])  # type: ignore[arg-type]
+        return total
+
+    def _record_messages(self, ring: tuple[Ring, Ints, Ints], tag: str) -> None:
+        """Record the compute, send and receive events of `collectives.ring_all_reduce`."""
+        found, _, frames = ring
+        ranks, num, step, add = np.arange(self.world_size), self.world_size, self.log.step, self.timeline.add
+        done, before, after = self.times, (ranks - 1) % num, (ranks + 1) % num
+        sizes = frames
+        add("compute", CUT.name, done, done, step)
+        for phase, (begin, end) in enumerate(found.phases(done)):
+            name = f"{tag} rs{phase}" if phase < num - 1 else f"{tag} ag{phase - num + 1}"
+            add("send", name, begin, end, step, peer=after, nbytes=sizes)
+            arrival, sizes = end[before], sizes[before]  # a rank forwards the chunk that it received
+            add("receive", name, begin[before], arrival, step, peer=before, nbytes=sizes)
+            done = np.maximum(end, arrival)
+            if phase < num - 1:
+                add("compute", ADD.name, done, done, step)
+        add("compute", JOIN.name, done, done, step)
 
     # --- time -------------------------------------------------------------------------------------------------
 
@@ -259,7 +274,7 @@ class SpmdNode(Node):
 
     def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
         """Return the report of each rank; without `digests`, nothing more can be computed."""
-        self.times = np.maximum(self.times, self.clock_time)  # until the end of the run, those that have ended wait
+        self.times = np.maximum(self.times, self._env.now)  # until the end of the run, those that have ended wait
         num = len(self.ranks)
         whole = self.log.report(lambda value: _column(value, read), "", 0)
         num_alike = len(whole.rows) - 1 if self._is_untraced else 0  # rows of the first rank alone

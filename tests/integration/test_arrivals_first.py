@@ -1,4 +1,4 @@
-"""An asynchronous server and its workers are simulated as a whole; nobody sees that but by the clock on the wall."""
+"""The arrivals-first engine has the results of the event-driven one."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from psgdsim.base.errors import CodecError, Deadlock, Interrupted
+from psgdsim.base.per_rank import Parted
 from psgdsim.cli.verify.execution import TOLERANCE, compare_outcomes
 from psgdsim.codecs import Codec
 from psgdsim.core.compute_times import ComputeTime, Draw
@@ -23,8 +24,8 @@ from psgdsim.core.trace import Event, Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim import run as driver
-from psgdsim.sim.async_server import gradients
-from psgdsim.sim.async_server import run as async_server
+from psgdsim.sim.arrivals_first import gradients
+from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.paths import plain_path
@@ -37,7 +38,7 @@ from psgdsim.topologies.base import Topology
 
 SERVER: dict[str, Any] = {"kind": "parameter_server", "sync": "async"}
 SPEC: dict[str, Any] = {
-    "name": "as-they-come",
+    "name": "arrivals-first",
     "world_size": 40,
     "batch_size": 4,
     "max_steps": 7,
@@ -55,7 +56,7 @@ SLOW_LINK = {"kind": "star", "bandwidth": "2 Mbit/s", "latency": "50 us"}
 CONSTANT = {"kind": "constant", "time": "1 ms"}
 DECAY = {"kind": "cosine", "total_steps": 10}
 WITHOUT: dict[str, Any] = {"evaluate": {"every": None}, "world_size": 12}
-"""No evaluations, and fewer updates: the run message by message compiles chains of them, of fewer lengths then."""
+"""No evaluations, and fewer updates: the event-driven engine compiles chains of them, of fewer lengths then."""
 
 CASES: dict[str, dict[str, Any]] = {
     "many": {},
@@ -94,12 +95,10 @@ def experiment_of(**changes: Any) -> Experiment:
     return build(from_dict({**SPEC, **changes}))
 
 
-def run_as_a_whole(experiment: Experiment) -> Outcome:
-    """Run it as a whole; fail if that cannot be."""
-    assert async_server.can_run(experiment)
-    outcome = async_server.run(experiment)
-    assert outcome is not None
-    return outcome
+def run_engine(experiment: Experiment) -> Outcome:
+    """Run the arrivals-first engine; fail if it does not apply."""
+    assert arrivals_first.can_run(experiment)
+    return arrivals_first.run(experiment)
 
 
 def assert_alike(one: Any, other: Any) -> None:
@@ -113,9 +112,9 @@ def assert_alike(one: Any, other: Any) -> None:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_a_run_as_a_whole_is_the_run_message_by_message(case: str) -> None:
+def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     experiment = experiment_of(**CASES[case])
-    one, other = Simulation(experiment).run(), run_as_a_whole(experiment)
+    one, other = Simulation(experiment).run(), run_engine(experiment)
     assert one.error is None
     assert other.error is None
     checks = compare_outcomes(case, one, other, 10 * TOLERANCE, rounding=1e-12)
@@ -141,30 +140,31 @@ def test_a_run_as_a_whole_is_the_run_message_by_message(case: str) -> None:
         {"strategy": {**SERVER, "downlink": {"kind": "top_k", "ratio": 0.25}}},
         {"codec": {"kind": "threshold", "value": 0.01}},
         {"codec_rate": "1 GB/s"},
+        {"network": {"model": "fifo"}},
+        {"network": {"model": "ideal"}},
+        {"network": {"tcp": "lv08"}},
+        {"network": {"message_overhead": {"cpu": "1 us"}}},
         {"faults": [{"kind": "crash", "rank": 1, "at_step": 2}], "strategy": {**SERVER, "on_peer_loss": "drop"}},
     ],
     ids=lambda changes: next(iter(changes)),
 )
-def test_what_a_message_may_decide_is_simulated_message_by_message(changes: dict[str, Any]) -> None:
-    assert not async_server.can_run(experiment_of(**changes))
+def test_what_a_message_may_decide_is_not_supported(changes: dict[str, Any]) -> None:
+    assert not arrivals_first.can_run(experiment_of(**changes))
 
 
 @pytest.mark.parametrize(
     "changes",
     [
-        {"network": {"model": "fifo"}},
-        {"network": {"model": "ideal"}},
-        {"network": {"tcp": "lv08"}},
-        {"network": {"message_overhead": {"cpu": "1 us"}}},
         {"hosts": {"servers": "beside"}},
         {"topology": {"kind": "shared_medium", "bandwidth": "100 Mbit/s", "latency": "50 us"}},
     ],
     ids=str,
 )
-def test_networks_with_other_ways_to_meet_are_simulated_message_by_message(changes: dict[str, Any]) -> None:
+def test_networks_with_other_ways_to_meet_take_the_event_driven_engine(changes: dict[str, Any]) -> None:
     experiment = experiment_of(**changes)
-    assert async_server.can_run(experiment)
-    assert async_server.run(experiment) is None
+    assert arrivals_first.can_run(experiment)
+    with pytest.raises(Parted):
+        arrivals_first.run(experiment)
     assert run_sim(experiment).error is None
 
 
@@ -177,10 +177,10 @@ def test_a_run_of_many_workers_takes_the_short_way(monkeypatch: pytest.MonkeyPat
 
 def test_rows_are_let_go_of_where_only_the_last_ones_are_wanted(monkeypatch: pytest.MonkeyPatch) -> None:
     experiment = experiment_of(trace="off", max_steps=20)
-    whole = run_as_a_whole(experiment)
-    monkeypatch.setattr(async_server, "MAX_OPEN", 50)
+    whole = run_engine(experiment)
+    monkeypatch.setattr(arrivals_first, "MAX_OPEN", 50)
     monkeypatch.setattr(gradients, "LONGEST", 64)
-    parts = run_as_a_whole(experiment)
+    parts = run_engine(experiment)
     for report, same in zip(whole.reports, parts.reports, strict=True):
         assert dataclasses.replace(report, rows=[]) == dataclasses.replace(same, rows=[])
         assert report.rows[:-1] == same.rows[:-1]
@@ -192,8 +192,7 @@ def test_rows_are_let_go_of_where_only_the_last_ones_are_wanted(monkeypatch: pyt
 def test_progress_is_told_of_each_step_of_the_server() -> None:
     calls: list[tuple[Any, ...]] = []
     experiment = experiment_of()
-    outcome = async_server.run(experiment, lambda *call: calls.append(call))
-    assert outcome is not None
+    outcome = arrivals_first.run(experiment, lambda *call: calls.append(call))
     assert [call[1] for call in calls] == list(range(1, 8))
     assert [call[0] for call in calls] == [row["time"] for row in outcome.reports[-1].rows]
     one_by_one: list[tuple[Any, ...]] = []
@@ -208,13 +207,12 @@ def test_a_signal_ends_a_run_with_what_it_has() -> None:
             signal.raise_signal(signal.SIGTERM)
 
     experiment = experiment_of()
-    outcome = async_server.run(experiment, interrupt)
-    assert outcome is not None
+    outcome = arrivals_first.run(experiment, interrupt)
     assert isinstance(outcome.error, Interrupted)
     server = outcome.reports[-1]
     assert [row["step"] for row in server.rows] == [1, 2, 3]
     assert outcome.time == server.rows[-1]["time"]
-    whole = run_as_a_whole(experiment)
+    whole = run_engine(experiment)
     assert server.rows == whole.reports[-1].rows[:3]
     for report, same in zip(outcome.reports, whole.reports, strict=True):
         assert report.rows == same.rows[: len(report.rows)]
@@ -227,18 +225,18 @@ def test_a_signal_counts_though_an_update_must_not_be_used() -> None:
     def interrupt(*_: Any) -> None:
         signal.raise_signal(signal.SIGTERM)
 
-    outcome = async_server.run(with_codec(codec), interrupt)
-    assert outcome is not None
+    outcome = arrivals_first.run(with_codec(codec), interrupt)
     assert isinstance(outcome.error, Interrupted)
 
 
-def test_a_computation_that_never_ends_is_told_rank_by_rank() -> None:
+def test_a_computation_that_never_ends_is_a_deadlock() -> None:
     def start(rank: int, _generator: Any) -> Draw:
         times = itertools.chain([1e-3, 2e-3], itertools.repeat(math.inf if rank == 1 else 1e-3))
         return lambda _now, _load: next(times)
 
     experiment = dataclasses.replace(experiment_of(), compute=ComputeTime(start, 1e-3))
-    assert async_server.run(experiment) is None
+    with pytest.raises(Parted):
+        arrivals_first.run(experiment)
     assert isinstance(run_sim(experiment).error, Deadlock)
 
 
@@ -253,20 +251,21 @@ def codec_of(encode: Any) -> Codec:
 
 def test_an_update_that_must_not_be_used_is_told_with_its_rank_and_step() -> None:
     experiment = with_codec(codec_of(lambda update, state, _key: (jax.tree.map(lambda leaf: leaf / 0, update), state)))
-    assert async_server.run(experiment) is None
+    with pytest.raises(Parted):
+        arrivals_first.run(experiment)
     error = run_sim(experiment).error
     assert isinstance(error, CodecError)
     assert "step 1: the update has values that are too large" in str(error)
 
 
-def test_a_codec_may_have_a_memory_that_never_changes() -> None:
+def test_a_codec_may_have_a_state_that_never_changes() -> None:
     codec = Codec(
         init=lambda _like: jnp.float32(2.0),
         encode=lambda update, state, _key: (jax.tree.map(lambda leaf: leaf / state, update), state),
         decode=lambda payload, state, _like: (jax.tree.map(lambda leaf: leaf * state, payload), state),
     )
     experiment = with_codec(codec, max_steps=3)
-    checks = compare_outcomes("fixed", Simulation(experiment).run(), run_as_a_whole(experiment), rounding=1e-12)
+    checks = compare_outcomes("fixed", Simulation(experiment).run(), run_engine(experiment), rounding=1e-12)
     assert [check for check in checks if not check.is_right] == []
 
 
@@ -277,7 +276,7 @@ def test_updates_that_are_left_out_are_counted() -> None:
         return jax.tree.map(lambda leaf: jnp.where(is_bad & (leaf != 0), jnp.inf, leaf), update), state
 
     experiment = with_codec(codec_of(encode), **WITHOUT, on_nonfinite="skip")
-    one, other = Simulation(experiment).run(), run_as_a_whole(experiment)
+    one, other = Simulation(experiment).run(), run_engine(experiment)
     replaced = [report.num_replaced for report in one.reports]
     assert [report.num_replaced for report in other.reports] == replaced
     assert 0 < sum(replaced) < sum(len(report.rows) for report in one.reports[:-1])
@@ -361,7 +360,7 @@ def test_workers_links_may_differ_only_where_that_changes_nothing(
 )
 def test_the_timeline_is_that_of_the_programs_but_for_what_takes_no_time(changes: dict[str, Any]) -> None:
     experiment = experiment_of(world_size=5, trace="full", **changes)
-    outcomes = Simulation(experiment).run(), run_as_a_whole(experiment)
+    outcomes = Simulation(experiment).run(), run_engine(experiment)
     for one, other in zip(*(outcome.reports for outcome in outcomes), strict=True):
         events = sorted(timed(event) for event in one.events if event.end > event.start)
         assert sorted(map(timed, other.events)) == events

@@ -7,7 +7,9 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from psgdsim.base import trees
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.per_rank import Parted
 from psgdsim.core.task import Task, TrainState
 from psgdsim.sim.values.tracing import forwards
 from psgdsim.strategies.async_updates import AsyncUpdates
@@ -23,17 +25,17 @@ class Kept(NamedTuple):
         params: the parameters that it has read last.
         encoder: the codec's state at the worker.
         decoder: the codec's state at the server.
-        memory: the state of the delay compensation.
+        compensator: the state of the delay compensation.
     """
 
     params: Any
     encoder: Any
     decoder: Any
-    memory: Any
+    compensator: Any
 
 
 class Values:
-    """The model and the state of all workers. Raises an error if jax cannot trace a kernel.
+    """The model and the state of all workers. Raises `Parted` if an update cannot be the body of a compiled loop.
 
     `payload` is what a worker sends, as shapes and dtypes. `has_marked` says whether the codec has marked an update, as
     far as is known. A resumed run gives `saved`, the result of `state`; its gradients up to there are only recalled.
@@ -51,9 +53,9 @@ class Values:
         self._state: TrainState = task.init.function(0, None)
         params = self._state.params
         codec = task.init_codec.function(params)
-        memory = () if rule.compensation is None else rule.compensation.start.function(params)
+        compensator = () if rule.compensation is None else rule.compensation.start.function(params)
         self.has_marked = False
-        self.payload, self._consts, self._run, self._kept = self._traced(Kept(params, codec, codec, memory))
+        self.payload, self._consts, self._run, self._kept = self._traced(Kept(params, codec, codec, compensator))
         self._losses, self._marks = np.zeros(0, np.float32), np.zeros(0, np.int32)  # of all updates that are saved
         self._unsaved: list[tuple[Any, Any, Any]] = []  # like `_done`, since the last checkpoint
         if saved is not None:
@@ -155,7 +157,12 @@ class Values:
 
         numbers: Any = np.int32(0)
         example = self._state, row, numbers, self._order.span(1, 1, 0)[0], numbers, numbers
-        closed, shapes = jax.make_jaxpr(update, return_shape=True)(*example)
+        try:
+            closed, shapes = jax.make_jaxpr(update, return_shape=True)(*example)
+        except (jax.errors.JAXTypeError, jax.errors.JAXIndexError):
+            raise Parted("a kernel reads its values") from None
+        if trees.types(shapes[0]) != trees.types(self._state) or _shapes(shapes[1]) != _shapes(row):
+            raise Parted("an update changes the type of a state")
         structure: Any = jax.tree.structure(shapes)
 
         rows: list[Any]
@@ -190,17 +197,17 @@ class Values:
         Returns:
             The state, what is kept, the loss and the codec's mark; and what was sent.
         """
-        task, compensation, memory = self._task, self._rule.compensation, kept.memory
+        task, compensation, compensator = self._task, self._rule.compensation, kept.compensator
         [loss], [gradient] = task.gradients.function([kept.params], [ids], *task.draws(step))
         encoded = task.encode.function(gradient, kept.encoder, worker, step)
         (payload, encoder), mark = encoded if task.encode.judge is not None else (encoded, np.int32(0))
         gradient, decoder = task.decode.function(payload, kept.decoder, state.params)
         if compensation is not None:
-            gradient, memory = compensation.compensate.function(gradient, state.params, kept.params, memory)
+            gradient, compensator = compensation.compensate.function(gradient, state.params, kept.params, compensator)
         if task.optimizer.schedule is not None:
             state = state._replace(step=server_step)
         state = task.apply.function(state, gradient)
-        return (state, Kept(state.params, encoder, decoder, memory), loss, mark), payload
+        return (state, Kept(state.params, encoder, decoder, compensator), loss, mark), payload
 
 
 def _many(one: Callable[..., Any], is_fixed: Sequence[bool]) -> Callable[..., Any]:
@@ -247,6 +254,10 @@ def _filled_up(numbers: Any) -> Any:
     found = np.zeros((LONGEST, *numbers.shape[1:]), np.int32)
     found[: len(numbers)] = numbers
     return found
+
+
+def _shapes(tree: Any) -> Any:
+    return jax.tree.structure(tree), [np.shape(leaf) for leaf in jax.tree.leaves(tree)]
 
 
 def _shape(leaf: Any) -> Any:

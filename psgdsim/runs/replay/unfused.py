@@ -1,0 +1,22 @@
+"""Replay the records of releases without fused steps. A record identifies each call by its number."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, fields
+
+from psgdsim.core.task import Task
+from psgdsim.real.record_format import Entry
+
+
+@dataclass(frozen=True)
+class UnfusedTask(Task):
+    """A task with a field that no fused step supports, so that programs make one call for each part of a step."""
+
+    is_unfused: bool = field(kw_only=True)
+
+
+def as_recorded(task: Task, begin: Entry) -> Task:
+    """Return the task with which programs make the calls of a record, given its first entry."""
+    if any(begin.answer[2:]):
+        return task
+    return UnfusedTask(**{each.name: getattr(task, each.name) for each in fields(task)}, is_unfused=True)

@@ -1,0 +1,26 @@
+"""The conditions under which a program may fuse the calls of a step into one kernel."""
+
+from __future__ import annotations
+
+from dataclasses import MISSING, Field
+from typing import Any, Final
+
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+
+SUPPORTED: Final = frozenset({
+    "model", "dataset", "partition", "optimizer", "codec", "seed", "global_rows", "schedule", "first_step",
+    "evaluated_rows", "measures", "postprocessors", "origin",
+})  # fmt: skip
+"""The fields of `Task` that every fused step supports. `on_nonfinite` checks each gradient in a kernel of its own."""
+
+
+def can_fuse(node: Node, task: Task, supported: frozenset[str] = SUPPORTED) -> bool:
+    """Return whether all fields of a task that are not supported have their defaults, and the engine allows it."""
+    known = task.__dataclass_fields__  # `fields` is too slow for every local step
+    others = known.keys() - supported
+    return node.fuses_steps and all(getattr(task, name) == _default(known[name]) for name in others)
+
+
+def _default(field: Field[Any]) -> Any:
+    return field.default if field.default_factory is MISSING else field.default_factory()
