@@ -158,10 +158,6 @@ class Standstill(SimulationError):
 def nearest(name: object, valid: Iterable[str]) -> str:
     """Return a hint that names the closest valid name, or the valid names.
 
-    Args:
-        name: the name that the user wrote.
-        valid: the names that exist.
-
     Returns:
         Text such as `did you mean 'ring'? (valid: broadcast, ring)`.
 
@@ -179,10 +175,6 @@ def closest(name: object, valid: Iterable[str]) -> str | None:
     """Return the valid name that was probably meant, or None.
 
     Letter case, dashes and underscores are ignored. An abbreviation matches a name if it is unambiguous.
-
-    Args:
-        name: the name that the user wrote.
-        valid: the names that exist.
 
     Example:
         >>> [closest(name, ["learning_rate", "top_k"]) for name in ("TopK", "lr", "lerning_rate", "momentum")]
@@ -222,9 +214,6 @@ def listed(names: Sequence[object], num: int = 10, separator: str = ", ") -> str
 def shown(value: object) -> str:
     """Format a value for an error message: in YAML notation, shortened, without control characters.
 
-    Args:
-        value: the value that the user wrote.
-
     Example:
         >>> shown(None), shown("10 Gbps"), shown([1])
         ('null', "'10 Gbps'", 'a list')
@@ -244,11 +233,7 @@ def shown(value: object) -> str:
 
 
 def told(error: BaseException) -> str:
-    """Return the message of an error in a program, with the location in the user's code that raised it.
-
-    Args:
-        error: the exception, with its traceback.
-    """
+    """Return the message of an error in a program, with the location in the user's code that raised it."""
     if not isinstance(error, PsgdsimError):
         in_callback = _IN_CALLBACK.search(str(error))
         return in_callback[1] if in_callback else f"{type(error).__name__}: {error}{place(error)}"
@@ -274,9 +259,6 @@ def of_program(error: BaseException, where: str) -> Exception:
 
 def place(error: BaseException) -> str:
     """Return the location of an unexpected error as ` (file:line)`, preferring the user's code.
-
-    Args:
-        error: the exception, with its traceback.
 
     Returns:
         The innermost frame outside this package and its libraries, or else the innermost frame overall; empty if there

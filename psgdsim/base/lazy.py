@@ -17,9 +17,6 @@ class LazyModule:
 
     From then on it shares the module's namespace: attributes are found without a call, and a patch of either is seen by
     both. It needs no lock, because imports have their own and loading twice changes nothing.
-
-    Args:
-        name: the module's full name.
     """
 
     __slots__ = ("__dict__", "_module_name")

@@ -12,9 +12,6 @@ def signals_to(interrupt: Callable[[int], None]) -> Iterator[None]:
     """Route Ctrl-C and similar signals to a function within the block, if this is the main thread.
 
     They are handlers of the process, not of an event loop: they also work while the run has a loop in another thread.
-
-    Args:
-        interrupt: takes the signal's number.
     """
     names = ("SIGINT", "SIGTERM", "SIGHUP")  # not every platform has SIGHUP
     previous = {signum: signal.getsignal(signum) for name in names if (signum := getattr(signal, name, None))}

@@ -21,9 +21,6 @@ MAX_ADDENDS: Final = 16
 def named_leaves(tree: Any) -> list[tuple[str, Any]]:
     """Return `(name, leaf)` of every leaf in jax's order; a name looks like `layers/0/weight`.
 
-    Args:
-        tree: any pytree.
-
     Returns:
         One pair per leaf; the name of a bare leaf is `value`.
     """
@@ -64,12 +61,7 @@ def vectors(tree: Any, join: Callable[[list[Any]], Any] | None = None) -> list[A
 
 
 def from_vectors(vectors: Sequence[Any], like: Any) -> Any:
-    """Rebuild a pytree from vectors; the inverse of `vectors`.
-
-    Args:
-        vectors: the output of `vectors`, or a sum or mean of such outputs.
-        like: a pytree of the same structure, shapes and dtypes.
-    """
+    """Rebuild a pytree shaped as `like` from vectors, or from sums of them: the inverse of `vectors`."""
     leaves, structure = jax.tree.flatten(like)
     places = dict.fromkeys((leaf.dtype for leaf in leaves), 0)
     by_kind = dict(zip(places, vectors, strict=True))
@@ -142,9 +134,6 @@ def from_numpy(array: Any) -> Any:
 
 def digest(tree: Any) -> str:
     """Return the sha256 over names, shapes, dtypes and raw bits of all leaves.
-
-    Args:
-        tree: a pytree of arrays.
 
     Returns:
         64 hexadecimal digits; equal for two trees only if they are equal bit for bit.

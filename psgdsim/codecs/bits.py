@@ -109,12 +109,7 @@ def _deposit(words: Integers, starts: Integers, values: Integers, widths: Intege
 
 
 class BitReader:
-    """A reader for the output of a `BitWriter`, in the order of writing. Every read checks that enough bits remain.
-
-    Args:
-        data: a vector of bytes.
-        name: the name of the data in error messages.
-    """
+    """A reader for the output of a `BitWriter`, in the order of writing. Every read checks that enough bits remain."""
 
     def __init__(self, data: Integers, name: str) -> None:
         if getattr(data, "dtype", None) != np.uint8 or data.ndim != 1:

@@ -15,10 +15,7 @@ if TYPE_CHECKING:
 
 
 def passing_empty(codec: Codec) -> Codec:
-    """Wrap a codec so that it never sees an array of size 0, whose maximum or mean would be an error.
-
-    Args:
-        codec: a codec that takes single arrays.
+    """Wrap a codec of single arrays so that it never sees one of size 0, whose maximum or mean would be an error.
 
     Returns:
         A codec that treats other arrays as before. The payload and state of an empty array are empty tuples.

@@ -151,10 +151,7 @@ def read_omega(reader: BitReader, count: int) -> Integers:
 
 
 def rice_parameter(density: float) -> int:
-    """Return the optimal Rice parameter for the gaps between selected elements: round(lg(0.69 / f)) low bits.
-
-    Args:
-        density: the fraction f of elements that are selected, 0 < f <= 1.
+    """Return the optimal Rice parameter for the gaps if a fraction f is selected: round(lg(0.69 / f)) low bits.
 
     Example:
         >>> rice_parameter(0.01), rice_parameter(0.001), rice_parameter(0.9)

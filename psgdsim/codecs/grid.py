@@ -36,10 +36,6 @@ def laq_grid(bits: Annotated[int, Field(ge=1, le=16)] = 4) -> Codec:
 def to_grid(vector: jax.Array, bits: int) -> dict[str, Any]:
     """Return the nearest points of the grid, and its radius.
 
-    Args:
-        vector: any values.
-        bits: bits per value, 1 to 16.
-
     Returns:
         `points`, ceil(bits size / 8) bytes, and `radius`, a number.
     """
@@ -53,13 +49,7 @@ def to_grid(vector: jax.Array, bits: int) -> dict[str, Any]:
 
 
 def from_grid(payload: dict[str, Any], bits: int, like: jax.Array) -> jax.Array:
-    """Return the values of the grid points in a payload.
-
-    Args:
-        payload: the output of `to_grid`.
-        bits: bits per value.
-        like: a vector.
-    """
+    """Return the values of the grid points in a payload of `to_grid`, as a vector like `like`."""
     points = unpack_codes(payload["points"], bits, like.size).astype(like.dtype)
     last = 2**bits - 1
     values: jax.Array = (2 * points - last) / last * payload["radius"]

@@ -22,11 +22,7 @@ _SALTS: Final = (0x243F6A88, 0x85A308D3)
 
 @partial(lazy_jit, static=("size",))
 def random_bits(key: jax.Array, size: int) -> jax.Array:
-    """Return uniform random words.
-
-    Args:
-        key: a jax random key, of any kind.
-        size: the number of words, at most 2**32.
+    """Return at most 2**32 uniform random words, from a jax key of any kind.
 
     Returns:
         uint32, `(size,)`; the first words do not depend on `size`.
@@ -41,10 +37,6 @@ def random_bits(key: jax.Array, size: int) -> jax.Array:
 def uniforms(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
     """Return uniform random numbers in [0, 1), multiples of 2**-24.
 
-    Args:
-        key: a jax random key.
-        shape: the shape of the result.
-
     Returns:
         float32.
     """
@@ -55,11 +47,7 @@ def uniforms(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
 
 @lazy_jit
 def round_at_random(values: jax.Array, key: jax.Array) -> jax.Array:
-    """Round each value stochastically, without bias, to the integer below or above.
-
-    Args:
-        values: float32, of any shape.
-        key: a jax random key.
+    """Round each float32 value stochastically, without bias, to the integer below or above.
 
     Returns:
         Integers as float32.

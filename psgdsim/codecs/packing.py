@@ -43,11 +43,7 @@ def code_type(bits: int) -> Any:
 
 @partial(lazy_jit, static=("bits",))
 def pack_codes(codes: jax.Array, bits: int) -> jax.Array:
-    """Pack codes into a vector of bytes.
-
-    Args:
-        codes: a vector of unsigned integers below 2**bits, of any type.
-        bits: bits per code, 1 to 16.
+    """Pack a vector of unsigned integers below 2**bits into a vector of bytes, for 1 to 16 bits.
 
     Returns:
         A uint8 vector of length `packed_nbytes`, with the last byte padded with zeros.
@@ -70,12 +66,7 @@ def pack_codes(codes: jax.Array, bits: int) -> jax.Array:
 
 @partial(lazy_jit, static=("bits", "size"))
 def unpack_codes(data: jax.Array, bits: int, size: int) -> jax.Array:
-    """Unpack codes from a vector of bytes.
-
-    Args:
-        data: the output of `pack_codes`.
-        bits: bits per code, 1 to 16.
-        size: the number of codes.
+    """Unpack `size` codes from the output of `pack_codes`.
 
     Returns:
         uint8, or uint16 for more than 8 bits.
@@ -128,11 +119,7 @@ def unpack_on_host(data: Integers, bits: int, size: int) -> Integers:
 
 @lazy_jit
 def pack_trits(trits: jax.Array) -> jax.Array:
-    """Pack base-3 digits into ceil(size / 5) bytes, five per byte, least significant first.
-
-    Args:
-        trits: a vector of 0, 1 and 2.
-    """
+    """Pack base-3 digits into ceil(size / 5) bytes, five per byte, least significant first."""
     weights = 3 ** jnp.arange(TRITS, dtype=jnp.uint8)
     return _pack_groups(
         trits.astype(jnp.uint8), TRITS, lambda grouped: jnp.sum(grouped * weights, axis=1, dtype=jnp.uint8)

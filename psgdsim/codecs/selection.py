@@ -20,13 +20,9 @@ _ROUNDS: Final = 8
 
 
 def largest(vector: jax.Array, count: int) -> jax.Array:
-    """Return the indices of the values of largest magnitude; ties go to the lowest index.
+    """Return the indices of a float vector's `count` values of largest magnitude, with ties going to the lowest.
 
     NaN counts as larger than any number.
-
-    Args:
-        vector: `(d,)` floats.
-        count: the number of indices, 1 to d.
 
     Returns:
         `(count,)` int32, ascending.
@@ -122,16 +118,11 @@ def _place_of_one(words: jax.Array, ranks: jax.Array) -> jax.Array:
 
 
 def random_places(key: jax.Array, size: int, count: int) -> jax.Array:
-    """Draw distinct indices uniformly at random.
+    """Draw `count` distinct indices below `size` uniformly at random.
 
     Long vectors are not shuffled. Instead, a random permutation maps 0 .. count - 1 to the drawn indices. The
     permutation is a Feistel network over the next power of four, applied again to results of `size` or more (cycle
     walking; Black and Rogaway, CT-RSA 2002).
-
-    Args:
-        key: a random key.
-        size: the length of the vector.
-        count: the number of indices to draw.
 
     Returns:
         `(count,)` int32, ascending.

@@ -14,12 +14,7 @@ from psgdsim.codecs.base import Codec
 
 
 def payload_shapes(codec: Codec, like: PyTree) -> Any:
-    """Return the shapes and dtypes of a codec's payload before `pack`, as a pytree.
-
-    Args:
-        codec: the codec.
-        like: a pytree of arrays of the shapes and dtypes of the updates.
-    """
+    """Return the shapes and dtypes of a codec's payload before `pack`, as a pytree, for updates shaped as `like`."""
     leaves, structure = jax.tree.flatten(like)
     # jax may treat two dtypes as one, depending on its configuration.
     kinds = tuple((leaf.shape, jax.dtypes.canonicalize_dtype(leaf.dtype)) for leaf in leaves)
@@ -55,11 +50,7 @@ class Returned(NamedTuple):
 
 
 def returned(codec: Codec, like: PyTree) -> Returned:
-    """Trace a codec's `init`, `encode` and `decode` in sequence.
-
-    Args:
-        codec: the codec.
-        like: a pytree of the shapes and dtypes of the updates.
+    """Trace a codec's `init`, `encode` and `decode` in sequence, for updates shaped as `like`.
 
     Raises:
         CodecError: a function fails, or does not return a pair where it should; the message names it.
@@ -72,10 +63,6 @@ def returned(codec: Codec, like: PyTree) -> Returned:
 
 def check_functions(codec: Codec, like: PyTree) -> None:
     """Check by tracing, without computing anything, that a codec supports updates shaped as `like`.
-
-    Args:
-        codec: the codec.
-        like: a pytree of the shapes and dtypes of the updates.
 
     Raises:
         CodecError: a function fails or returns the wrong structure; the message names it.

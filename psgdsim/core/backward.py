@@ -30,8 +30,6 @@ class Backward:
     """The kernels that compute a gradient in parts.
 
     Args:
-        model: the model to train.
-        dataset: the data set to train on.
         train_rows: returns the training inputs and targets in the form that the kernels use.
     """
 

@@ -41,8 +41,6 @@ class Coding:
     """The kernels of one direction.
 
     Args:
-        codec: the codec.
-        seed: the scenario's seed.
         purpose: the name of the random stream that supplies the codec's keys.
         on_nonfinite: how to handle an update that contains NaN or infinity, or that overflows the codec. `fail` ends
             the run; `skip` encodes zeros instead; None ends the run unless the codec is the identity.

@@ -52,8 +52,6 @@ class Evaluator:
     """Evaluates models.
 
     Args:
-        model: the model to evaluate.
-        dataset: the data set to evaluate on.
         max_rows: the maximum number of samples; a larger set is subsampled at random, the same way every time.
         measures: further values to report.
     """

@@ -70,13 +70,7 @@ class RunState(NamedTuple):
 
 
 def save(folder: Path, state: RunState, num_kept: int, spared: Collection[int] = ()) -> None:
-    """Save a checkpoint and remove all but the last `num_kept`.
-
-    Args:
-        folder: the run folder.
-        state: the state to save.
-        num_kept: the number of checkpoints to keep.
-        spared: as in `prune`.
+    """Save a checkpoint in a run folder, and remove all but the last `num_kept` (for `spared`, see `prune`).
 
     Raises:
         CheckpointError: the state cannot be serialized, or the disk is full; earlier checkpoints are kept.
@@ -119,11 +113,7 @@ def dumps(tree: Any) -> bytes:
 
 
 def loads(name: object, data: bytes) -> Any:
-    """Return the tree that `dumps` was given.
-
-    Args:
-        name: the name to use in error messages.
-        data: the content.
+    """Return the tree that `dumps` was given, with `name` in error messages.
 
     Raises:
         CheckpointError: it is damaged.

@@ -97,10 +97,6 @@ class Schedule:
         return target is not None and target.criterion.merit(score) >= target.criterion.merit(target.value)
 
     def is_target_met(self, evaluations: Iterable[Mapping[str, Any]]) -> bool:
-        """Whether an evaluation ended the run by reaching the target; those at the start or after the end do not count.
-
-        Args:
-            evaluations: the `step` and the metrics of each evaluation.
-        """
+        """Whether an evaluation ended the run at the target; those at the start or after the end do not count."""
         judged = (row for row in evaluations if row["step"] and self.is_evaluation(row["step"]))
         return self.is_reached(self.score(judged))

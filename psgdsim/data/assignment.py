@@ -23,10 +23,7 @@ MAX_HOLDINGS: Final = 2_000_000
 
 @dataclass(frozen=True)
 class Assignment:
-    """The ranks that hold each block.
-
-    Args:
-        holders: for each block the ranks that hold it, ascending.
+    """The ranks that hold each block, ascending.
 
     Example:
         >>> assignment = cyclic(world_size=3, redundancy=2)
@@ -76,10 +73,6 @@ def subsets(world_size: int, redundancy: int) -> Assignment:
     Source: Li, Maddah-Ali, Yu and Avestimehr, "A Fundamental Tradeoff between Computation and Communication
     in Distributed Computing", IEEE T-IT 2018, arXiv 1604.07086.
 
-    Args:
-        world_size: number of ranks K.
-        redundancy: number of ranks that hold a block, r.
-
     Raises:
         ValueError: redundancy is not within 1..world_size, or there are too many blocks.
     """
@@ -94,10 +87,6 @@ def duplicate(world_size: int, redundancy: int) -> Assignment:
     """Form K/r groups of r consecutive ranks; every rank of a group holds the group's one block.
 
     Source: fractional repetition of Tandon et al., "Gradient Coding", ICML 2017, arXiv 1612.03301.
-
-    Args:
-        world_size: number of ranks K.
-        redundancy: ranks per group r; divides world_size.
 
     Raises:
         ValueError: redundancy does not divide world_size, or is not within 1..world_size.
@@ -119,10 +108,6 @@ def cyclic(world_size: int, redundancy: int) -> Assignment:
 
     Source: cyclic repetition of Tandon et al., "Gradient Coding", ICML 2017, arXiv 1612.03301.
 
-    Args:
-        world_size: number of ranks and of blocks K.
-        redundancy: number of ranks that hold a block, r.
-
     Raises:
         ValueError: redundancy is not within 1..world_size, or there are too many blocks.
     """
@@ -142,11 +127,6 @@ _FUNCTIONS: Final[dict[str, Callable[[int, int], Assignment]]] = {
 
 def assign(name: AssignmentName, world_size: int, redundancy: int) -> Assignment:
     """Return the assignment of that name.
-
-    Args:
-        name: `subsets`, `duplicate` or `cyclic`.
-        world_size: number of ranks.
-        redundancy: number of ranks that hold a block.
 
     Raises:
         ValueError: no assignment has that name, or it is impossible; the message says what to change.

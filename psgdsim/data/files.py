@@ -55,12 +55,7 @@ class DataFile:
 
 
 def read_bounded(path: Path, limit: int, *, is_raw: bool = False) -> bytes:
-    """Return a file's content, uncompressed if its name ends in `.gz`.
-
-    Args:
-        path: the file.
-        limit: the most bytes that the uncompressed content may have.
-        is_raw: whether to leave it compressed.
+    """Return a file's content of at most `limit` bytes, uncompressed if its name ends in `.gz`, unless `is_raw`.
 
     Raises:
         DatasetError: it cannot be read or uncompressed, or is longer.
@@ -126,10 +121,6 @@ def search_folders(dataset: str, *system: str) -> list[Path]:
     These are `$PSGDSIM_DATA_DIR/DATASET` (with underscores or dashes), `$PSGDSIM_DATA_DIR` itself,
     `psgdsim/DATASET` in the user's cache (`$XDG_CACHE_HOME`, by default `~/.cache`), and the system's
     folders.
-
-    Args:
-        dataset: the data set's name.
-        system: folders where packages of the operating system put it.
     """
     folders = []
     if given := os.environ.get(DATA_DIR_VARIABLE):
@@ -150,11 +141,6 @@ def load_file(file: DataFile, folders: list[Path], advice: str) -> bytes:
     """Return the uncompressed content of a file, from the first folder that has the right one.
 
     Data sets share file names, so a folder may hold another set's file of that name; it is passed over.
-
-    Args:
-        file: which file.
-        folders: where to look, in order.
-        advice: how to get the data set, for messages.
 
     Raises:
         DatasetError: no folder has the file, or none has the right one; the message names every place.

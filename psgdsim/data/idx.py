@@ -12,16 +12,12 @@ UNSIGNED_BYTE = 0x08
 
 
 def parse_idx(content: bytes, source: str) -> np.ndarray:
-    """Return the array in the uncompressed content of an idx file.
+    """Return the array in the uncompressed content of an idx file, which messages call `source`.
 
     Layout: two zero bytes, one byte of element type (8: unsigned byte), one byte with the number of
     dimensions, each dimension as a big-endian uint32, then the values in C order. Nothing is allocated on
     the word of the header.
     Source: LeCun, Cortes, Burges, "The MNIST Database of Handwritten Digits", 1998.
-
-    Args:
-        content: the file's bytes.
-        source: the file's name, for messages.
 
     Returns:
         A read-only uint8 array over `content`.

@@ -27,7 +27,6 @@ class SampleOrder:
     Args:
         shards: the sample ids of each block.
         rows: the number of samples that one step takes from each block.
-        seed: the scenario's seed.
 
     Raises:
         ValueError: the lengths differ, a count is negative, or rows are taken of an empty shard.
@@ -84,12 +83,7 @@ class SampleOrder:
         return ids
 
     def span(self, step: int, num: int, block: int) -> np.ndarray:
-        """Return the sample ids of one block in several steps, int32, `(num, rows[block])`; not to be changed.
-
-        Args:
-            step: the first of them.
-            num: how many.
-            block: the block, from 0.
+        """Return the sample ids of one block in `num` steps from `step` on, int32, `(num, rows[block])`, read-only.
 
         Raises:
             ValueError: there is no such step or block.
@@ -163,10 +157,6 @@ class SampleOrder:
 def split_rows(total: int, parts: int) -> tuple[int, ...]:
     """Split a number of rows as equally as possible, larger parts first.
 
-    Args:
-        total: the rows.
-        parts: into how many parts.
-
     Returns:
         Counts that add up to `total` and differ by at most one.
 
@@ -185,10 +175,6 @@ def split_rows(total: int, parts: int) -> tuple[int, ...]:
 
 def share_rows(total: int, sizes: Sequence[int]) -> tuple[int, ...]:
     """Split a number of rows in proportion to sizes, at least one for each.
-
-    Args:
-        total: the rows, at least one for each size.
-        sizes: of the parts.
 
     Example:
         >>> share_rows(10, [1, 100, 299]), share_rows(400, [1, 100, 299])

@@ -97,12 +97,7 @@ def save(entry: Path, matrix: np.ndarray, facts: Mapping[str, Any]) -> None:
 
 
 def remembered(key: object, compute: Callable[[], Any]) -> Any:
-    """Return a small result in JSON's types from the cache, or else compute and store it.
-
-    Args:
-        key: all that decides the result, by its `repr`.
-        compute: returns the result.
-    """
+    """Return a small result in JSON's types from the cache, by the `repr` of a key, or else compute and store it."""
     if (folder := own_cache()) is None:
         return compute()
     note = folder / "table_notes" / f"{_hash(key)}.json"

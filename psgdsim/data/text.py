@@ -267,10 +267,7 @@ PLACES: Final = ("garden", "kitchen", "river", "market", "school", "forest", "ha
 
 
 def stories(nbytes: int) -> str:
-    """Return short stories about who has what; what comes later follows from what came before.
-
-    Args:
-        nbytes: the length that they reach [byte].
+    """Return at least `nbytes` of short stories about who has what, where each sentence follows from earlier ones.
 
     Example:
         >>> stories(1).count("has")

@@ -45,11 +45,7 @@ class Stage:
     apply: Callable[[Params, jax.Array], jax.Array]
 
     def own(self, params: Params) -> Params:
-        """Return this stage's parameters.
-
-        Args:
-            params: the model's parameters, or a pytree of the same structure.
-        """
+        """Return this stage's parameters."""
         for key in self.path:
             params = getattr(params, key) if isinstance(key, str) and not isinstance(params, Mapping) else params[key]
         return params

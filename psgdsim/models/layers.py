@@ -122,13 +122,7 @@ def first_dense(layer: dict[str, Any], inputs: jax.Array) -> jax.Array:
 
 
 def dense_stack(name: str, num: int, activation: Activation) -> tuple[Stage, ...]:
-    """Return the stages of dense layers on flattened samples, with an activation after all but the last.
-
-    Args:
-        name: the key of the list of layers in the parameters.
-        num: the number of layers.
-        activation: the activation between layers.
-    """
+    """Return the stages of the dense layers under the key `name`, on flat samples; the last has no activation."""
 
     def later(layer: dict[str, Any], inputs: jax.Array) -> jax.Array:
         return dense(layer, activation_function(activation)(inputs))
@@ -226,11 +220,5 @@ def classifier(
     apply: Callable[[Params, jax.Array], jax.Array],
     noisy_apply: Callable[[Params, jax.Array, jax.Array], jax.Array] | None = None,
 ) -> Model:
-    """Return a model whose outputs are one logit for each class; its loss is cross-entropy.
-
-    Args:
-        init: as in `Model`.
-        apply: as in `Model`.
-        noisy_apply: as in `Model`.
-    """
+    """Return a model whose outputs are one logit for each class; its loss is cross-entropy."""
     return Model(init, apply, cross_entropy, is_argmax, noisy_apply=noisy_apply)

@@ -122,9 +122,6 @@ def _as_type(array: Any, dtype: Any) -> Any:
 class _Form:
     """The structure and the constants of a parameter pytree, without its arrays.
 
-    Args:
-        params: any pytree.
-
     Attributes:
         constants: the leaves that are not arrays, by their index.
         is_plain: whether the parameters already consist only of dicts, lists, tuples and arrays.

@@ -58,14 +58,9 @@ def dotted(name: str) -> str:
 
 
 def matching(key: str, patterns: Sequence[str], names: Collection[str]) -> list[str]:
-    """Return the names that match any pattern.
+    """Return the names that match any of the patterns under a scenario's `key`.
 
     A pattern with wildcards matches a whole name. One without them may also be a part of a name, between dots.
-
-    Args:
-        key: the scenario's key that holds the patterns, for the error.
-        patterns: the patterns.
-        names: the names to choose from.
 
     Raises:
         ValueError: a pattern matches no name.

@@ -34,7 +34,6 @@ class LastSteps:
     """The last states of one rank; arrays are immutable, so no copy is needed.
 
     Args:
-        folder: the run folder.
         run_id: tells this attempt from others in the same folder.
         num_ranks: how many ranks a checkpoint has; None if any of them suffice.
         log: the rank's.

@@ -72,11 +72,6 @@ def resolve_compute(scenario: Scenario, task: Task, clock: Clock | None) -> Scen
 
     The constant names its rows, so that it holds for ranks with more or fewer of them.
 
-    Args:
-        scenario: any scenario; one whose compute model depends on neither comes back as it is.
-        task: what it trains.
-        clock: for models that measure.
-
     Raises:
         ScenarioError: the model measures, and there is no clock.
     """

@@ -18,10 +18,7 @@ if TYPE_CHECKING:
 
 
 def broken_rules(values: Mapping[str, Any]) -> list[tuple[Path, str]]:
-    """Return the conflicts between a scenario's plain fields, whether or not its other fields are valid.
-
-    Args:
-        values: the fields by name; absent ones count as null.
+    """Return the conflicts between a scenario's plain fields, valid or not, where absent ones count as null.
 
     Returns:
         The offending path and the message for each problem.

@@ -91,12 +91,7 @@ def scenario_error(problems: Iterable[Problem], document: Document) -> ScenarioE
 
 
 def problems_of(details: Iterable[ErrorDetails], data: Any) -> list[Problem]:
-    """Convert pydantic's errors to problems with psgdsim's wording.
-
-    Args:
-        details: the errors of a `ValidationError`.
-        data: the raw document that was validated.
-    """
+    """Convert pydantic's errors about a raw document to problems with psgdsim's wording."""
     alternatives: dict[Path, list[tuple[ErrorDetails, Any]]] = {}
     for detail in details:
         path, value = _locate(detail, data)

@@ -58,11 +58,7 @@ def _with_preset(text: str, preset: str) -> str:
 
 
 def copy_example(name: str, preset: str | None = None) -> Path:
-    """Copy a bundled scenario into the working directory, and return the path of the copy.
-
-    Args:
-        name: the name of the scenario.
-        preset: a `network.tcp` preset to set in the copy.
+    """Copy a bundled scenario into the working directory, with a `network.tcp` preset, and return the copy's path.
 
     Raises:
         ScenarioError: no scenario has this name, or the file already exists.

@@ -41,8 +41,6 @@ class Experiment:
     Args:
         scenario: the scenario that it was built from.
         world_size: the number of workers.
-        task: the training task.
-        strategy: the training strategy.
         topology: the network.
         compute: the model of a rank's compute time in simulation.
         changes: the network changes over time, with their files already read.
@@ -85,12 +83,7 @@ class Experiment:
         return MAX_EVENTS // self.num_ranks if self.trace == "full" else 0
 
     def start_log(self, rank: int, clock: Callable[[], float]) -> RankLog:
-        """Return an empty log for a rank.
-
-        Args:
-            rank: the rank.
-            clock: returns the time [s].
-        """
+        """Return an empty log for a rank."""
         return RankLog(rank, clock, self.max_events, self.trace != "off" or rank == self.leaders[0])
 
     @property
@@ -106,11 +99,7 @@ class Experiment:
         ]
 
     def num_steps(self, rows: Iterable[Mapping[str, Any]]) -> int:
-        """Return the number of steps of a run: the highest step of any leading rank.
-
-        Args:
-            rows: the step rows of all ranks.
-        """
+        """Return the number of steps of a run: the highest step of any leading rank."""
         return max((row["step"] for row in rows if row["rank"] in self.leaders), default=0)
 
     def end_time(self, reports: Iterable[RankReport]) -> float:

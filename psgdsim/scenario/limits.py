@@ -31,12 +31,7 @@ def bounded(annotation: Any) -> Any:
 
 
 def refuse_beyond_float32(value: Any, *path: str | int) -> None:
-    """Raise a `ValidationError` for a number without a unit that overflows or underflows in float32.
-
-    Args:
-        value: a number, or a container of numbers.
-        path: the keys and indices that lead to it.
-    """
+    """Raise a `ValidationError` for a number without a unit that overflows or underflows in float32."""
     if isinstance(value, Mapping | list | tuple):
         for key, each in value.items() if isinstance(value, Mapping) else enumerate(value):
             refuse_beyond_float32(each, *path, key)

@@ -270,11 +270,7 @@ def blame(message: str, path: Path, spec: PartSpec, others: Iterable[str] = ()) 
 
 @dataclass(frozen=True)
 class SpecOf:
-    """Marks a pydantic field that holds the spec of a part: `Annotated[PartSpec, SpecOf(codecs)]`.
-
-    Args:
-        family: the family that the part must belong to.
-    """
+    """Marks a pydantic field that holds the spec of a part: `Annotated[PartSpec, SpecOf(codecs)]`."""
 
     family: Family
 

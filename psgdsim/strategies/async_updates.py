@@ -16,9 +16,6 @@ class AsyncUpdates:
     The server applies each gradient on arrival and replies only to its sender. Timing depends on neither the values nor
     any other program logic, so a simulation can first compute all arrival times and then compute the gradients in that
     order.
-
-    Args:
-        compensation: the correction for stale gradients, or None.
     """
 
     compensation: DelayCompensation | None = None

@@ -56,9 +56,6 @@ def cables(rows: Iterable[Row]) -> list[Cable]:
     and two rows from a to b are two cables. With several rows between a and b, the n-th row in one direction is paired
     with the n-th row in the other, and the remaining rows are symmetric cables.
 
-    Args:
-        rows: the rows in input order.
-
     Returns:
         The cables in order of first appearance. Link names are unique: those of parallel cables end in `#1`, `#2`, ...
 

@@ -137,12 +137,7 @@ def _cost(link: Link) -> int:
 
 
 def hint(wrong: str, names: Collection[str]) -> str:
-    """Return a hint at the intended name; if there are many names, mention only the closest.
-
-    Args:
-        wrong: the name that the user wrote.
-        names: the valid names.
-    """
+    """Return a hint at the intended name; if there are many names, mention only the closest."""
     text = nearest(wrong, names)
     if len(names) <= _LISTED:
         return text

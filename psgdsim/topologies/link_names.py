@@ -10,10 +10,7 @@ from fnmatch import translate
 
 
 class LinkNames:
-    """The names of a network's links.
-
-    Args:
-        names: the names, in the order of the links.
+    """The names of a network's links, in their order.
 
     Attributes:
         matching: a name, or a pattern such as `host3.*` -> the indices of the matching links, possibly none. The name

@@ -19,11 +19,7 @@ _MASK = 2**64 - 1
 
 
 def capacity(bandwidth: float | None, name: str = "bandwidth") -> float:
-    """Return a capacity [bit/s], infinite for None.
-
-    Args:
-        bandwidth: the scenario's value [bit/s].
-        name: the parameter's name, for the error message.
+    """Return the capacity [bit/s] that the parameter `name` gives, infinite for None.
 
     Raises:
         ValueError: the bandwidth is 0.
@@ -34,12 +30,7 @@ def capacity(bandwidth: float | None, name: str = "bandwidth") -> float:
 
 
 def room(count: int, name: str, what: str = "hosts in all") -> int:
-    """Check that a number of hosts, or of the things that `what` names, is within bounds, and return it.
-
-    Args:
-        count: the number.
-        name: the parameter's name, for the error message.
-        what: the things that are counted, for the error message.
+    """Check that the parameter `name`, a number of hosts or of `what`, is within bounds, and return it.
 
     Raises:
         ValueError: `count` exceeds `MAX_HOSTS`.
@@ -90,14 +81,7 @@ class Wiring:
         self._index: dict[tuple[str, str], int] = {}
 
     def join(self, a: str, b: str, bandwidth: float, latency: float) -> None:
-        """Add a full-duplex cable: a link from `a` to `b` and one back. Existing links are kept.
-
-        Args:
-            a: a host or switch.
-            b: another host or switch.
-            bandwidth: the bandwidth of each direction [bit/s].
-            latency: the latency of each direction [s].
-        """
+        """Add a full-duplex cable: a link from `a` to `b` and one back. Existing links are kept."""
         for src, dst in ((a, b), (b, a)):
             self.connect(src, dst, bandwidth, latency)
 

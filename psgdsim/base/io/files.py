@@ -22,11 +22,7 @@ _BEGIN: Final = 64
 
 
 def read_bounded(path: str | os.PathLike[str], limit: int) -> bytes:
-    """Return what is in a file.
-
-    Args:
-        path: the file.
-        limit: how large it may be [byte].
+    """Return what is in a file of at most `limit` bytes.
 
     Raises:
         ValueError: it cannot be read, or is larger; the message begins with the path.
@@ -42,11 +38,7 @@ def read_bounded(path: str | os.PathLike[str], limit: int) -> bytes:
 
 
 def read_text(path: str | os.PathLike[str], limit: int) -> str:
-    """Return the text in a file (see `decode`).
-
-    Args:
-        path: the file.
-        limit: how large it may be [byte].
+    """Return the text in a file of at most `limit` bytes (see `decode`).
 
     Raises:
         ValueError: as in `read_bounded` and `decode`; the message begins with the path.

@@ -67,7 +67,6 @@ class Lines:
     """The lines of a file in UTF-8, UTF-16, or else Windows-1252, in which Excel saves; read anew in each loop.
 
     Args:
-        path: the file.
         is_unicode: whether to refuse Windows-1252.
 
     Raises:

@@ -35,10 +35,7 @@ def aligned(array: Any) -> Any:
 
 
 def join(parts: Sequence[Any]) -> Any:
-    """Return vectors of one dtype as one vector.
-
-    Args:
-        parts: at least one, of numpy or jax.
+    """Return one or more numpy or jax vectors of one dtype as one vector.
 
     Example:
         >>> import numpy as np

@@ -21,10 +21,6 @@ Ranks = Sequence[int]
 def offsets(length: int, parts: int) -> list[int]:
     """Return the offsets that split a vector into nearly equal parts: part j is `[offsets[j]:offsets[j + 1]]`.
 
-    Args:
-        length: the length of the vector; if it is less than `parts`, some parts are empty.
-        parts: the number of parts.
-
     Example:
         >>> offsets(7, 3), offsets(1, 2)
         ([0, 2, 4, 7], [0, 0, 1])
@@ -88,7 +84,6 @@ class Group:
     """The ranks of a collective. A rank's place is its index in the list, from 0 to `size - 1`.
 
     Args:
-        node: this rank.
         ranks: the participating ranks; None for all workers in ascending order.
 
     Attributes:

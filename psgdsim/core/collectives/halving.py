@@ -102,9 +102,6 @@ async def halving_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: 
 class _Core:
     """The 2^k ranks of a group that run the algorithm, for the largest possible k; the others are folded onto them.
 
-    Args:
-        group: all participating ranks.
-
     Attributes:
         node: this rank.
         size: the number of ranks in the core.

@@ -77,10 +77,6 @@ class Tree(NamedTuple):
 def two_trees(place: int, size: int) -> tuple[Tree, Tree]:
     """Return a place's neighbours in two binary trees; except for the roots, it has children in at most one of them.
 
-    Args:
-        place: 0 to `size - 1`.
-        size: the number of places.
-
     Example:
         >>> two_trees(2, 6)
         (Tree(parent=4, children=(1, 3)), Tree(parent=3, children=()))

@@ -86,10 +86,7 @@ def trace_file(
 
 
 def read_factors(path: Path) -> dict[int, Factors]:
-    """Return the factors in a file, by worker.
-
-    Args:
-        path: a table as `trace_file` describes it, of at most 64 MiB.
+    """Return the factors by worker in a table of at most 64 MiB, as `trace_file` describes it.
 
     Raises:
         ScenarioError: it cannot be read, is too large, or has a line that is not valid; the message says which.

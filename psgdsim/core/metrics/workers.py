@@ -17,15 +17,10 @@ SUFFIXES: Final = ("_mean", "_worst_tenth")
 
 
 def deal_test_samples(dataset: Dataset, shards: Sequence[np.ndarray], seed: int) -> list[np.ndarray]:
-    """Return the ids of each worker's test samples.
+    """Return the ids of each worker's test samples, given those of its training samples.
 
     A worker gets the same fraction of the test samples of each group, or else class, as it has of the training
     samples. Repeating the partition on the test samples would draw other classes for each worker.
-
-    Args:
-        dataset: the data set.
-        shards: the ids of each worker's training samples.
-        seed: the scenario's seed.
     """
     train, test = _strata(dataset)
     holders = np.repeat(np.arange(len(shards)), [len(shard) for shard in shards])

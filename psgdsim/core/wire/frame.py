@@ -183,11 +183,7 @@ def _parse_tag(field: bytes) -> str:
 
 
 def unpack(header: Header, rest: Buffer) -> Any:
-    """Read the payload of a frame.
-
-    Args:
-        header: the frame's header.
-        rest: the rest of the frame: spec and buffers.
+    """Read the payload from what follows a frame's header: spec and buffers.
 
     Returns:
         The payload; its arrays are read-only numpy views of `rest`.

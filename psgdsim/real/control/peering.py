@@ -85,7 +85,6 @@ class Links:
     Args:
         welcome: lists the run's processes and identifies this one.
         coordinator: where the coordinator listens.
-        token: the run's token.
         take: given each connection and whose it is; a second one of the same process takes the place of the first.
         on_unreachable: sends the coordinator the message about a peer that cannot be reached.
         renew: called before the first connection of a peer's replacement; the former process is then refused.
@@ -112,9 +111,6 @@ class Links:
 
     async def connect(self, listener: Listener) -> None:
         """Connect to all others.
-
-        Args:
-            listener: accepts the incoming connections.
 
         Raises:
             ProtocolError: a peer cannot be reached by any route; the message names it.

@@ -22,10 +22,6 @@ from psgdsim.scenario.quorum import start_quorum
 class Training:
     """The training loop of one run, including the warm-up.
 
-    Args:
-        experiment: the experiment to run.
-        supervisor: reads the events of the run.
-
     Attributes:
         time: the finish time of the last rank, as far as it is known [s].
         is_exact: whether identical computations give identical bits on all ranks.

@@ -22,7 +22,6 @@ class Saver:
     """Write a checkpoint once all ranks that share a step barrier have sent their state.
 
     Args:
-        experiment: the experiment to run.
         journal: writes the checkpoint.
         evals: returns the rows of all evaluations until now.
         leading: returns the ranks that end the steps together.

@@ -22,7 +22,6 @@ class ProcessGroup:
     """Builds the parts that manage the processes of a run, and starts and stops them in order.
 
     Args:
-        layout: the processes that the run needs.
         token: the secret that every process must know.
         output: a folder for one file of output per rank.
         on_heartbeat: called with the sender of each heartbeat.

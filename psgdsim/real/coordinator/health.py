@@ -21,12 +21,7 @@ NUM_RECENT: Final = 20
 
 
 class Findings:
-    """The coordinator's results so far (see `trace.Findings`).
-
-    Args:
-        membership: the run's processes.
-        training: the training loop.
-    """
+    """The coordinator's results so far (see `trace.Findings`)."""
 
     def __init__(self, membership: Membership, training: Training) -> None:
         self._membership, self._training = membership, training

@@ -29,7 +29,6 @@ class ProcessManager:
     """The processes that the coordinator starts.
 
     Args:
-        layout: the processes that the run needs.
         events: receives `Launched` and `Exited`.
         token: the secret that every process must know.
         output: a folder for one file of output per rank.

@@ -66,11 +66,8 @@ class Layout:
 class Membership:
     """The processes that have joined a run, and the queue of their events.
 
-    Args:
-        layout: the processes that the run needs.
-
     Attributes:
-        layout: as given.
+        layout: the processes that the run needs.
         workers: the workers and servers that have joined, by rank.
         relay: the relay, once it has joined.
         events: all events of the run, in order.

@@ -63,11 +63,7 @@ class Proxies:
 
 
 class ProxyNotices:
-    """The callbacks of `Proxies` in a run.
-
-    Args:
-        membership: the processes that have joined.
-    """
+    """The callbacks of `Proxies` in a run."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership, self._num_pairs = membership, 0

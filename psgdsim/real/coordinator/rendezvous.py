@@ -22,12 +22,7 @@ from psgdsim.real.net.tcp import format_address, is_loopback
 
 
 class Rendezvous:
-    """Admits processes to a run: at its start, and later as replacements for lost ranks.
-
-    Args:
-        membership: records the processes that have joined.
-        proxies: takes the connections between processes that cannot reach each other.
-    """
+    """Admits processes to a run: at its start, and later as replacements for lost ranks."""
 
     def __init__(self, membership: Membership, proxies: Proxies) -> None:
         self._membership, self._layout, self._proxies = membership, membership.layout, proxies
@@ -35,10 +30,6 @@ class Rendezvous:
 
     async def wait(self, processes: ProcessManager, supervisor: Supervisor) -> None:
         """Wait until all processes have joined.
-
-        Args:
-            processes: starts the processes, unless they are started by hand.
-            supervisor: handles the events that are not about joining.
 
         Raises:
             PsgdsimError: a process has failed or has not joined in time, or a signal has arrived.

@@ -76,9 +76,6 @@ class Collector:
 
         A second signal ends the wait. No error raised here may hide the original one.
 
-        Args:
-            error: why the run has failed.
-
         Returns:
             One line for each missing result.
         """

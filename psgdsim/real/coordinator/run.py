@@ -128,7 +128,6 @@ class Coordinator:
     """The coordinator of one run, from launching the first process to collecting the last report.
 
     Args:
-        experiment: the experiment to run.
         text: its scenario, as the workers get it.
         token: the shared secret that authenticates every process.
         placement: the machine of each rank, if there are several on which to start them.

@@ -30,7 +30,6 @@ class Supervisor:
     """Reads the events of a run, and handles those about heartbeats, failures and rejoining ranks.
 
     Args:
-        membership: the processes that have joined.
         processes: kills and restarts them.
         proxies: connects the processes that cannot reach each other.
         on_heartbeat: called with the sender of each heartbeat.

@@ -13,13 +13,7 @@ from psgdsim.real.coordinator.supervisor import Comeback, Supervisor
 
 
 class Views:
-    """Connects the processes of a run to a `Quorum`.
-
-    Args:
-        quorum: the membership.
-        supervisor: stops the workers that are evicted.
-        clock: returns the training time [s].
-    """
+    """Connects the processes of a run to a `Quorum`."""
 
     def __init__(self, quorum: Quorum, supervisor: Supervisor, clock: Callable[[], float]) -> None:
         self.quorum, self._supervisor, self._clock = quorum, supervisor, clock

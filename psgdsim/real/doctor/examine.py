@@ -72,11 +72,7 @@ class HostReport:
 
 
 class _Line:
-    """The connection to the probe on a machine.
-
-    Args:
-        process: ssh, or the probe itself.
-    """
+    """The connection to the probe on a machine, through ssh or directly."""
 
     def __init__(self, process: Process) -> None:
         self._process = process

@@ -93,11 +93,7 @@ Report = Here | Unreached | Printed | Ended
 
 
 class Agent:
-    """The agent that runs the ranks of this machine.
-
-    Args:
-        report: sends a report to the coordinator.
-    """
+    """The agent that runs the ranks of this machine."""
 
     def __init__(self, report: Callable[[Report], None]) -> None:
         self._report = report

@@ -32,12 +32,7 @@ def num_cores() -> int:
 
 
 def share_of(cores: Sequence[int], place: int, num: int) -> Sequence[int]:
-    """Return one rank's share of the cores; all cores if they cannot be divided evenly.
-
-    Args:
-        cores: those of the machine.
-        place: the rank's place among those on the machine, from 0.
-        num: how many they are.
+    """Return the cores of rank `place` of the `num` on a machine, or all if they cannot be divided evenly.
 
     Example:
         >>> share_of([0, 1, 2, 3, 4], 1, 2), share_of([0, 1], 3, 4), share_of([0, 1], 0, 3)

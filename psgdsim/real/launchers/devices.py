@@ -124,11 +124,7 @@ def apply(variables: Mapping[str, str | None]) -> None:
 
 
 def check(backend: str) -> None:
-    """Raise `PsgdsimError` if this process was given a GPU and jax computes on the CPU.
-
-    Args:
-        backend: jax's default backend.
-    """
+    """Raise `PsgdsimError` if this process was given a GPU and jax computes on the CPU."""
     device = os.environ.get(DEVICE_VARIABLE)
     if device is None and "CUDA_VISIBLE_DEVICES" in os.environ:
         device = next((f"cuda:{name}" for name in gpus()), None)

@@ -73,9 +73,6 @@ class Group:
     def settings(self, num_ranks: int) -> list[str]:
         """Return what the scenario says of real mode in such a group.
 
-        Args:
-            num_ranks: how many ranks it has.
-
         Raises:
             ScenarioError: there is another number of tasks, or the first is not where the others look for it.
         """

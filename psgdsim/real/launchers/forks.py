@@ -28,9 +28,6 @@ _kept: ForkServer | None = None
 class ForkServer:
     """A handle to a running fork server.
 
-    Args:
-        environment: the fork server's environment.
-
     Attributes:
         channel: the socket to it.
         process: the process.
@@ -67,11 +64,6 @@ class ForkServer:
 
 class Fork:
     """A forked process, with the needed subset of the interface of an `asyncio` process.
-
-    Args:
-        pid: its process id.
-        stdout: what it prints.
-        send_signal: sends it a signal.
 
     Attributes:
         returncode: its exit code once it has ended, negative if that was by a signal.

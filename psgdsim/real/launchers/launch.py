@@ -50,7 +50,6 @@ class Child:
     Args:
         number: its rank, or the number after the last for the relay.
         name: its name in messages, such as `"rank 3"`.
-        process: the process.
         on_output: receives each line that it prints.
         on_exit: called when it has ended.
     """

@@ -85,10 +85,7 @@ class Write:
 
 
 class Connection:
-    """One authenticated TCP connection.
-
-    Args:
-        sock: a connected, non-blocking socket.
+    """One authenticated TCP connection, on a connected, non-blocking socket.
 
     Attributes:
         sent: bytes given to the socket, by account; what a seal adds to them is `control`.

@@ -102,10 +102,7 @@ class Acceptor:
         """The first bytes to send."""
 
     def check(self, data: bytes) -> tuple[Claim | None, bytes, str]:
-        """Verify a claim.
-
-        Args:
-            data: `CLAIM_NBYTES` bytes.
+        """Verify a claim of `CLAIM_NBYTES` bytes.
 
         Returns:
             The claim, or None if it is refused; the verdict to send (empty if the peer speaks another protocol); and

@@ -72,8 +72,6 @@ class Mesh:
     """A rank's connections for frames.
 
     Args:
-        rank: this rank.
-        num_ranks: the number of ranks.
         max_frame: the largest frame to accept [byte].
         timeout: how long another process may be silent [s].
         absent: the ranks that are not there yet.

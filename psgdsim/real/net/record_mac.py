@@ -38,11 +38,7 @@ class Seal(Protocol):
 
 
 class TokenSeal:
-    """Authenticates records without encrypting them.
-
-    Args:
-        own_key: the key for outgoing records.
-        other_key: the key for incoming records.
+    """Authenticates records without encrypting them: outgoing ones with `own_key`, incoming ones with `other_key`.
 
     Example:
         >>> record = TokenSeal(b"a", b"b").wrap(memoryview(b"hello"))

@@ -247,12 +247,6 @@ async def _accept_handshake(
 async def connect(host: str, port: int, secret: bytes, claim: Claim) -> Connection:
     """Connect and authenticate with the secret.
 
-    Args:
-        host: the host to connect to.
-        port: the port to connect to.
-        secret: the shared secret.
-        claim: who this side is.
-
     Raises:
         NotThere: there is no answer; the message suggests possible causes.
         ProtocolError: the other side refused, or is not who it should be; the message says what to do.

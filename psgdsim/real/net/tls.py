@@ -70,11 +70,7 @@ def with_certificates(host: Host) -> Host:
 
 
 class TlsSeal:
-    """Authenticates and encrypts records (see `record_mac.Seal`).
-
-    Args:
-        context: see `load_context`.
-    """
+    """Authenticates and encrypts records (see `record_mac.Seal`), with a context from `load_context`."""
 
     def __init__(self, context: ssl.SSLContext) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()

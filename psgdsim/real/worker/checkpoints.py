@@ -23,10 +23,6 @@ from psgdsim.scenario.experiment import Experiment
 class CheckpointSender:
     """Send one rank's state to the coordinator for checkpoints, and restore it when a run resumes.
 
-    Args:
-        experiment: the experiment to run.
-        channel: the control channel to the coordinator.
-
     Attributes:
         asked: the steps after which the coordinator has requested this rank's state.
     """

@@ -83,11 +83,7 @@ class _Stay:
 
 
 def stay(host: str, port: int) -> int:
-    """Join every run at an address until Ctrl-C or SIGTERM.
-
-    Args:
-        host: where the coordinators listen.
-        port: where the coordinators listen.
+    """Join every run whose coordinator listens at an address, until Ctrl-C or SIGTERM.
 
     Returns:
         The process's exit code.

@@ -27,7 +27,6 @@ class RankEvaluations:
     """The evaluations of one rank.
 
     Args:
-        experiment: the experiment to run.
         node: the program's node.
         aside: another node of this rank, whose messages are neither counted nor traced as the program's.
         channel: the control channel, which carries the best model to the coordinator.

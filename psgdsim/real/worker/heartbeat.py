@@ -30,12 +30,7 @@ MAX_ROWS: Final = 256
 
 
 def heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
-    """Return a heartbeat with a rank's progress.
-
-    Args:
-        node: the rank's node, if it has one yet.
-        is_running: whether its program runs.
-    """
+    """Return a heartbeat with a rank's progress."""
     if node is None:
         return messages.Heartbeat()
     row: dict[str, Any] = node.log.rows[-1] if node.log.rows else {"step": 0, "time": 0.0}

@@ -46,9 +46,7 @@ class Participant:
     """One rank, from its welcome to its report.
 
     Args:
-        channel: to the coordinator.
         listener: where other ranks connect.
-        token: the run's token.
         build: makes the experiment from the scenario's text.
         describe: returns the message that says how this rank rounds, and on which device.
     """

@@ -36,14 +36,7 @@ Answer = asyncio.Future[tuple[float, str]]
 
 
 class PacedNode(RealNode):
-    """A rank whose kernels take at least the scenario's times, and which crashes when it is told to.
-
-    Args:
-        channel: to the coordinator.
-        experiment: the experiment to run.
-        *arguments: those of `RealNode`.
-        **settings: those of `RealNode`.
-    """
+    """A `RealNode` whose kernels take at least the scenario's times, and which crashes when it is told to."""
 
     def __init__(self, channel: Channel, experiment: Experiment, *arguments: Any, **settings: Any) -> None:
         self._channel, self._has_codec_rate = channel, experiment.scenario.codec_rate is not None

@@ -94,7 +94,6 @@ class Relay:
     """Copy frames among the ranks of a run.
 
     Args:
-        num_ranks: how many ranks there are.
         max_frame: the largest frame to accept [byte].
         timeout: how long ranks wait for a heartbeat before they consider the relay lost [s].
         on_failure: called with the cause when a rank violates the protocol.
@@ -253,11 +252,7 @@ async def _serve(channel: Channel, listener: Listener, secret: bytes) -> None:
 
 
 def main(host: str, port: int) -> int:
-    """Run the relay process.
-
-    Args:
-        host: where the coordinator listens.
-        port: where the coordinator listens.
+    """Run the relay process for the coordinator at an address.
 
     Returns:
         The process's exit code.

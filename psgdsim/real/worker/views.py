@@ -15,12 +15,7 @@ Consult = Callable[[Request], Awaitable[Any]]
 
 
 class ViewRequests:
-    """Matches the coordinator's replies with the requests of this process.
-
-    Args:
-        channel: to the coordinator.
-        clock: the training time of this process.
-    """
+    """Matches the coordinator's replies with the requests of this process."""
 
     def __init__(self, channel: Channel, clock: Clock) -> None:
         self._channel, self._clock = channel, clock

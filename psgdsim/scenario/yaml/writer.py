@@ -30,11 +30,7 @@ def without_numpy(data: Any, depth: int = 32) -> Any:
 
 
 def write(data: Any) -> str:
-    """Write plain data as YAML that `parse` reads back exactly.
-
-    Args:
-        data: a mapping of dicts, lists, strings, numbers, booleans and None.
-    """
+    """Write plain data as YAML that `parse` reads back exactly."""
     texts = _scalar_texts({repr(value): value for value in _scalars(data)})
 
     def lines(value: Any) -> list[str]:

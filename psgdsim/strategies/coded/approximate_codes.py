@@ -18,12 +18,7 @@ SMALLEST: Final = 1e-3
 
 
 class ApproximateCode(GradientCode):
-    """A code that places each block on about d workers and decodes from any set of sums.
-
-    Args:
-        num: N.
-        stragglers: s.
-        copies: d.
+    """A code that places each block on about d = `copies` workers and decodes from any set of sums.
 
     Raises:
         ValueError: more copies than workers.
@@ -48,9 +43,6 @@ class StochasticCode(ApproximateCode):
     Source: Bitar, Wootters and El Rouayheb, ISIT 2019, arXiv 1905.05383.
 
     Args:
-        num: N.
-        stragglers: s.
-        copies: d.
         probability: p; s / N if None.
 
     Example:
@@ -81,12 +73,6 @@ class BernoulliCode(ApproximateCode):
     with the block or worker of the same index.
 
     Source: Charles, Papailiopoulos and Ellenberg, arXiv 1711.06771.
-
-    Args:
-        num: N.
-        stragglers: s.
-        copies: d, on average.
-        seed: the random seed.
 
     Example:
         >>> code = BernoulliCode(6, 1, 6)

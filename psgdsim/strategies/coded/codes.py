@@ -34,10 +34,6 @@ MAX_RESIDUAL: Final = 1e-6
 class FractionalRepetition(GradientCode):
     """N / (s + 1) groups; all workers of a group hold the same s + 1 blocks and send their plain sum.
 
-    Args:
-        num: N, a multiple of s + 1.
-        stragglers: s.
-
     Example:
         >>> code = FractionalRepetition(6, 2)
         >>> code.row(4), code.weights([5, 4, 2, 0]), code.weights([3, 4, 5])
@@ -74,11 +70,6 @@ class CyclicRepetition(GradientCode):
     H has shape (s, N) and is random, except that its rows sum to 0. Each worker's coefficients lie in the null space of
     H. That space has N - s dimensions, is spanned by any N - s workers, and contains the all-ones vector. H is redrawn
     if some survivor set needs large decoding weights, and the best draw is kept.
-
-    Args:
-        num: N.
-        stragglers: s.
-        seed: the random seed.
 
     Raises:
         ValueError: no draw is good enough.
@@ -161,14 +152,7 @@ def _solve(rows: np.ndarray) -> tuple[np.ndarray, float]:
 
 
 def make_code(name: CodeName, num: int, stragglers: int, seed: int = 0, copies: int | None = None) -> GradientCode:
-    """Return a code.
-
-    Args:
-        name: the kind of code.
-        num: number of workers, and of blocks.
-        stragglers: the number of workers that may be missing.
-        seed: the seed of a random code.
-        copies: workers per block, for codes where the number of stragglers does not determine it.
+    """Return a code for `num` workers and blocks, where only approximate codes take `copies`.
 
     Raises:
         ValueError: there is no such code.

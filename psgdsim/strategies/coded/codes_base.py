@@ -8,11 +8,7 @@ from typing import ClassVar
 
 
 class GradientCode(ABC):
-    """A code for N workers and N blocks that tolerates s missing workers.
-
-    Args:
-        num: N.
-        stragglers: s.
+    """A code for N = `num` workers and N blocks that tolerates s = `stragglers` missing workers.
 
     Raises:
         ValueError: there is no such code.
@@ -44,11 +40,7 @@ class GradientCode(ABC):
         """
 
     def error(self, weights: Mapping[int, float]) -> float:
-        """Return the decoding error: the sum of the squared deviations of each block's total weight from 1.
-
-        Args:
-            weights: the weight of each worker's sum.
-        """
+        """Return the decoding error: the sum of the squared deviations of each block's total weight from 1."""
         counts = dict.fromkeys(range(self.num), 0.0)
         for worker, weight in weights.items():
             for block, coefficient in self.row(worker).items():

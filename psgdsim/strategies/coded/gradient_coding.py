@@ -124,14 +124,7 @@ def _weights_of(code: GradientCode, task: Task, worker: int) -> dict[int, float]
 
 
 class _Worker:
-    """Compute a coded sum at the parameters of the server's last call.
-
-    Args:
-        node: its node.
-        task: the training task.
-        code: the code.
-        tolerated: the errors that do not end the run.
-    """
+    """Compute a coded sum at the parameters of the server's last call."""
 
     def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: Tolerated) -> None:
         self._node, self._task, self._tolerated = node, task, tolerated
@@ -178,14 +171,7 @@ class _Worker:
 
 
 class _Server:
-    """Update the model from the first N - s sums, and send it to all workers.
-
-    Args:
-        node: its node.
-        task: the training task.
-        code: the code.
-        tolerated: the errors that do not end the run.
-    """
+    """Update the model from the first N - s sums, and send it to all workers."""
 
     def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: Tolerated) -> None:
         self._node, self._task, self._code = node, task, code

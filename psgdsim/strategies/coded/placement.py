@@ -125,10 +125,6 @@ def cdc(world_size: int, redundancy: int) -> Placement:
     Source: Li, Maddah-Ali, Yu, Avestimehr, "A Fundamental Tradeoff between Computation and Communication in
     Distributed Computing", IEEE T-IT 64(1), 2018, arXiv 1604.07086.
 
-    Args:
-        world_size: ranks, K.
-        redundancy: ranks per block, r, at most K.
-
     Raises:
         ValueError: r is out of range or there are too many blocks.
     """
@@ -167,11 +163,6 @@ def uncoded_sends(placement: Placement, src: int, dst: int) -> tuple[Sum, ...]:
 
     A rank of the job misses one value and gets it from the next rank of the job; a rank outside needs the sum of all
     r+1, which two ranks of the job provide: one sums the r blocks it stores, another sends the one that is left.
-
-    Args:
-        placement: from `ccdc`.
-        src: the sender.
-        dst: the receiver, not `src`.
     """
     if placement.num_functions == 1:
         return ()

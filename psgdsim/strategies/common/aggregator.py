@@ -21,8 +21,6 @@ class Aggregator:
     arrive like any other, and are replaced after decoding.
 
     Args:
-        node: the server.
-        task: the training task.
         aggregation: the rule; None for the sample-weighted mean.
         attackers: the groups of workers whose updates are forged.
     """

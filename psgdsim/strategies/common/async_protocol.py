@@ -110,11 +110,7 @@ class StepCounts(Stateful):
 
 
 class Member:
-    """A worker's side of the protocol.
-
-    Args:
-        node: the worker.
-    """
+    """A worker's side of the protocol."""
 
     def __init__(self, node: Node) -> None:
         self._node, [self._server] = node, node.servers
@@ -146,8 +142,6 @@ class Trainer:
     """Runs a worker's local steps, keeping its optimizer state when the parameters are replaced.
 
     Args:
-        node: the worker.
-        task: the training task.
         step: the number of steps already taken, so that training continues with new samples.
     """
 

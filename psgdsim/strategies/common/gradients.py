@@ -28,13 +28,7 @@ class Contribution(Protocol):
 
 
 class Blocks:
-    """Computes the gradients of all blocks that a rank holds, and contributes those that no lower rank holds.
-
-    Args:
-        node: the rank.
-        task: the training task.
-        held: which ranks hold which blocks.
-    """
+    """Computes the gradients of all blocks that a rank holds, and contributes those that no lower rank holds."""
 
     def __init__(self, node: Node, task: Task, held: Assignment) -> None:
         self._node, self._task = node, task
@@ -66,13 +60,7 @@ def _shares(rows: Sequence[Any]) -> list[Any]:
 
 
 class MicroBatches:
-    """Accumulates a block's gradient over micro-batches, holding the activations of only one at a time.
-
-    Args:
-        node: the rank.
-        task: the training task.
-        num: the number of micro-batches per step. Their sizes are as equal as possible.
-    """
+    """Accumulates a block's gradient over `num` nearly equal micro-batches, with the activations of only one."""
 
     def __init__(self, node: Node, task: Task, num: int) -> None:
         self._node, self._task = node, task

@@ -27,8 +27,6 @@ class SummableCodec(Stateful):
     ranks.
 
     Args:
-        node: this rank.
-        task: the training task.
         coding: the coding of a codec whose payloads can be summed.
         rows: the sample count of each worker.
         is_weighted: if false, float payloads are summed as they are, and the caller weights the result.

@@ -23,9 +23,7 @@ class Workers:
     """The workers of one server.
 
     Args:
-        node: the server.
         task: the training task, whose codec the workers use.
-        tolerated: the errors that do not end the run.
         on_loss: called by `receive` when a worker is lost; it may raise the error to end the run.
         ranks: the workers that talk to this server; None for all.
 

@@ -27,8 +27,6 @@ class ServerModel:
     """The model on a federated server.
 
     Args:
-        node: the server.
-        task: the training task.
         optimizer: applies the updates; None adds them directly.
         sharing: the parameters that the server holds; local ones keep their initial values.
 

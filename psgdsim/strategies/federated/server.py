@@ -26,14 +26,7 @@ from psgdsim.strategies.federated.selection import Candidates, ClientSelection
 
 
 class FederatedServer(ABC):
-    """The base class of federated servers.
-
-    Args:
-        node: its node.
-        task: the training task.
-        clients: the client settings.
-        optimizer: applies the clients' updates; None adds them directly.
-    """
+    """The base class of federated servers."""
 
     def __init__(self, node: Node, task: Task, clients: Clients, optimizer: Optimizer | None) -> None:
         self._node, self._task, self._clients = node, task, clients

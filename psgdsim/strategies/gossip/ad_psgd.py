@@ -90,11 +90,7 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
 
 
 def _sides(graph: Neighbours, kind: BipartiteName) -> list[bool]:
-    """Return, for each rank, whether it is on the same side of the bipartite graph as rank 0.
-
-    Args:
-        graph: a connected graph.
-        kind: the graph's name in the scenario.
+    """Return, for each rank of a connected graph, whether it is on the same side of it as rank 0.
 
     Raises:
         ValueError: the graph is not bipartite.
@@ -118,13 +114,7 @@ def _sides(graph: Neighbours, kind: BipartiteName) -> list[bool]:
 
 
 class _Gossiper:
-    """A rank that steps at its own pace.
-
-    Args:
-        node: its node.
-        task: the training task.
-        partners: the neighbours it may average with.
-    """
+    """A rank that steps at its own pace, and averages with its `partners`."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
         self._node, self._task, self._partners = node, task, partners
@@ -169,13 +159,7 @@ class _Gossiper:
 
 
 class Active(_Gossiper):
-    """A rank that averages with a random partner while it computes a gradient.
-
-    Args:
-        node: its node.
-        task: the training task.
-        partners: the passive ranks it may average with. Without any, it trains alone.
-    """
+    """A rank that averages with a random passive partner, if it has any, while it computes a gradient."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
         super().__init__(node, task, partners)
@@ -201,13 +185,7 @@ class Active(_Gossiper):
 
 
 class Passive(_Gossiper):
-    """A rank that answers averaging requests, even while it computes and after its last step.
-
-    Args:
-        node: its node.
-        task: the training task.
-        partners: the active ranks that may send requests.
-    """
+    """A rank that answers averaging requests, even while it computes and after its last step."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
         super().__init__(node, task, partners)

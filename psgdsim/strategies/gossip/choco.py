@@ -90,13 +90,7 @@ def choco_sgd(
 
 
 class _Copies(Stateful):
-    """The public copies of a rank's parameters and of its neighbours'.
-
-    Args:
-        node: the rank.
-        task: the training task.
-        row: its row of the mixing matrix, by rank.
-    """
+    """The public copies of a rank's parameters and of its neighbours', given its row of the mixing matrix."""
 
     kept = saved_as(copies="_copies", encoder="_encoder", decoders="_decoders")
 

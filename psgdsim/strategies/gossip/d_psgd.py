@@ -117,13 +117,7 @@ def d_psgd(
 
 
 class _Mixer(Stateful):
-    """Average the parameters of a rank with those of its neighbours.
-
-    Args:
-        node: the rank.
-        task: the training task.
-        row: the weights of its own parameters and its neighbours', by rank.
-    """
+    """Average the parameters of a rank with those of its neighbours, given its row of the mixing matrix."""
 
     kept = saved_as(encoder="_encoder", decoders="_decoders")
 
@@ -258,8 +252,6 @@ class _Push(Stateful):
     """Sends shares of a rank's parameters and weight, and accumulates the shares it receives.
 
     Args:
-        node: the rank.
-        task: the training task.
         cycle: the communication pattern of each step in the cycle.
         tau: the number of steps after which received shares are used.
 

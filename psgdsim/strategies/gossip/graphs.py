@@ -38,15 +38,7 @@ _SETTINGS: Final = {"torus": "dims", "random_regular": "degree", "custom": "edge
 
 @dataclass(frozen=True)
 class MixingGraph:
-    """An undirected graph on the ranks.
-
-    Args:
-        kind: the kind of graph.
-        dims: ranks along each dimension of a `torus`.
-        degree: neighbours of each rank in a `random_regular` graph.
-        seed: the seed of a `random_regular` graph.
-        edges: the edges of a `custom` graph.
-        weights: the weights of these edges; None for Metropolis weights.
+    """An undirected graph on the ranks, with the settings of `d_psgd`.
 
     Example:
         >>> MixingGraph("ring").neighbours(4)
@@ -140,9 +132,6 @@ def metropolis(graph: Neighbours) -> Mixing:
 
     Source: Xiao, Boyd and Kim, JPDC 67(1), 2007.
 
-    Args:
-        graph: undirected.
-
     """
     rows = []
     for rank, neighbours in enumerate(graph):
@@ -155,9 +144,6 @@ def metropolis(graph: Neighbours) -> Mixing:
 
 def check_doubly_stochastic(rows: Mixing) -> None:
     """Raise unless all weights are at least 0 and those of each row and of each column add up to 1.
-
-    Args:
-        rows: the weights of each rank.
 
     Raises:
         ValueError: the weights are not doubly stochastic, so mixing would change the mean over all ranks.
@@ -197,13 +183,7 @@ def second_eigenvalue(rows: Mixing) -> float:
 
 
 def directed(kind: DirectedName, world_size: int, edges: Sequence[Edge] | None = None) -> list[Neighbours]:
-    """Return a cycle of directed graphs; step k uses graph (k - 1) modulo their number.
-
-    Args:
-        kind: `one_peer_exponential`, each rank sends to the rank 1, 2, 4, ... after it in turn; `exponential`, to all
-            of these at once; `ring`, to the next; `complete`, to all others; or `custom`.
-        world_size: number of ranks.
-        edges: `(src, dst)` of the custom graph.
+    """Return the cycle of directed graphs for the settings of `sgp`, of which step k uses (k - 1) modulo their number.
 
     Raises:
         ValueError: edges are missing, not needed, or some rank cannot be reached from some other.

@@ -97,15 +97,7 @@ def lag(
 
 
 class _AskingServer(LazyServer):
-    """The server of LAG-PS: it calls only those workers whose gradients may have changed enough.
-
-    Args:
-        node: its node.
-        task: the training task.
-        tolerated: the errors that do not end the run.
-        pace: the threshold that a change must exceed.
-        smoothness: as in `lag`.
-    """
+    """The server of LAG-PS: it calls only those workers whose gradients may have changed enough."""
 
     def __init__(
         self,

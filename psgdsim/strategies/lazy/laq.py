@@ -76,16 +76,7 @@ def laq(
 
 
 class _Worker(LazyWorker):
-    """The program of a worker.
-
-    Args:
-        node: its node.
-        task: the training task.
-        pace: the threshold that a change must exceed.
-        tolerated: the errors that do not end the run.
-        bits: bits per value.
-        max_staleness: the maximum number of steps without an upload.
-    """
+    """The program of a worker."""
 
     def __init__(self, node: Node, task: Task, pace: Pace, tolerated: Tolerated, bits: int, max_staleness: int) -> None:
         super().__init__(node, task, pace, tolerated)
@@ -109,14 +100,7 @@ class _Worker(LazyWorker):
 
 
 class _Server(LazyServer):
-    """The program of the server.
-
-    Args:
-        node: its node.
-        task: the training task.
-        tolerated: the errors that do not end the run.
-        bits: bits per value.
-    """
+    """The program of the server."""
 
     def __init__(self, node: Node, task: Task, tolerated: Tolerated, bits: int) -> None:
         super().__init__(node, task, tolerated)

@@ -21,11 +21,6 @@ class LazyServer:
     """The program of the server: it calls all workers in every step.
 
     In a resumed run, neither the server nor the workers have stored gradients, so every worker first sends a full one.
-
-    Args:
-        node: its node.
-        task: the training task.
-        tolerated: the errors that do not end the run.
     """
 
     def __init__(self, node: Node, task: Task, tolerated: Tolerated) -> None:

@@ -77,14 +77,7 @@ def lazy_strategy(
 
 
 class Pace:
-    """Tracks the model's recent movement, which sets the threshold for sending a gradient change.
-
-    Args:
-        node: the node that applies the rule.
-        task: the training task.
-        xi: the threshold factor.
-        history: the number of past steps, D.
-    """
+    """Tracks the model's recent movement, which sets the threshold for sending a gradient change."""
 
     def __init__(self, node: Node, task: Task, *, xi: float, history: int) -> None:
         self._node, self._task = node, task
@@ -102,12 +95,9 @@ class Pace:
         self._before, self._rate = params, rate
 
     def is_small(self, change: float) -> bool:
-        """Whether a gradient change is too small to send.
+        """Whether a gradient change of this squared norm is too small to send.
 
         The paper divides by the learning rate. Here both sides are multiplied by it instead, because it may be 0.
-
-        Args:
-            change: the squared norm of the change.
         """
         now = self._rate
         way = sum(way * (now / then) ** 2 if now < then else way for way, then in self._ways)
@@ -122,14 +112,7 @@ class Pace:
 
 
 class LazyWorker:
-    """The program of a worker, which answers each call from the server.
-
-    Args:
-        node: its node.
-        task: the training task.
-        pace: the threshold that a change must exceed; None to always send.
-        tolerated: the errors that do not end the run.
-    """
+    """The program of a worker, which answers each call from the server, and without a `pace` always sends."""
 
     def __init__(self, node: Node, task: Task, pace: Pace | None, tolerated: Tolerated) -> None:
         self._node, self._task, self._pace, self._tolerated = node, task, pace, tolerated

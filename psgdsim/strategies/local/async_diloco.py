@@ -166,16 +166,7 @@ class DelayedNesterov(Stateful):
 
 
 class AsyncServer(Stateful):
-    """The program of the server.
-
-    Args:
-        node: its node.
-        task: the training task.
-        workers: the ranks that send updates.
-        model: the model and its outer optimizer.
-        pace: sets each member's steps per round.
-        grace: how long a reply waits for more updates [s], or None.
-    """
+    """The program of the server, whose replies wait up to `grace` seconds for more updates."""
 
     kept = saved_as(workers="_counts", model="_model")
 

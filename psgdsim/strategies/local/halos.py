@@ -116,15 +116,7 @@ class _Plan:
 
 
 class _Region:
-    """The program of a region's first rank: its server, and one of its workers.
-
-    Args:
-        node: the rank.
-        task: the training task.
-        ranks: the region's workers.
-        plan: its settings.
-        model: the regional model, which applies the workers' updates.
-    """
+    """The program of a region's first rank: its server, and one of its workers."""
 
     def __init__(self, node: Node, task: Task, ranks: range, plan: _Plan, model: DelayedNesterov) -> None:
         self._node, self._task, self._ranks, self._plan, self._model = node, task, ranks, plan, model

@@ -84,11 +84,7 @@ class Rounds:
         return (step - self.post_local) % self.period == 0 or step == last_step
 
     def program(self, outer: OuterStep) -> Program:
-        """Return the program of a worker.
-
-        Args:
-            outer: the outer step, which applies the mean change of a round.
-        """
+        """Return the program of a worker, in which `outer` applies the mean change of a round."""
 
         async def worker(node: Node, task: Task) -> None:
             await _Worker(node, task, self, outer).run()
@@ -164,14 +160,7 @@ def local_sgd(
 
 
 class _Worker(Stateful):
-    """The program of a worker.
-
-    Args:
-        node: its node.
-        task: the training task.
-        rounds: when it averages, and how.
-        outer: the outer step.
-    """
+    """The program of a worker."""
 
     kept = saved_as(
         state="_state",

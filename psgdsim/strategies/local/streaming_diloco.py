@@ -171,15 +171,7 @@ class _Fragment(Stateful):
 
 
 class _Fragments(Stateful):
-    """A worker's model, in fragments.
-
-    Args:
-        node: the worker.
-        task: the training task.
-        reducer: the averaging settings.
-        outer: the outer optimizer.
-        mixing: the weight of the worker's own parameters.
-    """
+    """A worker's model, in fragments, with the settings of `streaming_diloco`."""
 
     kept = saved_as(fragments="_parts")
 
@@ -204,15 +196,7 @@ class _Fragments(Stateful):
         return Channel(node, SummableCodec(node, task, coding, rows), self._reducer.total, name)
 
     async def end_step(self, params: Params, step: int, period: int, delay: int, *, is_last: bool) -> Any:
-        """Begin and end the exchanges that are due; return the worker's parameters.
-
-        Args:
-            params: the parameters after the step.
-            step: the step that has ended.
-            period: steps between two exchanges of a fragment.
-            delay: steps from the start of an exchange to its use.
-            is_last: whether this is the last step, so that all in-flight exchanges must finish.
-        """
+        """Begin and end the exchanges that are due, all of them in the last step; return the worker's parameters."""
         leaves, structure = jax.tree.flatten(params)
         for i, part in enumerate(self._parts):
             begin = _first_step(i, len(self._parts), period)
@@ -245,11 +229,7 @@ class _Fragments(Stateful):
 
 
 def deal(sizes: Sequence[int], num: int) -> list[list[int]]:
-    """Assign items to `num` bins greedily: the largest first, each to the bin that is currently smallest.
-
-    Args:
-        sizes: the size of each item.
-        num: the number of bins, capped at the number of items.
+    """Assign items to at most `num` bins greedily: the largest first, each to the bin that is currently smallest.
 
     Returns:
         The item indices in each bin, ascending.

@@ -37,11 +37,6 @@ class Holdings:
     """The server's record of each worker's copy of the model.
 
     Workers that have received the same replies share one holding, so their next reply is encoded only once.
-
-    Args:
-        node: the server.
-        task: the training task.
-        codec: the codec of the replies.
     """
 
     def __init__(self, node: Node, task: Task, codec: Codec) -> None:
@@ -104,7 +99,6 @@ class Held(Stateful):
     """A worker's copy of a server's model.
 
     Args:
-        node: the worker.
         coding: the coding of the replies; None if they are uncompressed parameters.
         params: the worker's parameters; not stored if replies are uncompressed.
         decoder: the codec state on the worker.

@@ -87,13 +87,7 @@ def easgd(period: Period = 10, beta: Annotated[float, Field(gt=0)] = 0.9, sync: 
 
 
 class _Worker:
-    """The program of a worker.
-
-    Args:
-        node: its node.
-        task: the training task.
-        period: local steps between two exchanges.
-    """
+    """The program of a worker."""
 
     def __init__(self, node: Node, task: Task, period: int) -> None:
         self._node, self._task, self._period = node, task, period
@@ -145,8 +139,6 @@ class _Centre:
     """The program of the server.
 
     Args:
-        node: its node.
-        task: the training task.
         period: local steps of a worker between two exchanges.
         alpha: the fraction of their distance by which a worker and the centre move.
         is_waiting: whether it waits for all workers.

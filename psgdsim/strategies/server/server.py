@@ -100,12 +100,6 @@ class Server(Stateful):
     """The program of the server.
 
     When a run resumes, asynchronous workers start without state, as after a crash, and request the model again.
-
-    Args:
-        node: its node.
-        task: the training task.
-        rule: the update rule.
-        tolerated: the errors that do not end the run.
     """
 
     kept = saved_as(state="_state", version="_version")

@@ -40,11 +40,7 @@ JOIN_SHARDS: Final = Kernel("join_shards", lazy_jit(_join))
 
 
 class Shards:
-    """The layout of a model on the servers: whole on one server, otherwise contiguous slices of the flat vector.
-
-    Args:
-        node: this rank.
-    """
+    """The layout of a model on the servers: whole on one server, otherwise contiguous slices of the flat vector."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -91,11 +91,6 @@ class CalledWorker:
 
     Each of its gradients that the server applies counts as a step. The step ends when the worker starts its next
     gradient or is called.
-
-    Args:
-        node: its node.
-        task: the training task.
-        tolerated: the errors that do not end the run.
     """
 
     def __init__(self, node: Node, task: Task, tolerated: Tolerated) -> None:
@@ -164,14 +159,7 @@ class CalledWorker:
 
 
 class RestartedWorker(CalledWorker):
-    """Compute gradients at the parameters of the last call, no more than the server can use.
-
-    Args:
-        node: its node.
-        task: the training task.
-        tolerated: the errors that do not end the run.
-        num: the maximum number of gradients per call, each on different samples.
-    """
+    """Compute up to `num` gradients at the parameters of the last call, no more than the server can use."""
 
     def __init__(self, node: Node, task: Task, tolerated: Tolerated, *, num: int) -> None:
         super().__init__(node, task, tolerated)
@@ -192,9 +180,6 @@ class BoundedWorker(CalledWorker):
     """Compute gradients at a cached copy of the model, and request a new one when it may be too stale.
 
     Args:
-        node: its node.
-        task: the training task.
-        tolerated: the errors that do not end the run.
         bound: the maximum lead over the slowest worker, as known from its copy, at which it may start another gradient;
             None to request the model after every gradient.
     """

@@ -26,7 +26,6 @@ class Channel(Stateful):
     An in-flight sum cannot be checkpointed. Its inputs are saved instead, and a resumed run restarts it.
 
     Args:
-        node: this rank.
         coder: encodes the updates and decodes the result.
         total: the collective that sums vectors; `all_gather` for `Gathered` payloads.
         name: the prefix of the message tags.
@@ -58,13 +57,7 @@ class Channel(Stateful):
         await self._coder.start(like)
 
     async def begin(self, own: PyTree, step: int, after: Job | None = None) -> None:
-        """Encode this rank's contribution and start the sum.
-
-        Args:
-            own: this rank's contribution.
-            step: the current step.
-            after: a job that must finish before anything is sent.
-        """
+        """Encode this rank's contribution and start the sum, which sends nothing until the job `after` has finished."""
         self._begun = {"coder": self._coder.snapshot, "own": _leaves(own), "step": step}
         vectors = await self._coder.encode(own, step)
         self.job = self._node.spawn(self._add(vectors, f"{self._name} {step}", after))
@@ -86,14 +79,7 @@ class Channel(Stateful):
 
 
 class DoubleBuffer(Stateful):
-    """Averages the previous step's gradient while this step's is computed.
-
-    Args:
-        node: this rank.
-        task: the training task.
-        reducer: the averaging settings; `broadcast` is not supported.
-        contribution: computes this rank's gradient.
-    """
+    """Averages the previous step's gradient while this step's is computed."""
 
     kept = saved_as(channel="_channel")
 
@@ -129,12 +115,6 @@ class Buckets(Stateful):
     """Averages the gradient in buckets of layers. Later layers are in flight while earlier ones are computed.
 
     Buckets are added up one after the other, in the order in which backpropagation fills them.
-
-    Args:
-        node: this rank.
-        task: the training task.
-        reducer: the averaging settings; `broadcast` is not supported.
-        bucket_size: the minimum size of every bucket but the last [byte].
     """
 
     kept = saved_as(channels="_channels")
@@ -199,11 +179,6 @@ class Buckets(Stateful):
 
 def fill(leaves: Sequence[int], nbytes: Sequence[int], bucket_size: float) -> list[list[int]]:
     """Assign leaves to buckets in the given order. A bucket is full once it holds `bucket_size` bytes.
-
-    Args:
-        leaves: the leaf indices.
-        nbytes: the size of each leaf, by index [byte].
-        bucket_size: the minimum size of every bucket but the last [byte].
 
     Example:
         >>> fill([2, 1, 0], [8, 4, 3], 6)
