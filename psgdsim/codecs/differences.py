@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Annotated, Any
-
-from pydantic import Field
+from typing import Any
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
 
@@ -33,7 +32,7 @@ def ef21(codec: Codec) -> Codec:
 
 
 @register_codec("diana")
-def diana(codec: Codec, alpha: Annotated[float, Field(gt=0, le=1)] = 0.1) -> Codec:
+def diana(codec: Codec, alpha: Share = 0.1) -> Codec:
     """Send the difference between an update and a slowly moving average of earlier updates.
 
     Both ends keep a state h. The message is `m = C(x - h)`; the receiver decodes `h + m`; then `h <- h + alpha m` at

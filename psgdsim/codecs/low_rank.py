@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import math
-from typing import Annotated, Any, Final
-
-from pydantic import Field
+from typing import Any, Final
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Count
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, leafwise, register_codec
 
@@ -16,7 +15,7 @@ _SMALL: Final = 1e-5
 
 
 @register_codec("power_sgd")
-def power_sgd(rank: Annotated[int, Field(ge=1)] = 2) -> Codec:
+def power_sgd(rank: Count = 2) -> Codec:
     """Send each matrix as the product of two thin ones, found by one step of the power method: PowerSGD.
 
     An array of two or more dimensions is reshaped to an n x m matrix M by merging all dimensions but the last. From the

@@ -9,14 +9,13 @@ from pydantic import Field
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.settings import Decay, Positive, Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, flat, register_codec
 from psgdsim.codecs.indices import Coding
 from psgdsim.codecs.selection import largest_of
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
-from psgdsim.codecs.sparsify import Ratio, place_values, top_k
-
-Momentum = Annotated[float, Field(ge=0, lt=1)]
+from psgdsim.codecs.sparsify import place_values, top_k
 
 WARMUP_RATIOS: Final = (0.25, 0.0625, 0.015625, 0.004)
 """The fraction of the values sent in each warm-up stage."""
@@ -39,7 +38,7 @@ class Memory(NamedTuple):
 
 
 @register_codec("worker_momentum")
-def worker_momentum(codec: Codec, momentum: Momentum = 0.9) -> Codec:
+def worker_momentum(codec: Codec, momentum: Decay = 0.9) -> Codec:
     """Send a running mean of the sender's own gradients instead of the latest one.
 
     For each gradient g: `u <- m u + (1 - m) g`, send `C(u)`; what C drops is lost. With `sign`, these are the votes of
@@ -73,7 +72,7 @@ def worker_momentum(codec: Codec, momentum: Momentum = 0.9) -> Codec:
 @register_codec("momentum_correction")
 def momentum_correction(
     codec: Codec,
-    momentum: Momentum = 0.9,
+    momentum: Decay = 0.9,
     masking: bool = False,  # noqa: FBT001 - parameters of parts are given by name
     nesterov: bool = False,  # noqa: FBT001
 ) -> Codec:
@@ -131,11 +130,11 @@ def momentum_correction(
 
 @register_codec("dgc")
 def dgc(
-    ratio: Ratio = 0.001,
-    momentum: Momentum = 0.9,
+    ratio: Share = 0.001,
+    momentum: Decay = 0.9,
     masking: bool = True,  # noqa: FBT001 - parameters of parts are given by name
     nesterov: bool = False,  # noqa: FBT001
-    clip: Annotated[float, Field(gt=0)] | None = None,
+    clip: Positive | None = None,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,
     index_coding: Coding = "raw",
 ) -> Codec:

@@ -11,6 +11,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Positive
 from psgdsim.codecs import elias_levels
 from psgdsim.codecs.base import Codec, Reduction, flat, leafwise, register_codec, stateless
 from psgdsim.codecs.levels import Norm, from_levels, in_blocks, level_bits, num_blocks, row_max, row_norm, to_levels
@@ -126,7 +127,7 @@ def block_quantize(bits: Literal[8, 4, 2] = 8, block_size: BlockSize = 2048, *, 
 
 
 @register_codec("terngrad")
-def terngrad(clip: Annotated[float, Field(gt=0)] | None = 2.5, packing: Literal["bits", "base3"] = "bits") -> Codec:
+def terngrad(clip: Positive | None = 2.5, packing: Literal["bits", "base3"] = "bits") -> Codec:
     """Send -1, 0 or 1 for each value, times the largest magnitude of its array: TernGrad.
 
     Values are first clipped to `clip` standard deviations of their array. With s the largest magnitude, g is sent as

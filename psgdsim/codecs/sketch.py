@@ -7,11 +7,11 @@ from typing import Annotated, Any, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Share
 from psgdsim.codecs.base import Codec, Reduction, flat, register_codec
 from psgdsim.codecs.noise import mixed
 from psgdsim.codecs.selection import largest
 from psgdsim.codecs.sparse_packing import num_kept
-from psgdsim.codecs.sparsify import Ratio
 
 Rows = Annotated[int, Field(ge=1, le=64)]
 Columns = Annotated[int, Field(ge=1, le=2**26)]
@@ -74,7 +74,7 @@ def _row_numbers(rows: int) -> Any:
 
 
 @register_codec("count_sketch")
-def count_sketch(rows: Rows = 5, columns: Columns = 1000, ratio: Ratio = 0.01, seed: Seed = 0) -> Codec:
+def count_sketch(rows: Rows = 5, columns: Columns = 1000, ratio: Share = 0.01, seed: Seed = 0) -> Codec:
     """Send a count sketch, and decode the largest values from the sum of all ranks' sketches.
 
     The update, one vector of D values, is added into r rows of c buckets: bucket S[j, h_j(i)] gets s_j(i) x_i, with
@@ -116,7 +116,7 @@ def count_sketch(rows: Rows = 5, columns: Columns = 1000, ratio: Ratio = 0.01, s
 def fetch_sgd(
     rows: Rows = 5,
     columns: Columns = 1000,
-    ratio: Ratio = 0.01,
+    ratio: Share = 0.01,
     momentum: Annotated[float, Field(ge=0, lt=1)] = 0.9,
     seed: Seed = 0,
 ) -> Codec:

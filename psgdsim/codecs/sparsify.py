@@ -9,21 +9,19 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.settings import Count, Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, flat, register_codec, stateless
 from psgdsim.codecs.indices import Coding
 from psgdsim.codecs.selection import largest, random_places
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
 
-Ratio = Annotated[float, Field(gt=0, le=1)]
-Count = Annotated[int, Field(ge=1)]
-
 RATIO: Final = 0.01
 """The default share of the values that is sent."""
 
 
 @register_codec("top_k")
-def top_k(ratio: Ratio = RATIO, index_coding: Coding = "raw", k: Count | None = None) -> Codec:
+def top_k(ratio: Share = RATIO, index_coding: Coding = "raw", k: Count | None = None) -> Codec:
     """Send the k values of largest magnitude and their indices.
 
     All arrays are concatenated to one vector of D values; k = max(1, floor(ratio D)). Ties go to the lowest indices.
@@ -81,7 +79,7 @@ def place_values(payload: dict[str, Any], like: jax.Array) -> jax.Array:
 
 @register_codec("random_k")
 def random_k(
-    ratio: Ratio = RATIO,
+    ratio: Share = RATIO,
     scaled: bool = False,  # noqa: FBT001 - parameters of parts are given by name
     shared: bool = True,  # noqa: FBT001
     seed: Annotated[int, Field(ge=0, lt=2**32)] = 0,

@@ -6,25 +6,13 @@ This module does not depend on the simulator. The settings form the `network` se
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
+from pydantic import BeforeValidator, Field, model_validator
 
 from psgdsim.base.errors import nearest, shown
+from psgdsim.base.settings import Section, Share
 from psgdsim.base.units import SIZE, Duration, Size
-
-
-class _Settings(BaseModel):
-    """The base class of strict, frozen settings: no implicit conversions and no unknown keys."""
-
-    model_config: ClassVar[ConfigDict] = ConfigDict(
-        strict=True,
-        frozen=True,
-        extra="forbid",
-        allow_inf_nan=False,
-        validate_default=True,
-        protected_namespaces=(),
-    )
 
 
 def _read_bytes(value: object) -> object:
@@ -57,7 +45,7 @@ FRAME: Final = 14
 _Bytes = Annotated[float, BeforeValidator(_read_bytes)]
 
 
-class TcpModel(_Settings):
+class TcpModel(Section):
     """TCP's corrections to max-min fair sharing.
 
     The first five settings have the same meaning as in SimGrid. `window`, `streams`, `slow_start` and `mtu` describe
@@ -87,9 +75,7 @@ class TcpModel(_Settings):
             collectives [byte].
     """
 
-    bandwidth_factor: Annotated[float, Field(gt=0, le=1)] = Field(
-        default=1.0, description="payload per byte on the wire"
-    )
+    bandwidth_factor: Share = Field(default=1.0, description="payload per byte on the wire")
     latency_factor: Annotated[float, Field(ge=0)] = Field(default=1.0, description="scales latency, for slow start")
     weight_s: Annotated[_Bytes, Field(ge=0)] = Field(
         default=0.0, description="unfairness between short and long routes [byte]"
@@ -176,7 +162,7 @@ def _read_tcp(value: object) -> object:
     )
 
 
-class MessageOverhead(_Settings):
+class MessageOverhead(Section):
     """The fixed overhead of each message.
 
     Attributes:
@@ -190,7 +176,7 @@ class MessageOverhead(_Settings):
     cpu: Duration = Field(default="0 s", description="CPU time per message, at both the sender and the receiver")
 
 
-class NetworkModel(_Settings):
+class NetworkModel(Section):
     """How messages share the network.
 
     - `fluid`: messages are flows that share every link max-min fairly.

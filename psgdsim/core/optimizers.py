@@ -20,14 +20,11 @@ from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError, nearest
 from psgdsim.base.lazy import jax, jnp, optax
 from psgdsim.base.registry import Family
+from psgdsim.base.settings import Count, Decay, NonNegative, Positive, Share
 from psgdsim.base.types import Params, PyTree
 from psgdsim.models.tuning import matching
 
 LearningRate = Annotated[float, Field(gt=0)]
-Decay = Annotated[float, Field(ge=0, lt=1)]
-Positive = Annotated[float, Field(gt=0)]
-NonNegative = Annotated[float, Field(ge=0)]
-Steps = Annotated[int, Field(ge=1)]
 
 NEWTON_SCHULZ: Final = (3.4445, -4.7750, 2.0315)
 """An iteration of Muon turns each singular value s into a s + b s^3 + c s^5."""
@@ -326,7 +323,7 @@ def lamb(
 def adafactor(
     *,
     learning_rate: LearningRate = 1e-2,
-    decay_power: Annotated[float, Field(gt=0, le=1)] = 0.8,
+    decay_power: Share = 0.8,
     min_side: Annotated[int, Field(ge=2)] = 128,
     weight_decay: NonNegative = 0.0,
     clip_norm: Positive | None = None,
@@ -504,7 +501,7 @@ def constant() -> LearningRateSchedule:
 
 
 @register_schedule("step_decay")
-def step_decay(every_steps: Steps, factor: Positive = 0.1) -> LearningRateSchedule:
+def step_decay(every_steps: Count, factor: Positive = 0.1) -> LearningRateSchedule:
     """Multiply the learning rate by a factor every few steps.
 
     Args:
@@ -520,7 +517,7 @@ def step_decay(every_steps: Steps, factor: Positive = 0.1) -> LearningRateSchedu
 
 @register_schedule("cosine")
 def cosine(
-    total_steps: Steps,
+    total_steps: Count,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,
     final_factor: Annotated[float, Field(ge=0, le=1)] = 0.0,
 ) -> LearningRateSchedule:
@@ -548,7 +545,7 @@ def cosine(
 
 
 @register_schedule("warmup")
-def warmup(steps: Steps) -> LearningRateSchedule:
+def warmup(steps: Count) -> LearningRateSchedule:
     """Increase the learning rate linearly over the first steps (Goyal et al. 2017, arXiv 1706.02677, section 2.2).
 
     Args:
@@ -562,7 +559,7 @@ def warmup(steps: Steps) -> LearningRateSchedule:
 
 
 @register_schedule("inverse_time")
-def inverse_time(half_life: Steps, power: Positive = 1.0) -> LearningRateSchedule:
+def inverse_time(half_life: Count, power: Positive = 1.0) -> LearningRateSchedule:
     """Multiply the learning rate by (1 + (step - 1) / half_life) ** -power (Robbins and Monro 1951 at power 1).
 
     Args:

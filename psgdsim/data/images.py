@@ -12,6 +12,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
+from psgdsim.base.settings import DataPath
 from psgdsim.base.tables.arrays import BEGINS, map_arrays
 from psgdsim.base.tables.arrow import map_table
 from psgdsim.base.tables.formats import binary_name
@@ -20,7 +21,6 @@ from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.files import is_documentation, listed_files, read_bounded
 from psgdsim.data.idx import parse_idx
 from psgdsim.data.memory import within_memory
-from psgdsim.data.paths import DataPath
 from psgdsim.data.pixels import Scale, scale_pixels
 from psgdsim.data.preprocessing import Crop, prepared
 from psgdsim.data.published import Splits, by_split, files_by_split, named_split, split_words

@@ -9,6 +9,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
+from psgdsim.base.settings import Count
 from psgdsim.data.base import Partition, register_partition
 from psgdsim.data.order import split_rows
 
@@ -165,9 +166,9 @@ def dirichlet_per_class(alpha: Annotated[float, Field(ge=1e-6, le=1e6)], *, bala
 
 @register_partition("power_law")
 def power_law(
-    classes_per_block: Annotated[int, Field(ge=1)] | None = None,
+    classes_per_block: Count | None = None,
     sigma: Annotated[float, Field(ge=0, le=20)] = 2.0,
-    min_samples: Annotated[int, Field(ge=1)] = 1,
+    min_samples: Count = 1,
 ) -> Partition:
     """Divide the samples into many small blocks and a few large ones, as in the experiments of FedProx.
 
@@ -207,7 +208,7 @@ def power_law(
 
 
 @register_partition("repeated")
-def repeated(distinct: Annotated[int, Field(ge=1)], inner: Partition | None = None) -> Partition:
+def repeated(distinct: Count, inner: Partition | None = None) -> Partition:
     """Divide the samples among the first blocks only; the other blocks are copies of them.
 
     Block b has the samples of block b modulo `distinct`. Experiments with byzantine workers use it to give all samples

@@ -8,11 +8,11 @@ from pydantic import Field
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import np
+from psgdsim.base.settings import NonNegative
 from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 
 Count = Annotated[int, Field(ge=1, le=10_000_000)]
 CountOrNone = Annotated[int, Field(ge=0, le=10_000_000)]
-NonNegative = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 
 MAX_VALUES = 2**28
 """The maximum number of values in one synthetic array: 1 GiB of float32."""

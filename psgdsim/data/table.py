@@ -12,10 +12,10 @@ from pydantic import Field
 
 from psgdsim.base.errors import listed, shown
 from psgdsim.base.lazy import np
+from psgdsim.base.settings import DataPath
 from psgdsim.base.tables.cells import as_numbers, as_texts, has_long_ids, is_number
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.memory import within_memory
-from psgdsim.data.paths import DataPath
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import some_rows, stretches
 from psgdsim.data.table_reading import TIME_NAMES, Request, Table, read_table

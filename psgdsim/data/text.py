@@ -15,6 +15,7 @@ from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.io.files import encoding_of
 from psgdsim.base.lazy import np
+from psgdsim.base.settings import DataPath
 from psgdsim.base.tables.cells import Options
 from psgdsim.base.tables.formats import binary_name
 from psgdsim.base.tables.lines import Lines, unpacked_begin
@@ -23,7 +24,6 @@ from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.files import is_documentation, listed_files
 from psgdsim.data.memory import within_memory
 from psgdsim.data.partition import NUM_RANGES
-from psgdsim.data.paths import DataPath
 from psgdsim.data.published import COMPRESSED, Splits, files_by_split, warn_of_test_file
 from psgdsim.data.source import Source
 from psgdsim.data.streams import some_rows

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
-
-from pydantic import Field
+from typing import Any, Literal
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import NonNegative
 from psgdsim.base.types import Params
 from psgdsim.models.base import Model, register_model
 from psgdsim.models.layers import flatten, init_layer, num_features
-
-Strength = Annotated[float, Field(ge=0)]
 
 
 @register_model("binary_linear")
 def binary_linear(
     loss: Literal["logistic", "hinge", "sigmoid_squared"] = "logistic",
     *,
-    l2: Strength = 0.0,
-    nonconvex: Strength = 0.0,
+    l2: NonNegative = 0.0,
+    nonconvex: NonNegative = 0.0,
     bias: bool = True,
 ) -> Model:
     """Separate two classes by the sign of x w + b: logistic regression, a linear SVM, or a non-convex variant.

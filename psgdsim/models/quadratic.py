@@ -8,12 +8,11 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import NonNegative, Positive
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, register_model
 
 Finite = Annotated[float, Field(allow_inf_nan=False)]
-Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]
-NonNegative = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 
 NOISE_SEED = 0
 """Seed of the noise; fixed, so that sample i has the same noise in every run."""

@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final, Literal
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Count
 from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 
 Parameters = Annotated[int, Field(ge=1, le=10**13)]
@@ -29,7 +30,7 @@ def sized(
     parameters: Parameters = 1_000_000_000,
     dtype: Dtype = "float32",
     layers: Layers = 1,
-    width: Annotated[int, Field(ge=1)] | None = None,
+    width: Count | None = None,
 ) -> Model:
     """Simulate the time and the bytes of a model without its values; needs `data: {kind: none}`.
 

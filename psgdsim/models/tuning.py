@@ -5,12 +5,13 @@ from __future__ import annotations
 import fnmatch
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, Final
 
-from pydantic import BaseModel, ConfigDict, Field, Strict
+from pydantic import Field, Strict
 
 from psgdsim.base import errors
 from psgdsim.base.errors import closest
+from psgdsim.base.settings import Settings
 
 MAX_LISTED: Final = 12
 
@@ -18,13 +19,11 @@ Patterns = Annotated[tuple[Annotated[str, Field(min_length=1)], ...], Field(min_
 """Patterns over the names of parameters (see `matching`)."""
 
 
-class Lora(BaseModel):
+class Lora(Settings):
     """Low-rank adapters: a frozen matrix W is used as W + (alpha / rank) A B, where A starts at random and B at 0.
 
     Source: Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", ICLR 2022, arXiv 2106.09685, section 4.1.
     """
-
-    model_config: ClassVar[ConfigDict] = ConfigDict(strict=True, frozen=True, extra="forbid", allow_inf_nan=False)
 
     rank: int = Field(8, ge=1, le=4096, description="the inner dimension of A B.")
     alpha: float = Field(16.0, gt=0, le=1e6, description="the scale of A B, times the rank.")

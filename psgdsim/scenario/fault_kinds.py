@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import Field
 from typing_extensions import override
 
+from psgdsim.base.settings import Positive, Rank
 from psgdsim.base.units import Duration
 from psgdsim.scenario.availability import Outages, read_outages
 from psgdsim.scenario.change_kinds import Patterns, PositiveDuration, TracePath
@@ -31,7 +32,6 @@ from psgdsim.strategies.common.byzantine import Falsification
 if TYPE_CHECKING:
     from psgdsim.scenario.schema import Scenario
 
-Rank = Annotated[int, Field(ge=0)]
 Ranks = Annotated[tuple[Rank, ...], Field(min_length=1, max_length=100_000)]
 Step = Annotated[int, Field(ge=1)]
 
@@ -218,7 +218,7 @@ class Slow(Fault):
 
 @register_fault(Slow.kind)
 def slow(
-    factor: Annotated[float, Field(gt=0)],
+    factor: Positive,
     rank: Rank | None = None,
     at: Duration | None = None,
     at_step: Step | None = None,

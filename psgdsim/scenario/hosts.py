@@ -8,13 +8,14 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Annotated, Any, ClassVar, Final
+from typing import Annotated, Any, Final
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, Strict, model_validator
+from pydantic import BeforeValidator, Field, Strict, model_validator
 from pydantic_core import ErrorDetails, ValidationError
 
 from psgdsim.base.errors import ScenarioError, nearest
 from psgdsim.base.io.files import read_text
+from psgdsim.base.settings import Settings
 from psgdsim.scenario.diagnostics import Problem, problems_of, scenario_error
 from psgdsim.scenario.spec import custom
 from psgdsim.scenario.yaml.document import Document, Mark
@@ -174,10 +175,8 @@ def _read_variables(value: object) -> object:
     return {name: str(each).lower() if isinstance(each, bool) else str(each) for name, each in value.items()}
 
 
-class Host(BaseModel):
+class Host(Settings):
     """A machine, and the ranks that live on it."""
-
-    model_config: ClassVar[ConfigDict] = ConfigDict(strict=True, frozen=True, extra="forbid")
 
     name: Annotated[str, BeforeValidator(_read_name)] = Field(description="what messages call it")
     address: Annotated[str, BeforeValidator(_read_address)] = Field(
@@ -226,10 +225,8 @@ class Host(BaseModel):
         return self.ranks if isinstance(self.ranks, int) else len(self.ranks)
 
 
-class _Content(BaseModel):
+class _Content(Settings):
     """The contents of a hosts file."""
-
-    model_config: ClassVar[ConfigDict] = ConfigDict(strict=True, frozen=True, extra="forbid")
 
     hosts: Annotated[tuple[Host, ...], Strict(strict=False)] = Field(max_length=MAX_HOSTS)
 

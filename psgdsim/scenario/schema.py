@@ -22,6 +22,7 @@ from pydantic_core import InitErrorDetails, ValidationError
 
 from psgdsim.base import units
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.settings import Count, Section, Share
 from psgdsim.base.units import Duration, Throughput
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import Level
@@ -43,19 +44,6 @@ MAX_EVENTS = 10_000
 
 _EVENTS = Field(strict=False, max_length=MAX_EVENTS)
 _INTERVAL = re.compile(r"\s*([1-9][0-9]{0,11})\s+(epoch|step)s?\s*")
-
-
-class _Section(BaseModel):
-    """Base class of all sections: strict types, no unknown keys, immutable."""
-
-    model_config: ClassVar[ConfigDict] = ConfigDict(
-        strict=True,
-        frozen=True,
-        extra="forbid",
-        allow_inf_nan=False,
-        validate_default=True,
-        protected_namespaces=(),
-    )
 
 
 class Interval(BaseModel):
@@ -117,14 +105,14 @@ MetricSpec = Annotated[
 """A metric; one without parameters may be written as its name."""
 
 
-class Target(_Section):
+class Target(Section):
     """The value of a metric that ends a run."""
 
     metric: str = Field(description="a column of evals.csv, such as test_loss or f1")
     value: float = Field(description="the value to rise to, or to fall to if smaller values are better")
 
 
-class Evaluation(_Section):
+class Evaluation(Section):
     """When and how the model is evaluated; evaluation does not count towards the run's time.
 
     Attributes:
@@ -140,7 +128,7 @@ class Evaluation(_Section):
         default=Interval(count=1, unit="epoch"),
         description="how often, besides at the end: '1 epoch', '10 steps', ...; null for only at the end",
     )
-    max_rows: Annotated[int, Field(ge=1)] | None = Field(
+    max_rows: Count | None = Field(
         default=None, description="size of a fixed random subset of the training and of the test samples"
     )
     metrics: Annotated[tuple[MetricSpec, ...], Strict(strict=False)] = Field(
@@ -174,7 +162,7 @@ Span = Annotated[
 ]
 
 
-class Checkpoints(_Section):
+class Checkpoints(Section):
     """When a run is saved, so that `psgdsim resume` can resume it.
 
     Attributes:
@@ -186,13 +174,13 @@ class Checkpoints(_Section):
     keep: Annotated[int, Field(ge=1, le=1000)] = Field(default=2, description="how many are kept, the last ones")
 
 
-class TimedAs(_Section):
+class TimedAs(Section):
     """The large model on whose clock a simulation trains the scenario's model; the keys are those of `sized`."""
 
     parameters: Parameters = Field(description="number of parameters")
     dtype: Dtype = Field(default="float32", description="type of the parameters and the gradients")
     layers: Layers | None = Field(default=None, description="number of matrices; null for that of a transformer")
-    width: Annotated[int, Field(ge=1)] | None = Field(
+    width: Count | None = Field(
         default=None, description="columns of each matrix; null for the width of a transformer of this size"
     )
 
@@ -218,7 +206,7 @@ _PORTS_SCHEMA = WithJsonSchema(
 )
 
 
-class RealMode(_Section):
+class RealMode(Section):
     """Settings of `--mode real`."""
 
     processes: Literal["local", "manual"] = Field(
@@ -235,7 +223,7 @@ class RealMode(_Section):
         default="close",
         description="if machines round differently: exact refuses to train; close adopts rank 0's parameters at times",
     )
-    adopt_every: Annotated[int, Field(ge=1)] = Field(
+    adopt_every: Count = Field(
         default=100, description="steps between two such adoptions; there is one at the end, too"
     )
     heartbeat_timeout: Annotated[Duration, Field(gt=0)] = Field(
@@ -263,7 +251,7 @@ class RealMode(_Section):
         return range(int(first), int(last or first) + 1)
 
 
-class Scenario(_Section):
+class Scenario(Section):
     """The complete description of one experiment, the same in both modes."""
 
     name: Annotated[str, BeforeValidator(_read_name), _NAME_SCHEMA] = key("nothing", "name of the run's folder")
@@ -277,10 +265,8 @@ class Scenario(_Section):
     data: Annotated[DataSpec, SpecOf(FAMILIES["datasets"])] = key(
         "values", "the data set, and how its samples are divided among the workers", sets_batch_time=True
     )
-    batch_size: Annotated[int, Field(ge=1)] | None = key(
-        "values", "samples per worker and step", default=None, sets_batch_time=True
-    )
-    global_batch_size: Annotated[int, Field(ge=1)] | None = key(
+    batch_size: Count | None = key("values", "samples per worker and step", default=None, sets_batch_time=True)
+    global_batch_size: Count | None = key(
         "values",
         "samples per step of all workers together, divided evenly; instead of batch_size",
         default=None,
@@ -339,7 +325,7 @@ class Scenario(_Section):
         "instead; null is fail, but with codec identity the run only reports it at the end",
         default=None,
     )
-    epochs: Annotated[int, Field(ge=1)] | None = key(
+    epochs: Count | None = key(
         "values", "stop after this many passes over the data", default=None, on_resume="stop rule", is_planned=True
     )
     max_steps: Annotated[int, Field(ge=0)] | None = key(
@@ -349,7 +335,7 @@ class Scenario(_Section):
         on_resume="stop rule",
         is_planned=True,
     )
-    target_accuracy: Annotated[float, Field(gt=0, le=1)] | None = key(
+    target_accuracy: Share | None = key(
         "values",
         "stop at the first evaluation that reaches this test accuracy",
         default=None,

@@ -11,11 +11,10 @@ import types
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, lru_cache, partial, reduce
-from typing import Annotated, Any, ClassVar, Final, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Union, get_args, get_origin
 
 from pydantic import (
     BaseModel,
-    ConfigDict,
     Field,
     GetCoreSchemaHandler,
     GetJsonSchemaHandler,
@@ -26,6 +25,7 @@ from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, Val
 
 from psgdsim.base.errors import PsgdsimError, closest, nearest
 from psgdsim.base.registry import REQUIRED, Family, Parameter, Part
+from psgdsim.base.settings import Settings
 from psgdsim.base.xla.jit import keep_jitted
 from psgdsim.data.base import datasets, partitions
 from psgdsim.scenario.families import BY_PRODUCT
@@ -305,15 +305,7 @@ def parameters_model(part: Part) -> type[BaseModel]:
             read_spec(partitions, {"kind": "iid"}), description="how the samples are divided among the workers."
         )
         fields[PARTITION] = (Annotated[PartSpec, SpecOf(partitions)], default_partition)
-    return create_model(part.name, __base__=_Parameters, **fields)
-
-
-class _Parameters(BaseModel):
-    """Base class of all parameter models: strict types and no unknown keys."""
-
-    model_config: ClassVar[ConfigDict] = ConfigDict(
-        strict=True, frozen=True, extra="forbid", allow_inf_nan=False, protected_namespaces=()
-    )
+    return create_model(part.name, __base__=Settings, **fields)
 
 
 def _refuse_unreadable(part: Part, parameter: Parameter) -> None:

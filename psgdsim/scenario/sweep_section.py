@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
+
+from psgdsim.base.settings import Section
 
 Settings = list[dict[str, Any]] | str
 """A mapping for each run, or the file of a table with a row for each."""
 
 
-class Sweep(BaseModel):
+class Sweep(Section):
     """The runs of `psgdsim sweep`: every combination of a grid, a list of settings, and seeds."""
-
-    model_config = ConfigDict(strict=True, frozen=True, extra="forbid")
 
     grid: dict[str, list[Any] | str] = Field(
         default={}, description="key -> its values, as a list or as on the command line: 1,2,4 or 2..9"

@@ -11,11 +11,10 @@ from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.registry import Family
+from psgdsim.base.settings import NonNegative
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel
-
-Strength = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 
 
 @dataclass(frozen=True)
@@ -47,7 +46,7 @@ register_delay_compensation = delay_compensations.register
 
 
 @register_delay_compensation("constant")
-def constant(lambda0: Strength = 0.04) -> DelayCompensation:
+def constant(lambda0: NonNegative = 0.04) -> DelayCompensation:
     """Correct stale gradients to first order, with the outer product of the gradient as its Hessian: DC-ASGD-c.
 
     The server applies g + lambda0 g g (w - w_read), elementwise. It stores the parameters that each worker read last.
@@ -66,7 +65,7 @@ def constant(lambda0: Strength = 0.04) -> DelayCompensation:
 
 @register_delay_compensation("adaptive")
 def adaptive(
-    lambda0: Strength = 2.0,
+    lambda0: NonNegative = 2.0,
     decay: Annotated[float, Field(ge=0, lt=1)] = 0.95,
     eps: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 1e-7,
 ) -> DelayCompensation:

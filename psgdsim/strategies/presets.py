@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
-from pydantic import Field
-
+from psgdsim.base.settings import Count
 from psgdsim.codecs.base import Codec
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.local.local_sgd import local_sgd
 from psgdsim.strategies.server.parameter_server import Servers, parameter_server
 from psgdsim.strategies.sync.all_reduce import all_reduce
-
-Count = Annotated[int, Field(ge=1)]
 
 
 @register_strategy("ssgd")

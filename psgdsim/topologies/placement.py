@@ -5,25 +5,18 @@ from __future__ import annotations
 import functools
 import math
 from dataclasses import replace
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, Strict
+from pydantic import Field, Strict
 
+from psgdsim.base.settings import Positive, Section
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Topology, TopologyPart
 
 _Count = Annotated[int, Field(ge=1, le=100_000)]
 
 
-class _Settings(BaseModel):
-    """The base class of strict, frozen settings: no implicit conversions and no unknown keys."""
-
-    model_config: ClassVar[ConfigDict] = ConfigDict(
-        strict=True, frozen=True, extra="forbid", allow_inf_nan=False, validate_default=True
-    )
-
-
-class Loopback(_Settings):
+class Loopback(Section):
     """The link between the ranks of one host."""
 
     bandwidth: Annotated[Bandwidth, Field(gt=0)] | None = Field(
@@ -32,16 +25,14 @@ class Loopback(_Settings):
     latency: Duration = Field(default="0 s", description="one-way latency within one host")
 
 
-class HostKind(_Settings):
+class HostKind(Section):
     """A group of identical hosts."""
 
     count: _Count = Field(description="the number of such hosts")
-    speed: Annotated[float, Field(gt=0)] = Field(
-        default=1.0, description="compute times are divided by it; 0.5 takes twice as long"
-    )
+    speed: Positive = Field(default=1.0, description="compute times are divided by it; 0.5 takes twice as long")
 
 
-class Hosts(_Settings):
+class Hosts(Section):
     """The machines: which ranks run on each, and how fast they are.
 
     Worker i runs on host `i // ranks_per_host`. Each worker has its own CPU, so the ranks of one host compute

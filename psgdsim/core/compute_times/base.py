@@ -12,9 +12,6 @@ from pydantic import Field
 from psgdsim.base.lazy import np
 from psgdsim.base.registry import Family
 
-Positive = Annotated[float, Field(gt=0)]
-Probability = Annotated[float, Field(ge=0, le=1)]
-
 Draw = Callable[[float, float], float]
 """`(now, load)` -> the duration [s] of a computation that starts at `now` [s] and covers `load` batches."""
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 
 from psgdsim.base.lazy import np
+from psgdsim.base.settings import Positive
 from psgdsim.base.units import Duration
-from psgdsim.core.compute_times.base import ComputeTime, Positive, proportional, register_compute_time
+from psgdsim.core.compute_times.base import ComputeTime, proportional, register_compute_time
 
 
 @register_compute_time("constant")

@@ -7,6 +7,7 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
+from psgdsim.base.settings import Share
 from psgdsim.base.units import FlopRate
 from psgdsim.core.compute_times.base import MAX_ROWS, ComputeTime, register_compute_time, unknown
 
@@ -35,7 +36,7 @@ UTILISATION: Final = 0.4
 def flops(
     rate: Annotated[FlopRate, Field(gt=0)] | None = None,
     device: Device | None = None,
-    utilisation: Annotated[float, Field(gt=0, le=1)] | None = None,
+    utilisation: Share | None = None,
     tokens: Annotated[int, Field(ge=1, le=MAX_ROWS)] | None = None,
 ) -> ComputeTime:
     """Divide the floating-point operations of the gradient by the speed of the machine.

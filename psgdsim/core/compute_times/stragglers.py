@@ -8,11 +8,9 @@ from typing import Annotated
 from pydantic import Field
 
 from psgdsim.base.lazy import np
+from psgdsim.base.settings import Probability, Rank, Share
 from psgdsim.base.units import Duration
-from psgdsim.core.compute_times.base import ComputeTime, Draw, Probability, register_compute_time
-
-Rank = Annotated[int, Field(ge=0)]
-Change = Annotated[float, Field(gt=0, le=1)]
+from psgdsim.core.compute_times.base import ComputeTime, Draw, register_compute_time
 
 
 @register_compute_time("bernoulli_slowdown")
@@ -60,7 +58,7 @@ def fixed_slow_set(
 
 
 @register_compute_time("markov")
-def markov(fast: Duration, slow: Duration, to_slow: Change, to_fast: Change) -> ComputeTime:
+def markov(fast: Duration, slow: Duration, to_slow: Share, to_fast: Share) -> ComputeTime:
     """Switch between a fast and a slow state, so that slow phases last for several computations (Gilbert, BSTJ 1960).
 
     A rank starts in the slow state with probability `to_slow / (to_slow + to_fast)`, its long-run share of

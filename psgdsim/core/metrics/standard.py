@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import math
-from typing import Annotated, Literal
-
-from pydantic import Field
+from typing import Literal
 
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.settings import Count
 from psgdsim.core.metrics.base import Metric, ModelView, register_metric
 from psgdsim.models.base import Model, split_state
 
@@ -87,7 +86,7 @@ def _area(scores: np.ndarray, is_positive: np.ndarray) -> float:
 
 
 @register_metric("top_k_accuracy")
-def top_k_accuracy(k: Annotated[int, Field(ge=1)] = 5) -> Metric:
+def top_k_accuracy(k: Count = 5) -> Metric:
     """Report the fraction of test samples, or tokens, whose class is among the k with the largest logits.
 
     Its column is `top_5_accuracy` for k = 5. Ties go to the lowest class, so that k = 1 gives the test accuracy.

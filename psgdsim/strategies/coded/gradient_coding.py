@@ -12,6 +12,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import PeerLost, StrategyError
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.settings import Count
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
@@ -55,7 +56,7 @@ def gradient_coding(
     stragglers: Annotated[int, Field(ge=0)],
     code: CodeName = "cyclic_repetition",
     code_seed: Annotated[int, Field(ge=0)] = 0,
-    copies: Annotated[int, Field(ge=1)] | None = None,
+    copies: Count | None = None,
 ) -> Strategy:
     """Get the exact gradient from the fastest N - s workers, each of which sends one coded sum of s + 1 blocks.
 

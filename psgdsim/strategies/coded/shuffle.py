@@ -10,6 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.base.lazy import np
+from psgdsim.base.settings import Count
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
 from psgdsim.core import collectives, wire
@@ -25,7 +26,7 @@ Code = Literal["ccdc", "combine", "cdc_all_gather"]
 
 @register_strategy("coded_shuffle")
 def coded_shuffle(
-    redundancy: Annotated[int, Field(ge=1)],
+    redundancy: Count,
     code: Code = "ccdc",
     learning_rates: list[Annotated[float, Field(gt=0)]] | None = None,
     seeds: list[Annotated[int, Field(ge=0)]] | None = None,

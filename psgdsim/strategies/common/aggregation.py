@@ -11,11 +11,11 @@ from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.registry import Family
+from psgdsim.base.settings import Count, Positive
 from psgdsim.base.types import Key, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel
 from psgdsim.strategies.common.ops import as_matrix, as_update
-from psgdsim.strategies.common.parameters import Positive
 
 Faulty = Annotated[int, Field(ge=0)]
 Iterations = Annotated[int, Field(ge=1, le=10_000)]
@@ -139,7 +139,7 @@ def _sorted_in_blocks(updates: Any) -> Any:
 
 
 @register_aggregation("krum")
-def krum(faulty: Faulty = 1, selected: Annotated[int, Field(ge=1)] = 1) -> Aggregation:
+def krum(faulty: Faulty = 1, selected: Count = 1) -> Aggregation:
     """Select the update closest to its neighbours (Krum), or average several of the closest (Multi-Krum).
 
     The score of each of n updates is the sum of its squared distances to the n - f - 2 nearest others. The lowest
@@ -261,7 +261,7 @@ def nearest_neighbor_mixing(then: Aggregation, faulty: Faulty = 1) -> Aggregatio
 
 
 @register_aggregation("bucketing")
-def bucketing(then: Aggregation, size: Annotated[int, Field(ge=1)] = 2) -> Aggregation:
+def bucketing(then: Aggregation, size: Count = 2) -> Aggregation:
     """Average the updates in random buckets of s, drawn anew each time, before another rule.
 
     That rule gets ceil(n / s) means, which differ less than the updates; f faulty workers spoil up to f of them.

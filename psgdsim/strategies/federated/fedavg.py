@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
+from psgdsim.base.settings import NonNegative, Share
 from psgdsim.base.units import Duration
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
@@ -24,8 +25,6 @@ from psgdsim.strategies.federated.server import Rounds, RoundServer
 from psgdsim.strategies.federated.sharing import Sharing
 
 Epochs = Annotated[int, Field(ge=1, le=10_000)]
-Strength = Annotated[float, Field(ge=0, allow_inf_nan=False)]
-Fraction = Annotated[float, Field(gt=0, le=1)]
 
 EPOCHS: Final = 5
 """The default number of local epochs."""
@@ -33,14 +32,14 @@ EPOCHS: Final = 5
 
 @register_strategy("fedavg")
 def fedavg(
-    client_fraction: Fraction = 0.1,
+    client_fraction: Share = 0.1,
     local_epochs: Epochs = EPOCHS,
     on_peer_loss: FailOrDrop = "fail",
     *,
     full_batch: bool = False,
     timeout: Annotated[Duration, Field(gt=0)] | None = None,
-    quorum: Fraction | None = None,
-    proximal: Strength = 0.0,
+    quorum: Share | None = None,
+    proximal: NonNegative = 0.0,
     control_variates: bool = False,
     server_optimizer: Optimizer | None = None,
     aggregation: Aggregation | None = None,

@@ -10,13 +10,14 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.settings import NonNegative, Share
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.common.peer_loss import FailOrDrop
 from psgdsim.strategies.federated.client import Call, Clients
-from psgdsim.strategies.federated.fedavg import Epochs, Fraction, Strength, federated
+from psgdsim.strategies.federated.fedavg import Epochs, federated
 from psgdsim.strategies.federated.local_steps import CORRECT
 from psgdsim.strategies.federated.server import FederatedServer
 
@@ -25,14 +26,14 @@ Staleness = Annotated[int, Field(ge=0)]
 
 @register_strategy("fedbuff")
 def fedbuff(
-    client_fraction: Fraction = 0.5,
+    client_fraction: Share = 0.5,
     local_epochs: Epochs = 1,
     buffer_size: Annotated[int, Field(ge=1, le=100_000)] = 10,
     *,
-    staleness_decay: Strength = 0.5,
+    staleness_decay: NonNegative = 0.5,
     max_staleness: Staleness | None = None,
     server_optimizer: Optimizer | None = None,
-    proximal: Strength = 0.0,
+    proximal: NonNegative = 0.0,
     full_batch: bool = False,
     on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
@@ -72,14 +73,14 @@ def fedbuff(
 
 @register_strategy("fedasync")
 def fedasync(
-    client_fraction: Fraction = 0.5,
+    client_fraction: Share = 0.5,
     local_epochs: Epochs = 1,
-    mixing: Fraction = 0.6,
+    mixing: Share = 0.6,
     *,
-    staleness_decay: Strength = 0.5,
+    staleness_decay: NonNegative = 0.5,
     hinge: Staleness | None = None,
     max_staleness: Staleness | None = None,
-    proximal: Strength = 0.0,
+    proximal: NonNegative = 0.0,
     full_batch: bool = False,
     on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:

@@ -7,17 +7,10 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.lazy import jax, jnp, optax
+from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.core.node import Node
-from psgdsim.core.optimizers import (
-    Decay,
-    LearningRate,
-    LearningRateSchedule,
-    Optimizer,
-    Positive,
-    in_float32,
-    register_optimizer,
-)
+from psgdsim.core.optimizers import LearningRate, LearningRateSchedule, Optimizer, in_float32, register_optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.ops import MOVE
 from psgdsim.strategies.federated.sharing import Sharing

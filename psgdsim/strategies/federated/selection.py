@@ -5,13 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Annotated, NamedTuple
-
-from pydantic import Field
+from typing import NamedTuple
 
 from psgdsim.base.errors import StrategyError, shown
 from psgdsim.base.lazy import np
 from psgdsim.base.registry import Family
+from psgdsim.base.settings import Count
 
 
 class Candidates(NamedTuple):
@@ -74,7 +73,7 @@ def round_robin() -> ClientSelection:
 
 
 @register_client_selection("power_of_choice")
-def power_of_choice(pool: Annotated[int, Field(ge=1)]) -> ClientSelection:
+def power_of_choice(pool: Count) -> ClientSelection:
     """Sample a pool of clients in proportion to their sample counts, and take those with the largest loss.
 
     The loss is that of a client's last round, and infinite before its first. With a pool no larger than a round, this

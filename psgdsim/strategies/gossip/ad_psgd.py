@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Coroutine
-from typing import Annotated, Any, Final, Literal
-
-from pydantic import Field
+from typing import Any, Final, Literal
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax
+from psgdsim.base.settings import Rank
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
@@ -20,7 +19,6 @@ from psgdsim.strategies.capabilities import Models, Updates
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.gossip.graphs import MixingGraph, Neighbours
 
-Rank = Annotated[int, Field(ge=0)]
 BipartiteName = Literal["ring", "complete", "custom"]
 
 OFFER: Final = "offer"

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.settings import Rank, Share
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
@@ -16,13 +17,13 @@ from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.gossip.d_psgd import Extent, Mix, Rank, Weight
+from psgdsim.strategies.gossip.d_psgd import Extent, Mix
 from psgdsim.strategies.gossip.graphs import GraphName, MixingGraph
 
 
 @register_strategy("choco_sgd")
 def choco_sgd(
-    consensus_rate: Weight = 0.2,
+    consensus_rate: Share = 0.2,
     graph: GraphName = "ring",
     mix: Mix = "after_step",
     *,
@@ -30,7 +31,7 @@ def choco_sgd(
     degree: Annotated[int, Field(ge=2)] | None = None,
     graph_seed: Annotated[int, Field(ge=0)] = 0,
     edges: list[tuple[Rank, Rank]] | None = None,
-    weights: list[Weight] | None = None,
+    weights: list[Share] | None = None,
 ) -> Strategy:
     """Average with the neighbours in a graph, sending only compressed differences: CHOCO-SGD.
 

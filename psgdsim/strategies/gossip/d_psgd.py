@@ -10,6 +10,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Rank, Share
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
@@ -23,9 +24,7 @@ from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.gossip.graphs import DirectedName, GraphName, Mixing, MixingGraph, directed
 
-Rank = Annotated[int, Field(ge=0)]
 Extent = Annotated[int, Field(ge=1, le=100_000)]
-Weight = Annotated[float, Field(gt=0, le=1)]
 Mix = Literal["with_step", "after_step"]
 
 
@@ -40,7 +39,7 @@ def d_psgd(
     degree: Annotated[int, Field(ge=2)] | None = None,
     graph_seed: Annotated[int, Field(ge=0)] = 0,
     edges: list[tuple[Rank, Rank]] | None = None,
-    weights: list[Weight] | None = None,
+    weights: list[Share] | None = None,
     *,
     on_peer_loss: OnPeerLoss = "fail",
     min_workers: MinWorkers = 1,

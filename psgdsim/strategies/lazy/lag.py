@@ -5,10 +5,9 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Annotated, Any, Final, Literal
+from typing import Any, Final, Literal
 
-from pydantic import Field
-
+from psgdsim.base.settings import NonNegative, Positive
 from psgdsim.base.types import Params, Payload
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
@@ -17,10 +16,9 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Updates
 from psgdsim.strategies.common.peer_loss import FailOrDrop, Tolerated, tolerated_by
 from psgdsim.strategies.lazy.server import LazyServer
-from psgdsim.strategies.lazy.worker import SIZE, WAY, History, LazyWorker, Pace, Xi, lazy_strategy
+from psgdsim.strategies.lazy.worker import SIZE, WAY, History, LazyWorker, Pace, lazy_strategy
 
 Trigger = Literal["worker", "server"]
-Smoothness = Annotated[float, Field(gt=0, allow_inf_nan=False)]
 
 XI: Final[dict[Trigger, float]] = {"worker": 0.1, "server": 1.0}
 """The defaults of xi: 1 / D and 10 / D, with the paper's D = 10."""
@@ -29,9 +27,9 @@ XI: Final[dict[Trigger, float]] = {"worker": 0.1, "server": 1.0}
 @register_strategy("lag")
 def lag(
     trigger: Trigger = "worker",
-    xi: Xi | None = None,
+    xi: NonNegative | None = None,
     history: History = 10,
-    smoothness: Smoothness | tuple[Smoothness, ...] | None = None,
+    smoothness: Positive | tuple[Positive, ...] | None = None,
     on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
     """Let workers send their gradient only if it has changed enough, and reuse the last one otherwise: LAG.

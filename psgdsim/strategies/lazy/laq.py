@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from psgdsim.base.lazy import flatten_util, jax
+from psgdsim.base.settings import Count, NonNegative
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs import grid
@@ -20,15 +21,15 @@ from psgdsim.strategies.capabilities import Updates
 from psgdsim.strategies.common.ops import MOVE
 from psgdsim.strategies.common.peer_loss import FailOrDrop, Tolerated, tolerated_by
 from psgdsim.strategies.lazy.server import LazyServer
-from psgdsim.strategies.lazy.worker import History, LazyWorker, Pace, Xi, lazy_strategy, size
+from psgdsim.strategies.lazy.worker import History, LazyWorker, Pace, lazy_strategy, size
 
 
 @register_strategy("laq")
 def laq(
     bits: Annotated[int, Field(ge=1, le=16)] = 4,
-    xi: Xi = 0.08,
+    xi: NonNegative = 0.08,
     history: History = 10,
-    max_staleness: Annotated[int, Field(ge=1)] = 100,
+    max_staleness: Count = 100,
     on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
     """Let workers send only gradients that have changed enough, and quantise the change: LAQ.

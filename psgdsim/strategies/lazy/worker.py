@@ -24,7 +24,6 @@ from psgdsim.strategies.common.ops import MOVE, ZEROS, factor_kernel
 from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.common.workers import PUSH
 
-Xi = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 History = Annotated[int, Field(ge=1, le=1000)]
 
 

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Count, Decay, Positive
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.base.units import Duration
 from psgdsim.base.xla.jit import lazy_jit
@@ -31,12 +32,10 @@ from psgdsim.strategies.common.async_protocol import (
     post,
 )
 from psgdsim.strategies.common.ops import DIFFERENCE, ZEROS
-from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.workers import Workers
-
-Count = Annotated[int, Field(ge=1)]
 
 
 @register_strategy("async_diloco")
@@ -46,7 +45,7 @@ def async_diloco(
     dynamic_period: bool = True,
     grace: Duration | None = None,
     outer_learning_rate: Positive = 0.7,
-    outer_momentum: Momentum = 0.9,
+    outer_momentum: Decay = 0.9,
     momentum_delay: Count | None = None,
     momentum_share: Annotated[float, Field(ge=0, le=1)] = 0.0,
     on_peer_loss: FailOrDrop = "fail",

@@ -11,6 +11,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import RecvTimeout
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Count, Decay, Positive
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.base.units import Duration
 from psgdsim.base.xla.jit import lazy_jit
@@ -35,11 +36,10 @@ from psgdsim.strategies.common.async_protocol import (
     post,
 )
 from psgdsim.strategies.common.ops import DIFFERENCE
-from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.workers import Workers
-from psgdsim.strategies.local.async_diloco import Count
 from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, optimizer_rule
 from psgdsim.strategies.local.streaming_diloco import deal
 
@@ -53,7 +53,7 @@ def decoupled_diloco(
     grace: Duration | None = None,
     merge: Literal["radial", "mean"] = "radial",
     outer_learning_rate: Positive = 0.4,
-    outer_momentum: Momentum = 0.9,
+    outer_momentum: Decay = 0.9,
     outer_optimizer: Optimizer | None = None,
     max_lead: Count | None = None,
     on_peer_loss: FailOrDrop = "drop",

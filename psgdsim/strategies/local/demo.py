@@ -10,6 +10,7 @@ from pydantic import Field
 
 from psgdsim.base import trees
 from psgdsim.base.lazy import jax
+from psgdsim.base.settings import Count, Positive, Share
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core import collectives
@@ -19,7 +20,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Needs, Steps, Updates
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import factor_kernel
-from psgdsim.strategies.common.parameters import Period, Positive
+from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.uncoded_means import without_codec
 from psgdsim.strategies.local.chunked_top_k import TopOfChunks
@@ -42,9 +43,7 @@ def _check_sizes(task: Task, _world_size: int) -> None:
 
 
 @register_strategy("demo")
-def demo(
-    k: Annotated[int, Field(ge=1)] = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | None = None
-) -> Strategy:
+def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | None = None) -> Strategy:
     """Exchange only the strongest frequencies of each worker's momentum: DeMo.
 
     In every step `m_i <- beta m_i + g_i`; under a schedule, g_i is multiplied by its factor. Each array of m_i is cut
@@ -96,7 +95,7 @@ def demo(
 @register_strategy("sparse_loco")
 def sparse_loco(
     period: Period = 15,
-    density: Annotated[float, Field(gt=0, le=1)] = 0.03125,
+    density: Share = 0.03125,
     *,
     bits: Bits | None = 2,
     chunk: Chunk = 64,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Array
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
@@ -15,7 +16,7 @@ from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.elastic import MinWorkers, refuse_beside
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.local_step import local_step
-from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.uncoded_means import group_mean
 from psgdsim.strategies.local.local_sgd import InnerStep, Rounds
@@ -27,7 +28,7 @@ def diloco(
     period: Period = 500,
     *,
     outer_learning_rate: Positive = 0.7,
-    outer_momentum: Momentum = 0.9,
+    outer_momentum: Decay = 0.9,
     nesterov: bool = True,
     outer_optimizer: Optimizer | None = None,
     replicas: GroupSize = 1,

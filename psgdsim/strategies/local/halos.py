@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import Field
 
+from psgdsim.base.settings import Count, Decay, Positive, Share
 from psgdsim.base.types import Params, PyTree
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node
@@ -16,9 +17,9 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.common.async_protocol import CHANGE, DOWN, MODEL, Member, Trainer, led_by_server
 from psgdsim.strategies.common.ops import DIFFERENCE
-from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.workers import PUSH, Workers
-from psgdsim.strategies.local.async_diloco import AsyncServer, Count, DelayedNesterov, Pace
+from psgdsim.strategies.local.async_diloco import AsyncServer, DelayedNesterov, Pace
 from psgdsim.strategies.local.streaming_diloco import MIX
 
 MERGE: Final = replace(MIX, is_concurrent=True)
@@ -32,12 +33,12 @@ def halos(
     region_size: Count = 4,
     accumulation: Count = 32,
     *,
-    merge_weight: Annotated[float, Field(gt=0, le=1)] = 0.25,
+    merge_weight: Share = 0.25,
     local_learning_rate: Positive = 0.2,
-    local_momentum: Momentum = 0.9,
+    local_momentum: Decay = 0.9,
     local_momentum_delay: Count = 16,
     global_learning_rate: Positive = 0.15,
-    global_momentum: Momentum = 0.5,
+    global_momentum: Decay = 0.5,
     global_momentum_delay: Count = 2,
     dynamic_period: bool = True,
     max_lead: Annotated[int, Field(ge=0)] = 256,

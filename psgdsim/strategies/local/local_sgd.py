@@ -22,7 +22,7 @@ from psgdsim.strategies.common.elastic.state import with_wire_keys
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, add_change
-from psgdsim.strategies.common.parameters import Period
+from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
 
@@ -117,8 +117,8 @@ def local_sgd(
     post_local: Annotated[int, Field(ge=0)] = 0,
     buffers: Buffers = "maintain",
     algorithm: Algorithm = "auto",
-    group_size: Annotated[int, Field(ge=1)] | None = None,
-    segments: Annotated[int, Field(ge=1, le=4096)] | None = None,
+    group_size: GroupSize | None = None,
+    segments: Segments | None = None,
     *,
     on_peer_loss: OnPeerLoss = "fail",
     min_workers: MinWorkers = 1,

@@ -8,6 +8,7 @@ from pydantic import Field
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax
+from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
@@ -15,7 +16,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import ZEROS
-from psgdsim.strategies.common.parameters import Momentum, Period, Positive
+from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.uncoded_means import group_mean, without_codec
 
 
@@ -25,7 +26,7 @@ def no_loco(
     group_size: Annotated[int, Field(ge=2)] = 2,
     *,
     outer_learning_rate: Positive = 0.7,
-    outer_momentum: Momentum = 0.5,
+    outer_momentum: Decay = 0.5,
 ) -> Strategy:
     """Train locally, and take the outer step with a random partner instead of all workers: NoLoCo.
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import jit_of, lazy_jit
 from psgdsim.core.node import Kernel, Node
@@ -16,7 +17,7 @@ from psgdsim.strategies.capabilities import Models, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.elastic import MinWorkers
 from psgdsim.strategies.common.ops import ZEROS, factor_kernel
-from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.local.local_sgd import Buffers, Rounds, Synced
 
@@ -26,7 +27,7 @@ def slow_mo(
     period: Period = 12,
     *,
     slow_learning_rate: Positive = 1.0,
-    slow_momentum: Momentum = 0.7,
+    slow_momentum: Decay = 0.7,
     buffers: Buffers = "reset",
     algorithm: Algorithm = "auto",
     group_size: GroupSize | None = None,
@@ -82,7 +83,7 @@ def bmuf(
     period: Period = 8,
     *,
     block_learning_rate: Positive = 1.0,
-    block_momentum: Momentum | None = None,
+    block_momentum: Decay | None = None,
     nesterov: bool = False,
     buffers: Buffers = "maintain",
     algorithm: Algorithm = "auto",

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import functools
 import itertools
-from typing import Annotated, Any
-
-from pydantic import Field
+from typing import Any
 
 from psgdsim.base import rng, trees
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.settings import Decay, Positive, Share
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
@@ -20,7 +19,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.local_step import local_step
-from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
 from psgdsim.strategies.common.uncoded_means import without_codec, world_mean
 from psgdsim.strategies.local.demo import MAX_VALUES
 from psgdsim.strategies.local.local_sgd import Rounds
@@ -29,11 +28,11 @@ from psgdsim.strategies.local.outer_optimizers import momentum_rule
 
 @register_strategy("sparta")
 def sparta(
-    density: Annotated[float, Field(gt=0, le=1)] = 0.005,
+    density: Share = 0.005,
     period: Period | None = None,
     *,
     outer_learning_rate: Positive = 0.7,
-    outer_momentum: Momentum = 0.9,
+    outer_momentum: Decay = 0.9,
     algorithm: Algorithm = "auto",
     group_size: GroupSize | None = None,
     segments: Segments | None = None,

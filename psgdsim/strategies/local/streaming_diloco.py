@@ -11,6 +11,7 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
@@ -26,7 +27,7 @@ from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.elastic.state import with_wire_keys
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE
-from psgdsim.strategies.common.parameters import GroupSize, Momentum, Period, Positive, Segments
+from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.summable_payloads import Gathered, SummableCodec
@@ -42,7 +43,7 @@ def streaming_diloco(
     mixing: Annotated[float, Field(ge=0, lt=1)] = 0.5,
     *,
     outer_learning_rate: Positive = 0.4,
-    outer_momentum: Momentum = 0.9,
+    outer_momentum: Decay = 0.9,
     outer_optimizer: Optimizer | None = None,
     algorithm: Algorithm = "auto",
     group_size: GroupSize | None = None,

@@ -6,11 +6,10 @@ A worker pushes its encoded parameters, and None once it has finished.
 from __future__ import annotations
 
 import itertools
-from typing import Annotated, Any, Final, Literal
-
-from pydantic import Field
+from typing import Any, Final, Literal
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.settings import Positive
 from psgdsim.base.types import Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
@@ -36,7 +35,7 @@ STOP: Final = "stop"
 
 
 @register_strategy("easgd")
-def easgd(period: Period = 10, beta: Annotated[float, Field(gt=0)] = 0.9, sync: Sync = "async") -> Strategy:
+def easgd(period: Period = 10, beta: Positive = 0.9, sync: Sync = "async") -> Strategy:
     """Train locally, and periodically pull the workers and a central model towards each other: EASGD.
 
     Every tau steps a worker sends its parameters x_i to the server. The server moves the centre, `c <- c + d` with d =

@@ -10,6 +10,7 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
+from psgdsim.base.settings import Count
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
@@ -74,14 +75,14 @@ def parameter_server(
     sync: Sync = "bsp",
     on_peer_loss: OnPeerLoss = "fail",
     *,
-    k: Annotated[int, Field(ge=1)] | None = None,
+    k: Count | None = None,
     backup: Annotated[int, Field(ge=0)] | None = None,
     staleness_bound: Annotated[int, Field(ge=0)] | None = None,
     cached_reads: bool = False,
     delay_compensation: DelayCompensation | None = None,
     servers: Servers = 1,
     downlink: Codec | None = None,
-    delay_threshold: Annotated[int, Field(ge=1)] | None = None,
+    delay_threshold: Count | None = None,
     interrupt: bool = False,
     aggregation: Aggregation | None = None,
 ) -> Strategy:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import functools
-from typing import Annotated, Any
-
-from pydantic import Field
+from typing import Any
 
 from psgdsim.base import rng
+from psgdsim.base.settings import Share
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
@@ -21,7 +20,7 @@ from psgdsim.strategies.common.uncoded_means import RING, world_mean
 
 @register_strategy("marina")
 def marina(
-    probability: Annotated[float, Field(gt=0, le=1)] = 0.1,
+    probability: Share = 0.1,
     *,
     full_batch: bool = True,
     algorithm: Algorithm = "broadcast",

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, NamedTuple
-
-from pydantic import Field
+from typing import Any, Final, NamedTuple
 
 from psgdsim.base.lazy import flatten_util, jnp
+from psgdsim.base.settings import Count, Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
@@ -14,7 +13,6 @@ from psgdsim.codecs.packing import pack_codes, unpack_codes
 from psgdsim.core.collectives.base import Group
 from psgdsim.core.collectives.direct import all_to_all
 from psgdsim.core.node import Kernel, Node
-from psgdsim.core.optimizers import Decay, Positive
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Needs, Steps, Updates
@@ -23,9 +21,7 @@ from psgdsim.strategies.common.uncoded_means import RING, world_mean
 
 
 @register_strategy("one_bit_adam")
-def one_bit_adam(
-    warmup_steps: Annotated[int, Field(ge=1)] = 100, *, b1: Decay = 0.9, b2: Decay = 0.999, eps: Positive = 1e-8
-) -> Strategy:
+def one_bit_adam(warmup_steps: Count = 100, *, b1: Decay = 0.9, b2: Decay = 0.999, eps: Positive = 1e-8) -> Strategy:
     """Run Adam for a while, then freeze its second moment and average momenta at one bit per value: 1-bit Adam.
 
     During the warm-up, g is the mean gradient from a ring all-reduce: `u <- b1 u + (1 - b1) g` and `v <- b2 v + (1 -

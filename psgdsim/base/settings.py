@@ -1,0 +1,31 @@
+"""The base classes of settings that users write, and the bounded types that several families of parts have."""
+
+from __future__ import annotations
+
+import os
+from typing import Annotated
+
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field
+
+Count = Annotated[int, Field(ge=1)]
+Rank = Annotated[int, Field(ge=0)]
+Positive = Annotated[float, Field(gt=0)]
+NonNegative = Annotated[float, Field(ge=0)]
+Share = Annotated[float, Field(gt=0, le=1)]
+Probability = Annotated[float, Field(ge=0, le=1)]
+Decay = Annotated[float, Field(ge=0, lt=1)]
+
+DataPath = Annotated[str, Field(min_length=1), AfterValidator(os.path.expanduser)]
+"""Relative to the working directory; `~` is expanded by the first process that reads the scenario."""
+
+
+class Settings(BaseModel):
+    """Immutable settings without implicit conversions, unknown keys, NaN or infinity."""
+
+    model_config = ConfigDict(strict=True, frozen=True, extra="forbid", allow_inf_nan=False, protected_namespaces=())
+
+
+class Section(Settings):
+    """Settings whose defaults are written as in a scenario, such as `"10 s"`."""
+
+    model_config = ConfigDict(validate_default=True)
