@@ -18,7 +18,7 @@ from psgdsim.base.lazy import np
 from psgdsim.codecs.bits import MAX_BITS, BitReader, BitWriter, chunks
 
 if TYPE_CHECKING:
-    Integers = np.ndarray[Any, np.dtype[Any]]
+    from psgdsim.codecs.bits import Integers
 
 
 TABLE_SIZE: Final = 2**12
@@ -41,22 +41,6 @@ def _checked(numbers: Any) -> Integers:
     if values.size and (values.min() < 1 or values.max() >> MAX_BITS):
         raise ValueError(f"expected integers of 1 to 2**{MAX_BITS} - 1; got {values.min()} to {values.max()}")
     return values
-
-
-def omega_lengths(values: Any) -> Integers:
-    """Return the length of each integer's Elias omega code [bit].
-
-    Example:
-        >>> omega_lengths([1, 2, 4, 8, 16, 100]).tolist()
-        [1, 3, 6, 7, 11, 13]
-    """
-    left = _checked(values)
-    lengths = np.ones(left.shape, np.int64)
-    while (left > 1).any():
-        digits = bit_lengths(left)
-        lengths += np.where(left > 1, digits, 0)
-        left = np.where(left > 1, digits - 1, 1)
-    return lengths
 
 
 def _read_tails(reader: BitReader, widths: Integers) -> Integers:

@@ -10,7 +10,7 @@ from psgdsim.codecs.bits import BitReader, BitWriter
 from psgdsim.codecs.entropy import read_rice, rice_num_bits, rice_parameter, write_rice
 
 if TYPE_CHECKING:
-    Integers = np.ndarray[Any, np.dtype[Any]]
+    from psgdsim.codecs.bits import Integers
 
 Coding = Literal["raw", "bitmap", "rice", "delta", "auto"]
 

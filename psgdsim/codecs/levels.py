@@ -5,7 +5,6 @@ A non-finite value turns its block's scale, and therefore the whole decoded bloc
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Literal
@@ -131,15 +130,3 @@ def from_levels(codes: jax.Array, scales: jax.Array, levels: int, like: jax.Arra
     shares = places.astype(jnp.float32) / jnp.float32(levels)
     magnitudes = shares * scales[:, None]
     return from_blocks(jnp.where(rows >= sign_bit, -magnitudes, magnitudes), like)
-
-
-def variance_bound(size: int, block_size: int | None, levels: int) -> float:
-    """Return the variance bound omega of stochastic rounding with the Euclidean norm: min(d / s^2, sqrt(d) / s).
-
-    Args:
-        size: the length of the vector.
-        block_size: values per block; None for one block.
-        levels: the highest level, s.
-    """
-    block = size if block_size is None else min(block_size, size)
-    return min(block / levels**2, math.sqrt(block) / levels)

@@ -55,6 +55,11 @@ class Backward:
             )
         return self.model.stages or (Stage((), self.model.apply),)
 
+    def _on_rows(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Compile `(params, inputs, targets, *others)`, and return it as `(params, *others)` on `train_rows`."""
+        jitted = jit_of(self.model, function)
+        return lambda params, *others: jitted(params, *self.train_rows(), *others)
+
     # --- by samples -----------------------------------------------------------------------------------------------
 
     @cached_property
@@ -67,12 +72,7 @@ class Backward:
         ) -> tuple[Any, Any]:
             return _contribution(model, params, inputs, targets, ids, num_rows, *draws)
 
-        jitted = jit_of(model, first)
-
-        def call(params: Params, ids: np.ndarray, num_rows: int, *draws: Any) -> tuple[Any, Any]:
-            return jitted(params, *self.train_rows(), ids, num_rows, *draws)  # type: ignore[no-any-return]
-
-        return Kernel("first_rows", call, "gradient", _num_rows, share=_share_of_rows)
+        return Kernel("first_rows", self._on_rows(first), "gradient", _num_rows, share=_share_of_rows)
 
     @cached_property
     def more_rows(self) -> Kernel:
@@ -92,14 +92,7 @@ class Backward:
             added = _contribution(model, params, inputs, targets, ids, num_rows, *draws)
             return jax.tree.map(lambda total, part: total + part, (loss, gradient), added)  # type: ignore[no-any-return]
 
-        jitted = jit_of(model, more)
-
-        def call(
-            params: Params, ids: np.ndarray, num_rows: int, loss: Any, gradient: Params, *draws: Any
-        ) -> tuple[Any, Any]:
-            return jitted(params, *self.train_rows(), ids, num_rows, loss, gradient, *draws)  # type: ignore[no-any-return]
-
-        return Kernel("more_rows", call, "gradient", _num_rows, share=_share_of_rows, continues=True)
+        return Kernel("more_rows", self._on_rows(more), "gradient", _num_rows, share=_share_of_rows, continues=True)
 
     # --- by stages ------------------------------------------------------------------------------------------------
 
@@ -115,15 +108,10 @@ class Backward:
             loss, slope = jax.value_and_grad(lambda outputs: model.loss(outputs, targets[ids]).mean())(between[-1])
             return loss, between[:-1], slope
 
-        jitted = jit_of(model, forward)
-
-        def call(params: Params, ids: np.ndarray) -> tuple[Any, list[Any], Any]:
-            return jitted(params, *self.train_rows(), ids)  # type: ignore[no-any-return]
-
         def rows(_params: Params, ids: np.ndarray) -> int:
             return len(ids)
 
-        return Kernel("forward", call, "gradient", rows, share=lambda *_: FORWARD_SHARE)
+        return Kernel("forward", self._on_rows(forward), "gradient", rows, share=lambda *_: FORWARD_SHARE)
 
     @cached_property
     def back(self) -> tuple[Kernel, ...]:

@@ -186,11 +186,8 @@ class Evaluator:
 
     def _gradient(self, params: Params) -> list[np.ndarray]:
         """Return the arrays of the gradient of the mean training loss, in float64."""
-        inputs, targets, expected = (
-            self.dataset.train_inputs,
-            self.dataset.train_targets,
-            self.model.facts.expected_loss,
-        )
+        inputs, targets = self.dataset.train_inputs, self.dataset.train_targets
+        expected = self.model.facts.expected_loss
         if expected is not None and len(inputs) * _num_values(params) > MAX_VALUES:
             return [np.asarray(leaf, float) for leaf in jax.tree.leaves(jax.grad(expected)(params))]
         ids, num = self._ids(inputs), max(1, self._rows_per_call(params, inputs, targets) // BACKWARD_FACTOR)

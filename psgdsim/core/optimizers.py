@@ -73,15 +73,9 @@ register_schedule = schedules.register
 
 
 def _transform(
-    direction: Callable[[Any], Any], clip_norm: float | None, weight_decay: float | None = None
+    direction: Callable[[], Any], clip_norm: float | None, weight_decay: float | None = None
 ) -> Callable[[], optax.GradientTransformation]:
-    """Return a factory for the chain: clip the gradient, add weight decay, compute the direction.
-
-    Args:
-        direction: takes the optax module and returns the optimizer at learning rate 1.
-        clip_norm: the global norm to which gradients are clipped.
-        weight_decay: coefficient of the L2 penalty's gradient.
-    """
+    """Return a factory for the chain: clip the gradient, add weight decay, take the direction at learning rate 1."""
 
     def transform() -> optax.GradientTransformation:
         parts = []
@@ -89,7 +83,7 @@ def _transform(
             parts.append(optax.clip_by_global_norm(clip_norm))
         if weight_decay:
             parts.append(optax.add_decayed_weights(weight_decay))
-        return optax.chain(*parts, direction(optax))
+        return optax.chain(*parts, direction())
 
     return transform
 
@@ -129,7 +123,7 @@ def sgd(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = _transform(lambda optax: optax.sgd(1.0), clip_norm, weight_decay)
+    transform = _transform(lambda: optax.sgd(1.0), clip_norm, weight_decay)
     return Optimizer(learning_rate, transform, schedule)
 
 
@@ -155,7 +149,7 @@ def momentum(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = _transform(lambda optax: optax.sgd(1.0, momentum=momentum, nesterov=nesterov), clip_norm, weight_decay)
+    transform = _transform(lambda: optax.sgd(1.0, momentum=momentum, nesterov=nesterov), clip_norm, weight_decay)
     return Optimizer(learning_rate, transform, schedule)
 
 
@@ -181,7 +175,7 @@ def adam(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = _transform(lambda optax: optax.adam(1.0, b1=b1, b2=b2, eps=eps), clip_norm)
+    transform = _transform(lambda: optax.adam(1.0, b1=b1, b2=b2, eps=eps), clip_norm)
     return Optimizer(learning_rate, in_float32(transform), schedule)
 
 
@@ -215,7 +209,7 @@ def adamw(
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
 
-    def direction(optax: Any) -> optax.GradientTransformation:
+    def direction() -> optax.GradientTransformation:
         mask = partial(_decayed, no_decay) if no_decay else None
         return optax.adamw(1.0, b1=b1, b2=b2, eps=eps, weight_decay=weight_decay, mask=mask)
 
@@ -256,7 +250,7 @@ def signum(
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
 
-    def direction(optax: Any) -> optax.GradientTransformation:
+    def direction() -> optax.GradientTransformation:
         steps = [optax.trace(momentum)] if momentum else []
         return optax.chain(*steps, optax.scale_by_sign(), optax.scale(-1.0))
 
@@ -287,7 +281,7 @@ def lion(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = _transform(lambda optax: optax.lion(1.0, b1=b1, b2=b2, weight_decay=weight_decay), clip_norm)
+    transform = _transform(lambda: optax.lion(1.0, b1=b1, b2=b2, weight_decay=weight_decay), clip_norm)
     return Optimizer(learning_rate, in_float32(transform), schedule)
 
 
@@ -315,7 +309,7 @@ def lamb(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = _transform(lambda optax: optax.lamb(1.0, b1=b1, b2=b2, eps=eps, weight_decay=weight_decay), clip_norm)
+    transform = _transform(lambda: optax.lamb(1.0, b1=b1, b2=b2, eps=eps, weight_decay=weight_decay), clip_norm)
     return Optimizer(learning_rate, in_float32(transform), schedule, is_structured=True)
 
 
@@ -344,7 +338,7 @@ def adafactor(
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
 
-    def direction(optax: Any) -> optax.GradientTransformation:
+    def direction() -> optax.GradientTransformation:
         return optax.adafactor(1.0, min_side, decay_power, weight_decay_rate=weight_decay or None)
 
     return Optimizer(learning_rate, in_float32(_transform(direction, clip_norm)), schedule, is_structured=True)
@@ -389,7 +383,7 @@ def muon(
     """
 
     # optax's Muon applies bias correction to the momentum, unlike the authors' version, and varies between releases.
-    def direction(optax: Any) -> optax.GradientTransformation:
+    def direction() -> optax.GradientTransformation:
         matrices = optax.chain(
             optax.trace(momentum, nesterov),
             optax.stateless_with_tree_map(lambda update, _: _orthogonalised(update, iterations)),
@@ -458,7 +452,7 @@ def schedule_free(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
     """
 
-    def direction(optax: Any) -> optax.GradientTransformation:
+    def direction() -> optax.GradientTransformation:
         scaled = [optax.scale_by_rms(b2, eps, eps_in_sqrt=False, bias_correction=True)] if base == "adamw" else []
         return optax.chain(*scaled, optax.add_decayed_weights(weight_decay), _averaging(b1, max(1, warmup_steps)))
 

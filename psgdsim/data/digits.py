@@ -7,8 +7,7 @@ from pathlib import Path
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 from psgdsim.data.files import DataFile
-from psgdsim.data.pixels import Scale, scale_pixels
-from psgdsim.data.preprocessing import Crop, prepared
+from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
 from psgdsim.data.splits import split_rows_at
 
 NUM_TRAIN = 1437

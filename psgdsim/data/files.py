@@ -80,13 +80,8 @@ def is_documentation(file: Path) -> bool:
     return bool(_DOCUMENTATION.fullmatch(file.name.lower()))
 
 
-def visible_files(folder: Path) -> list[Path]:
-    """Return the user's files in a folder and below it, in the order of their names; links are followed."""
-    return [file for file in _entries(folder) if file.is_file()]
-
-
 def listed_files(folder: Path, source: Source) -> list[Path]:
-    """Return `visible_files` without compressed copies of other files, and record what is left out."""
+    """Return the user's files in and below a folder, sorted, without compressed copies; record what is left out."""
     entries, files = _entries(folder), []
     names = set(map(str, entries))
     for file in entries:

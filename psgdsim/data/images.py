@@ -21,8 +21,7 @@ from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.files import is_documentation, listed_files, read_bounded
 from psgdsim.data.idx import parse_idx
 from psgdsim.data.memory import within_memory
-from psgdsim.data.pixels import Scale, scale_pixels
-from psgdsim.data.preprocessing import Crop, prepared
+from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
 from psgdsim.data.published import Splits, by_split, files_by_split, named_split, split_words
 from psgdsim.data.source import Source
 from psgdsim.data.splits import fixed_permutation

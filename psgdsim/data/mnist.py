@@ -11,8 +11,7 @@ from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.download import load_or_download
 from psgdsim.data.files import DATA_DIR_VARIABLE, DataFile, search_folders
 from psgdsim.data.idx import parse_idx
-from psgdsim.data.pixels import Scale, scale_pixels
-from psgdsim.data.preprocessing import Crop, prepared
+from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
 from psgdsim.data.splits import choose_rows, split_rows_at
 
 Subset = Annotated[int, Field(ge=1)] | None

@@ -22,7 +22,7 @@ def iid() -> Partition:
     """Shuffle the samples and divide them evenly; block sizes differ by at most one."""
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
-        _check_rows(targets, num_blocks)
+        check_rows(targets, num_blocks)
         return _cut(generator.permutation(len(targets)), num_blocks)
 
     return Partition(split)
@@ -33,7 +33,7 @@ def contiguous() -> Partition:
     """Divide the samples evenly in order: each block is a segment of a text, or a period of a time series."""
 
     def split(targets: np.ndarray, num_blocks: int, _generator: np.random.Generator) -> list[np.ndarray]:
-        _check_rows(targets, num_blocks)
+        check_rows(targets, num_blocks)
         return _cut(np.arange(len(targets)), num_blocks)
 
     return Partition(split)
@@ -78,7 +78,7 @@ def label_shards(shards_per_block: Annotated[int, Field(ge=1, le=1_000_000)] = 2
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
         targets = _classes(targets, "label_shards")
         num_shards = num_blocks * shards_per_block
-        _check_rows(targets, num_shards, f" ({num_blocks} blocks of {shards_per_block} shards)")
+        check_rows(targets, num_shards, f" ({num_blocks} blocks of {shards_per_block} shards)")
         shuffled = generator.permutation(len(targets))
         shards = _cut(shuffled[np.argsort(targets[shuffled], kind="stable")], num_shards)
         dealt = generator.permutation(num_shards).reshape(num_blocks, shards_per_block)
@@ -109,7 +109,7 @@ def dirichlet(alpha: Annotated[float, Field(ge=1e-6, le=1e6)]) -> Partition:
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
         targets = _classes(targets, "dirichlet")
-        _check_rows(targets, num_blocks)
+        check_rows(targets, num_blocks)
         _, labels = np.unique(targets, return_inverse=True)
         prior = np.bincount(labels) / len(labels)
         pools = [generator.permutation(np.flatnonzero(labels == label)) for label in range(len(prior))]
@@ -148,7 +148,7 @@ def dirichlet_per_class(alpha: Annotated[float, Field(ge=1e-6, le=1e6)], *, bala
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
         targets = _classes(targets, "dirichlet_per_class")
-        _check_rows(targets, num_blocks)
+        check_rows(targets, num_blocks)
         owners, sizes = np.empty(len(targets), int), np.zeros(num_blocks, int)
         for label in np.unique(targets):
             ids = generator.permutation(np.flatnonzero(targets == label))
@@ -199,7 +199,7 @@ def power_law(
                     f"expected classes_per_block of at least {len(labels) - num_blocks + 1}; got {classes_per_block}"
                 )
             which = "" if classes_per_block is None else f" of class {label}"
-            _check_rows(ids, len(takers) * min_samples, f"{which} (min_samples for each of {len(takers)} blocks)")
+            check_rows(ids, len(takers) * min_samples, f"{which} (min_samples for each of {len(takers)} blocks)")
             shares = generator.lognormal(0, sigma, len(takers))
             owners[ids] = takers.repeat(min_samples + _in_shares(len(ids) - len(takers) * min_samples, shares))
         return _by_owner(owners, num_blocks)
@@ -260,7 +260,8 @@ def _cut(ids: np.ndarray, num_parts: int) -> list[np.ndarray]:
     return [np.sort(part).astype(np.int32) for part in np.split(ids, ends[:-1])]
 
 
-def _check_rows(targets: np.ndarray, num_parts: int, which: str = " (one per block)") -> None:
+def check_rows(targets: np.ndarray, num_parts: int, which: str = " (one per block)") -> None:
+    """Raise `ScenarioError` if there are fewer samples than parts."""
     if len(targets) < num_parts:
         raise ScenarioError(
             f"data partition: expected at least {num_parts} training rows{which}; the data has "

@@ -1,10 +1,10 @@
-"""Standardise images, and augment them with random crops and flips."""
+"""Scale and standardise images, and augment them with random crops and flips."""
 
 from __future__ import annotations
 
 import functools
 from dataclasses import replace
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
 
@@ -14,10 +14,20 @@ from psgdsim.data.base import Dataset
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import Streamed, stretches
 
+Scale = Literal["unit", "centered"]
 Crop = Annotated[int, Field(ge=0, le=4096)]
 
 MAX_MEASURED: Final = 2**26
 """Mean and standard deviation are those of a fixed subset of the images if all have more values than this."""
+
+
+def scale_pixels(pixels: np.ndarray, largest: int, scale: Scale) -> np.ndarray:
+    """Return integers from 0 to `largest` as float32: from 0 to 1, or `centered` from -0.5 to 0.5."""
+    scaled = pixels.astype("float32")
+    scaled /= largest
+    if scale == "centered":
+        scaled -= 0.5
+    return scaled
 
 
 def prepared(data: Dataset, *, standardize: bool, crop: int, flip: bool) -> Dataset:

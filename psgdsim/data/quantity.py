@@ -6,9 +6,9 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Partition, register_partition
+from psgdsim.data.partition import check_rows
 
 
 @register_partition("quantity_skew")
@@ -31,11 +31,7 @@ def quantity_skew(
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
         num_rows = len(targets)
-        if num_rows < num_blocks:
-            raise ScenarioError(
-                f"data partition: expected at least {num_blocks} training rows (one per block); the data has "
-                f"{num_rows}; use more data or fewer blocks"
-            )
+        check_rows(targets, num_blocks)
         shares = generator.dirichlet(np.full(num_blocks, alpha))
         ends = np.rint(np.cumsum(shares) * (num_rows - num_blocks)).astype(int) + np.arange(1, num_blocks + 1)
         parts = np.split(generator.permutation(num_rows), ends[:-1])

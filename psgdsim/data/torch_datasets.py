@@ -12,7 +12,7 @@ from psgdsim.base.global_rng import seeded
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Key
 from psgdsim.data.base import Dataset, DatasetPart
-from psgdsim.data.pixels import scale_pixels
+from psgdsim.data.preprocessing import scale_pixels
 from psgdsim.data.source import Source
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import Streamed

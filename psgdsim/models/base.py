@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal, NamedTuple, get_args
-
-from pydantic import AfterValidator, Field
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 from psgdsim.base.errors import nearest
 from psgdsim.base.flat_names import with_flat_names
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.registry import Family
+from psgdsim.base.settings import DataPath
 from psgdsim.base.types import Params
 from psgdsim.base.xla.jit import Held
 from psgdsim.models.tuning import Lora, Patterns, Tuning
@@ -232,14 +230,12 @@ class Model:
 
     def lines(self) -> list[str]:
         """Return the lines to print before the first step."""
-        if self.setup.prepared is None:
+        prepared = self.setup.prepared
+        if prepared is None:
             return [f"model: {line}" for line in self.setup.notes]
-        trained, total = (
-            self.setup.prepared.num_trained,
-            self.setup.prepared.num_trained + self.setup.prepared.num_frozen,
-        )
+        trained, total = prepared.num_trained, prepared.num_trained + prepared.num_frozen
         count = f"{trained:,} of {total:,} parameters are trained ({100 * trained / total:.3g} %)"
-        return [f"model: {line}" for line in (*self.setup.notes, *self.setup.prepared.notes, count)]
+        return [f"model: {line}" for line in (*self.setup.notes, *prepared.notes, count)]
 
     def train_loss(
         self, params: Params, inputs: jax.Array, targets: jax.Array, ids: jax.Array, draw: Any = None
@@ -313,7 +309,7 @@ def key_of(ids: jax.Array, draw: Any = None) -> jax.Array:
 
 def with_tuning(
     model: Model,
-    weights: Annotated[str, Field(min_length=1), AfterValidator(os.path.expanduser)] | None = None,
+    weights: DataPath | None = None,
     trainable: Patterns | None = None,
     lora: Lora | None = None,
 ) -> Model:

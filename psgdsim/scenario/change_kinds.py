@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import math
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Literal
@@ -134,11 +135,9 @@ def periodic(
     names = _tuple(links)
 
     def moments() -> Iterator[Moment]:
-        round_ = 0
-        while True:
+        for round_ in itertools.count():
             for part, factor in levels:
                 yield Moment((round_ + part) * period, names, Effect(factor=factor))
-            round_ += 1
 
     return Course(names, moments)
 
@@ -158,12 +157,10 @@ def link_down(links: Patterns, at: Duration, for_: PositiveDuration, every: Posi
     names = _tuple(links)
 
     def moments() -> Iterator[Moment]:
-        round_ = 0
-        while round_ == 0 or every is not None:
+        for round_ in [0] if every is None else itertools.count():
             begin = at + round_ * (every or 0.0)
             yield Moment(begin, names, Effect(factor=0.0))
             yield Moment(begin + for_, names, AS_USUAL)
-            round_ += 1
 
     return Course(names, moments)
 

@@ -12,7 +12,7 @@ from pydantic_core import ErrorDetails
 from psgdsim.base.errors import ScenarioError, closest, nearest, shown
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.keys import ABSENT, child, help_at, names_at
-from psgdsim.scenario.yaml.document import Document, Path
+from psgdsim.scenario.yaml.document import Document, Path, quote
 
 MAX_SHOWN: Final = 50
 
@@ -68,7 +68,7 @@ class Problem:
         if path and place != f"--set {path}":
             labels.append(path)
         line = ": ".join([*labels, self.message])
-        return line if mark is None else f"{line}{document.quote(mark)}"
+        return line if mark is None else f"{line}{quote(mark.text or document.text, mark)}"
 
 
 def path_text(path: Path) -> str:

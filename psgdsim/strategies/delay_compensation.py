@@ -12,7 +12,7 @@ from pydantic import Field
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.registry import Family
 from psgdsim.base.settings import NonNegative
-from psgdsim.base.types import Params, PyTree
+from psgdsim.base.types import Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel
 
@@ -85,9 +85,6 @@ def adaptive(
         eps: added to the running mean inside the square root.
     """
 
-    def init(like: PyTree) -> Any:
-        return jax.tree.map(jnp.zeros_like, like)
-
     def correct(gradient: Params, params: Params, read: Any, state: Any) -> tuple[Any, Any]:
         squares = jax.tree.map(lambda m, g: decay * m + (1 - decay) * g * g, state, gradient)
         corrected = jax.tree.map(
@@ -99,4 +96,4 @@ def adaptive(
         )
         return corrected, squares
 
-    return DelayCompensation(init, correct)
+    return DelayCompensation(lambda like: jax.tree.map(jnp.zeros_like, like), correct)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from fault_cases import BASE
+from mixing import second_eigenvalue
 
 import psgdsim
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
-from psgdsim.strategies.gossip.graphs import MixingGraph, directed, second_eigenvalue
+from psgdsim.strategies.gossip.graphs import MixingGraph, directed
 from psgdsim.testing.training import APART, vector_of
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}

@@ -26,18 +26,22 @@ def omega(n):
     return code
 
 
+def omega_num_bits(values):
+    writer = BitWriter()
+    entropy.write_omega(writer, values)
+    return writer.num_bits
+
+
 def omega_groups(n):
     return [*omega_groups(n.bit_length() - 1), n] if n > 1 else []
 
 
 @given(values=numbers, ahead=st.lists(st.booleans(), max_size=9))
 def test_elias_codes_round_trip_at_the_length_of_the_codes_one_by_one(values, ahead):
-    lengths = entropy.omega_lengths(values)
     writer = BitWriter()
     writer.write_bits(ahead)
     entropy.write_omega(writer, values)
-    assert lengths.tolist() == [len(omega(value)) for value in values]
-    assert writer.num_bits == len(ahead) + sum(lengths)
+    assert writer.num_bits == len(ahead) + sum(len(omega(value)) for value in values)
     reader = BitReader(writer.finish(), "x")
     assert reader.read_bits(len(ahead)).tolist() == ahead
     assert entropy.read_omega(reader, len(values)).tolist() == values
@@ -82,7 +86,7 @@ def test_rice_round_trips_at_its_length(values, low_bits):
     ("number", "length"), [(1, 1), (2, 3), (4, 6), (8, 7), (16, 11), (100, 13), (1000, 17), (10**6, 31)]
 )
 def test_published_code_lengths(number, length):
-    assert entropy.omega_lengths([number]).tolist() == [length]
+    assert omega_num_bits([number]) == length
 
 
 @pytest.mark.parametrize(("density", "rice", "omega"), [(0.01, 8.11, 11.98), (0.001, 11.49, 16.36)])
@@ -90,7 +94,7 @@ def test_bits_per_index_of_random_places(density, rice, omega):
     gaps = np.random.default_rng(0).geometric(density, 400_000)
     bits = entropy.rice_num_bits(gaps, entropy.rice_parameter(density)) / len(gaps)
     assert bits == pytest.approx(rice, rel=3e-3)
-    assert entropy.omega_lengths(gaps).mean() == pytest.approx(omega, rel=3e-3)
+    assert omega_num_bits(gaps) / len(gaps) == pytest.approx(omega, rel=3e-3)
 
 
 @pytest.mark.parametrize("values", [[0], [-3, 1], [2**48]])
@@ -107,7 +111,7 @@ def test_any_bytes_are_read_or_refused(data, count):
         assert str(error).startswith("x: ")  # noqa: PT017 - which of both happens depends on the bytes
     else:
         assert len(values) == count
-        assert sum(entropy.omega_lengths(values)) <= 8 * len(data)
+        assert omega_num_bits(values) <= 8 * len(data)
 
 
 places = st.integers(1, 300).flatmap(

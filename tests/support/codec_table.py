@@ -19,7 +19,6 @@ from psgdsim.base import trees
 from psgdsim.cli.verify.checks import Check, at_most, compare
 from psgdsim.cli.verify.codecs import decode_many
 from psgdsim.codecs import Codec, cast, error_feedback, identity, top_k
-from psgdsim.codecs.levels import variance_bound
 from psgdsim.codecs.shapes import check_functions
 from psgdsim.core import wire
 
@@ -82,6 +81,12 @@ def _rice_bits(vector: np.ndarray) -> int:
     low_bits = max(0, round(math.log2(0.69 * vector.size / count)))
     gap_bits = count * (1 + low_bits) + (vector.size - count >> low_bits)
     return 32 * count + 8 + 8 * -(-gap_bits // 8)
+
+
+def variance_bound(size: int, block_size: int | None, levels: int) -> float:
+    """Return the variance bound omega of stochastic rounding with the Euclidean norm: min(d / s^2, sqrt(d) / s)."""
+    block = size if block_size is None else min(block_size, size)
+    return min(block / levels**2, math.sqrt(block) / levels)
 
 
 def _packed(bits: int, block_size: int | None = None) -> Callable[[int], int]:

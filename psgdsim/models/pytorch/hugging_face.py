@@ -6,18 +6,16 @@ import contextlib
 import functools
 import importlib.util
 import json
-import os
 import shutil
 import warnings
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal
-
-from pydantic import AfterValidator, Field
+from typing import Any, Final, Literal
 
 from psgdsim.base.errors import closest
 from psgdsim.base.lazy import LazyModule
+from psgdsim.base.settings import DataPath
 from psgdsim.models import hub, weights
 from psgdsim.models.base import STATE, Model, Problem, Setup, StateKept, register_model
 from psgdsim.models.modules import Predict, losses_of
@@ -36,7 +34,7 @@ _PREFIX: Final = "base_model.model."
 
 @register_model("hugging_face")
 def hugging_face(
-    name: Annotated[str, Field(min_length=1), AfterValidator(os.path.expanduser)],
+    name: DataPath,
     dtype: Literal["float32", "bfloat16"] = "float32",
     config: dict[str, bool | int | float] | None = None,
     state: StateKept = "auto",

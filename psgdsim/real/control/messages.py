@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+import functools
+import operator
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -331,33 +333,7 @@ class Heartbeat(Message):
     rows: list[dict[str, float | int | None]] = []
 
 
-AnyMessage = (
-    Hello
-    | Refused
-    | Welcome
-    | Unreached
-    | Reach
-    | Ready
-    | Start
-    | Barrier
-    | Evaluate
-    | Evaluated
-    | Lost
-    | Ask
-    | Reply
-    | Stop
-    | Save
-    | Resume
-    | Finished
-    | Collect
-    | Part
-    | RelayReport
-    | Failed
-    | Abort
-    | Emulated
-    | Shutdown
-    | Heartbeat
-)
+AnyMessage: Any = functools.reduce(operator.or_, Message.__subclasses__())
 
 
 def parts(kind: PartKind, data: bytes) -> list[Part]:

@@ -59,10 +59,6 @@ class Document:
                 return self.source, mark
         return self.source, None
 
-    def quote(self, mark: Mark) -> str:
-        """Return the line of a mark with a caret under its column, on lines of their own; nothing of an empty line."""
-        return quote(mark.text or self.text, mark)
-
 
 def quote(text: str, mark: Mark) -> str:
     """Return a newline, one line of a text (cut to a readable width), and a caret under a column; '' if it is empty."""

@@ -19,11 +19,11 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Models, Recovery
+from psgdsim.strategies.capabilities import Models
 from psgdsim.strategies.coded.codes import CodeName, make_code
 from psgdsim.strategies.coded.codes_base import GradientCode
 from psgdsim.strategies.common.peer_loss import Tolerated
-from psgdsim.strategies.common.workers import LEAVE, PUSH, Workers
+from psgdsim.strategies.common.workers import LEAVE, PUSH, Workers, led_by_server
 
 MODEL: Final = "model"
 """The tag of the server's calls: the parameters (None to end), the step, whether the worker's last sum was used."""
@@ -101,21 +101,13 @@ def gradient_coding(
         make(world_size)
 
     async def worker(node: Node, task: Task) -> None:
-        with contextlib.suppress(*tolerated):  # a worker exits when the server is lost
-            await _Worker(node, task, make(node.world_size), tolerated).run()
+        await _Worker(node, task, make(node.world_size), tolerated).run()
 
     async def server(node: Node, task: Task) -> None:
         await _Server(node, task, make(node.world_size), tolerated).run()
 
-    return Strategy(
-        worker,
-        check,
-        server=server,
-        num_servers=1,
-        is_lock_step=False,
-        recovery=Recovery(survives_loss=bool(tolerated)),
-        models=Models(evaluates_average=True, averages_state=code not in ("stochastic", "bernoulli")),
-    )
+    models = Models(evaluates_average=True, averages_state=code not in ("stochastic", "bernoulli"))
+    return led_by_server(worker, server, check, tolerated, models=models)
 
 
 def _weights_of(code: GradientCode, task: Task, worker: int) -> dict[int, float]:
@@ -181,13 +173,13 @@ class _Server:
 
     async def run(self) -> None:
         """Update the model until the run ends, then stop the workers."""
-        node, task = self._node, self._task
+        node, task, workers = self._node, self._task, self._workers
         state = await node.compute(task.init, 0, None)
-        await self._workers.start(state.params)
+        await workers.start(state.params)
         state = await node.restore(state)
         if task.first_step > 1:  # workers start at step 1 unless told otherwise
             for worker in range(node.world_size):
-                node.spawn(self._call(worker, (state.params, task.first_step, False)))
+                node.spawn(workers.send(worker, (state.params, task.first_step, False), tag=MODEL))
         for step in itertools.count(task.first_step):
             sums = await self._collect(step, state.params)
             weights = self._weights(list(sums))
@@ -199,10 +191,10 @@ class _Server:
                 node.record(decoding_error=self._code.error(weights))
             is_running = await node.checkpoint(step, [await task.evaluated(node, state)], state)
             params = state.params if is_running else None
-            calls = [self._call(worker, (params, step + 1, worker in weights)) for worker in range(node.world_size)]
+            calls = [workers.send(worker, (params, step + 1, worker in weights), tag=MODEL) for worker in workers.ranks]
             if not is_running:
                 await node.gather(*calls)
-                await self._workers.drain()
+                await workers.drain()
                 return
             for call in calls:
                 node.spawn(call)
@@ -234,6 +226,3 @@ class _Server:
         self._workers.reset(error.peer)
         if len(self._workers.lost) > self._code.stragglers:
             raise error
-
-    async def _call(self, worker: int, call: Any) -> None:
-        await self._workers.send(worker, call, tag=MODEL)

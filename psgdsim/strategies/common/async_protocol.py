@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, Final
 
 from psgdsim.base.errors import PeerLost, RecvTimeout
@@ -16,10 +16,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.types import Params
 from psgdsim.core.node import Job, Message, Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.base import Program, Strategy
-from psgdsim.strategies.capabilities import Recovery, Steps, Updates
 from psgdsim.strategies.common.local_step import local_step
-from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.workers import PUSH, Workers
 
@@ -27,27 +24,6 @@ DOWN: Final = "pull"
 """The tag of all messages from a server."""
 
 HELLO, WELCOME, GOODBYE, LOST, CHANGE, MODEL, STEP, CALL = range(8)
-
-
-def led_by_server(
-    worker: Program, server: Program, check: Callable[..., None], period: int, on_peer_loss: FailOrDrop
-) -> Strategy:
-    """Return a strategy in which a server leads asynchronous workers."""
-
-    async def work(node: Node, task: Task) -> None:
-        with contextlib.suppress(*tolerated_by(on_peer_loss)):  # a worker exits when the server is lost
-            await worker(node, task)
-
-    return Strategy(
-        work,
-        check,
-        server=server,
-        num_servers=1,
-        is_lock_step=False,
-        steps=Steps(period=period),
-        recovery=Recovery(survives_loss=on_peer_loss == "drop"),
-        updates=Updates(is_encoded=False),
-    )
 
 
 def post(node: Node, dst: int, *message: Any, tag: str = DOWN) -> Job:

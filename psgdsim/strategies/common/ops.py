@@ -18,12 +18,13 @@ def add_change(tree: PyTree, change: PyTree) -> Any:
     return jax.tree.map(lambda leaf, by: leaf + by, tree, change)
 
 
-def _difference(now: Any, before: Any) -> Any:
+def difference(now: PyTree, before: PyTree) -> Any:
+    """Return one pytree minus another."""
     return jax.tree.map(lambda leaf, last: leaf - last, now, before)
 
 
 MOVE = Kernel("move", lazy_jit(add_change))
-DIFFERENCE = Kernel("difference", lazy_jit(_difference))
+DIFFERENCE = Kernel("difference", lazy_jit(difference))
 
 
 @functools.cache

@@ -8,8 +8,11 @@ from typing import Any, Final
 
 from psgdsim.base.errors import PeerLost
 from psgdsim.base.types import Payload, PyTree
+from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
+from psgdsim.strategies.base import Program, Strategy
+from psgdsim.strategies.capabilities import Recovery
 from psgdsim.strategies.common.peer_loss import Tolerated
 
 PUSH: Final = "push"
@@ -17,6 +20,19 @@ PUSH: Final = "push"
 
 LEAVE: Final = ()
 """The last message of a worker, sent after it is told to stop."""
+
+
+def led_by_server(
+    worker: Program, server: Program, check: Callable[[int, Codec], None], tolerated: Tolerated = (), **declared: Any
+) -> Strategy:
+    """Return a strategy in which one server leads. `declared` holds further `Strategy` arguments."""
+
+    async def work(node: Node, task: Task) -> None:
+        with contextlib.suppress(*tolerated):  # a worker exits when the server is lost
+            await worker(node, task)
+
+    declared = {"recovery": Recovery(survives_loss=bool(tolerated)), **declared}
+    return Strategy(work, check, server=server, num_servers=1, is_lock_step=False, **declared)
 
 
 class Workers:

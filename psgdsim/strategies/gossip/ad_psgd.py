@@ -56,14 +56,13 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
             `custom`. The group of rank 0 is the active one.
         edges: pairs of ranks for a `custom` graph; all its cycles must have even length.
     """
-    if (edges is None) == (graph == "custom"):
-        MixingGraph(graph, edges=edges)  # raises the appropriate error
+    mixing_graph = MixingGraph(graph, edges=edges)
 
     @functools.cache
     def partners(world_size: int) -> Neighbours:
         if graph == "complete":
             return [tuple(range(1 - rank % 2, world_size, 2)) for rank in range(world_size)]
-        return MixingGraph(graph, edges=edges).neighbours(world_size)
+        return mixing_graph.neighbours(world_size)
 
     @functools.cache
     def sides(world_size: int) -> list[bool]:

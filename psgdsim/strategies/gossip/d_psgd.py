@@ -22,7 +22,7 @@ from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.gossip.graphs import DirectedName, GraphName, Mixing, MixingGraph, directed
+from psgdsim.strategies.gossip.graphs import DirectedName, GraphName, Mixing, MixingGraph, directed, reverse
 
 Extent = Annotated[int, Field(ge=1, le=100_000)]
 Mix = Literal["with_step", "after_step"]
@@ -202,7 +202,7 @@ def sgp(
             graphs = directed(graph, world_size, edges)
         except ValueError:  # only after a loss, because `check` has passed
             graphs = directed("ring", world_size)
-        return [_Peers(each, _reverse(each)) for each in graphs]
+        return [_Peers(each, reverse(each)) for each in graphs]
 
     def check(world_size: int, _codec: Codec) -> None:
         directed(graph, world_size, edges)
@@ -237,14 +237,6 @@ def sgp(
         steps=Steps(depends_on_time=False),
     )
     return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (*state[:3], RESET))
-
-
-def _reverse(graph: Sequence[Sequence[int]]) -> list[tuple[int, ...]]:
-    srcs: list[list[int]] = [[] for _ in graph]
-    for src, dsts in enumerate(graph):
-        for dst in dsts:
-            srcs[dst].append(src)
-    return [tuple(each) for each in srcs]
 
 
 class _Push(Stateful):
@@ -285,7 +277,7 @@ class _Push(Stateful):
     def send(self, share: Any, step: int) -> None:
         """Start sending the encoded parameters and the weight of a step."""
         node, dsts = self._node, self._peers(step).dsts[self._node.rank]
-        self._sends.append(node.spawn(node.multicast(dsts, share, tag=_share_tag(step))))
+        self._sends.append(node.spawn(node.multicast(dsts, share, tag=f"share {step}")))
         self.in_flight.append((share, step))
 
     async def end(self) -> None:
@@ -300,7 +292,7 @@ class _Push(Stateful):
     async def _await_shares(self, step: int) -> list[Any]:
         """Return the messages sent to this rank in a step."""
         node, srcs = self._node, self._peers(step).srcs[self._node.rank]
-        return await node.gather(*(node.recv(src, tag=_share_tag(step)) for src in srcs))
+        return await node.gather(*(node.recv(src, tag=f"share {step}") for src in srcs))
 
     async def _receive(self, step: int, like: PyTree) -> tuple[list[float], list[tuple[Any, Any]]]:
         """Return this rank's share of each message of a step, and the decoded messages."""
@@ -317,7 +309,3 @@ class _Push(Stateful):
 def _share(dsts: Sequence[int]) -> float:
     """Return the fraction that a rank keeps, which equals the fraction each receiver gets."""
     return 1 / (1 + len(dsts))
-
-
-def _share_tag(step: int) -> str:
-    return f"share {step}"

@@ -11,7 +11,6 @@ from fractions import Fraction
 from typing import Final, Literal
 
 from psgdsim.base import rng
-from psgdsim.base.lazy import np
 
 GraphName = Literal["ring", "torus", "exponential", "complete", "random_regular", "custom"]
 DirectedName = Literal["one_peer_exponential", "exponential", "ring", "complete", "custom"]
@@ -56,13 +55,8 @@ class MixingGraph:
 
     def __post_init__(self) -> None:
         """Validate the settings that do not depend on the number of ranks."""
-        for kind, name in _SETTINGS.items():
-            if (getattr(self, name) is None) == (kind == self.kind):
-                raise ValueError(
-                    f"graph: graph {kind!r} needs {name}; got none"
-                    if kind == self.kind
-                    else f"{name}: only graph {kind!r} has {name}; got graph {self.kind!r}"
-                )
+        for user, name in _SETTINGS.items():
+            _check_setting(self.kind, user, name, getattr(self, name))
         if self.weights is not None and len(self.weights) != len(self.edges or ()):
             raise ValueError(f"weights: expected one per edge, {len(self.edges or ())}; got {len(self.weights)}")
 
@@ -161,24 +155,6 @@ def check_doubly_stochastic(rows: Mixing) -> None:
                 )
 
 
-def second_eigenvalue(rows: Mixing) -> float:
-    """Return the second largest absolute eigenvalue of symmetric weights; 1 minus that is the spectral gap.
-
-    In each round of mixing, the distance of all ranks from their mean shrinks by this factor at least.
-
-    Args:
-        rows: the weights of each rank.
-
-    Example:
-        >>> round(second_eigenvalue(MixingGraph("ring").mixing(8)), 5)
-        0.80474
-    """
-    matrix = np.zeros((len(rows), len(rows)))
-    for rank, row in enumerate(rows):
-        matrix[rank, list(row)] = list(row.values())
-    return float(np.sort(np.abs(np.linalg.eigvalsh(matrix)))[-2]) if len(rows) > 1 else 0.0
-
-
 # --- directed graphs ----------------------------------------------------------------------------------------------
 
 
@@ -192,16 +168,10 @@ def directed(kind: DirectedName, world_size: int, edges: Sequence[Edge] | None =
         >>> directed("one_peer_exponential", 4)
         [[(1,), (2,), (3,), (0,)], [(2,), (3,), (0,), (1,)]]
     """
-    if (edges is None) == (kind == "custom"):
-        raise ValueError(
-            "graph: graph 'custom' needs edges; got none"
-            if edges is None
-            else f"edges: only graph 'custom' has edges; got graph {kind!r}"
-        )
+    _check_setting(kind, "custom", "edges", edges)
     if edges is not None:
-        arcs = _checked(list(edges), world_size)
-        graph, reverse = _adjacent(arcs, world_size), _adjacent([(b, a) for a, b in arcs], world_size)
-        missing = set(range(world_size)) - (_reached(graph) & _reached(reverse))
+        graph = _adjacent(_checked(list(edges), world_size), world_size)
+        missing = set(range(world_size)) - (_reached(graph) & _reached(reverse(graph)))
         if missing:
             raise ValueError(
                 f"edges: expected a path between any two ranks; none from 0 to {min(missing)}, or none back"
@@ -214,7 +184,20 @@ def directed(kind: DirectedName, world_size: int, edges: Sequence[Edge] | None =
     return [_adjacent(_circulant_edges(offsets, world_size), world_size) for offsets in steps]
 
 
+def reverse(graph: Neighbours) -> Neighbours:
+    """Return the ranks that send to each rank."""
+    return _adjacent(((dst, src) for src, dsts in enumerate(graph) for dst in dsts), len(graph))
+
+
 # --- parts of both ------------------------------------------------------------------------------------------------
+
+
+def _check_setting(kind: str, user: str, name: str, value: object) -> None:
+    """Raise `ValueError` unless a setting is given exactly if the graph is the kind that uses it."""
+    if kind == user and value is None:
+        raise ValueError(f"graph: graph {user!r} needs {name}; got none")
+    if kind != user and value is not None:
+        raise ValueError(f"{name}: only graph {user!r} has {name}; got graph {kind!r}")
 
 
 def _offsets(kind: str, world_size: int) -> list[int]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any, Final, Literal
 
 from psgdsim.base.settings import NonNegative, Positive
@@ -91,7 +90,7 @@ def lag(
         else:
             await _AskingServer(node, task, tolerated, rule(node, task), smoothness).run()
 
-    return replace(lazy_strategy("lag", worker, server, check, tolerated), updates=Updates(has_feedback=True))
+    return lazy_strategy("lag", worker, server, check, tolerated, Updates(has_feedback=True))
 
 
 class _AskingServer(LazyServer):

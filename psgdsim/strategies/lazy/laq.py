@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-from dataclasses import replace
 from typing import Annotated, Any, Final
 
 from pydantic import Field
@@ -73,7 +72,7 @@ def laq(
     async def server(node: Node, task: Task) -> None:
         await _Server(node, task, tolerated, bits).run()
 
-    return replace(lazy_strategy("laq", worker, server, check, tolerated), updates=Updates(is_encoded=False))
+    return lazy_strategy("laq", worker, server, check, tolerated, Updates(is_encoded=False))
 
 
 class _Worker(LazyWorker):

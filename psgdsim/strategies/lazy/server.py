@@ -37,7 +37,7 @@ class LazyServer:
         node, task = self._node, self._task
         state = await node.restore(await node.compute(task.init, 0, None))
         self._zeros = await node.compute(ZEROS, state.params)
-        await self._start(state.params)
+        await self._workers.start(state.params)
         if self._tolerated:
             await self._collect(range(node.world_size))
         for step in itertools.count(task.first_step):
@@ -50,9 +50,6 @@ class LazyServer:
             if not await node.checkpoint(step, [state.params], state):
                 break
         await self._dismiss(step + 1)
-
-    async def _start(self, params: Params) -> None:
-        await self._workers.start(params)
 
     async def _choose(self, _params: Params, _step: int) -> Sequence[int]:
         """Return the workers that are called in a step."""

@@ -5,7 +5,6 @@ A worker pushes an encoded gradient change, None to reuse its last gradient, `BE
 
 from __future__ import annotations
 
-import contextlib
 from collections import deque
 from collections.abc import Callable
 from typing import Annotated, Any, Final
@@ -15,19 +14,16 @@ from pydantic import Field
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
-from psgdsim.strategies.capabilities import Needs, Recovery
-from psgdsim.strategies.common.ops import MOVE, ZEROS, factor_kernel
+from psgdsim.strategies.capabilities import Needs, Recovery, Updates
+from psgdsim.strategies.common.ops import MOVE, ZEROS, difference, factor_kernel
 from psgdsim.strategies.common.peer_loss import Tolerated
-from psgdsim.strategies.common.workers import PUSH
+from psgdsim.strategies.common.workers import PUSH, led_by_server
 
 History = Annotated[int, Field(ge=1, le=1000)]
 
-
-"""The errors that do not end the run."""
 
 MODEL: Final = "model"
 """The tag of the server's calls: the parameters (None to end) and the step."""
@@ -46,33 +42,12 @@ Calls up to that step were meant for the worker's incarnation before a crash.
 
 
 def lazy_strategy(
-    kind: str,
-    worker: Program,
-    server: Program,
-    check: Callable[[int, Codec], None],
-    tolerated: Tolerated,
+    kind: str, worker: Program, server: Program, check: Callable[..., None], tolerated: Tolerated, updates: Updates
 ) -> Strategy:
-    """Return a strategy with one server that leads.
-
-    Args:
-        kind: its name.
-        worker: the program of the workers.
-        server: the program of the server.
-        check: as in `Strategy`.
-        tolerated: the errors that do not end a run.
-    """
-    return Strategy(
-        worker,
-        check,
-        server=server,
-        num_servers=1,
-        is_lock_step=False,
-        needs=Needs(values=True),
-        recovery=Recovery(
-            survives_loss=bool(tolerated),
-            needs_all=f"on_peer_loss is 'fail'; with 'drop', {kind} continues with the remaining workers",
-        ),
-    )
+    """Return the strategy `lag` or `laq`, as `kind` says."""
+    needs_all = f"on_peer_loss is 'fail'; with 'drop', {kind} continues with the remaining workers"
+    recovery = Recovery(survives_loss=bool(tolerated), needs_all=needs_all)
+    return led_by_server(worker, server, check, tolerated, needs=Needs(values=True), recovery=recovery, updates=updates)
 
 
 class Pace:
@@ -125,13 +100,12 @@ class LazyWorker:
         if not self._tolerated:
             await self._answer_calls()
             return
-        with contextlib.suppress(*self._tolerated):  # a worker exits when the server is lost
-            await self._node.send(self._server, BEGIN, tag=PUSH)
-            last = (await self._node.recv(self._server, tag=WELCOME)).payload
-            if last is not None:
-                self._ended = self._sent = last
-                await self._answer_calls()
-            await self._node.send(self._server, END, tag=PUSH)
+        await self._node.send(self._server, BEGIN, tag=PUSH)
+        last = (await self._node.recv(self._server, tag=WELCOME)).payload
+        if last is not None:
+            self._ended = self._sent = last
+            await self._answer_calls()
+        await self._node.send(self._server, END, tag=PUSH)
 
     async def _answer_calls(self) -> None:
         """Compute a gradient at each model that the server sends, until it sends None."""
@@ -139,7 +113,7 @@ class LazyWorker:
         blocks = task.blocks(node.world_size)
         params = (await node.compute(task.init, 0, None)).params
         self._held = await node.compute(ZEROS, params)
-        await self._start(params)
+        self._encoder = self._echo = await node.compute(task.init_codec, params)
         while True:
             params, step = await self._next_call()
             self._end_steps(step)
@@ -170,9 +144,6 @@ class LazyWorker:
             self._node.end_step(ended)
         self._ended = step - 1
 
-    async def _start(self, params: Params) -> None:
-        self._encoder = self._echo = await self._node.compute(self._task.init_codec, params)
-
     async def _change(self, gradient: Params, step: int) -> Any:
         """Return the payload to send, or None if the change is too small. Track the server's copy of the gradient."""
         node, task = self._node, self._task
@@ -194,11 +165,11 @@ def size(tree: PyTree) -> Any:
 
 
 def _way(params: Params, before: Any) -> Any:
-    return size(jax.tree.map(lambda p, b: p - b, params, before))
+    return size(difference(params, before))
 
 
 def _change(gradient: Params, held: Any, share: Any) -> tuple[Any, Any]:
-    change = jax.tree.map(lambda g, h: g - h, gradient, held)
+    change = difference(gradient, held)
     return change, share * share * size(change)
 
 

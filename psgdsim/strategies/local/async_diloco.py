@@ -18,6 +18,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.async_protocol import (
     CHANGE,
     HELLO,
@@ -27,7 +28,6 @@ from psgdsim.strategies.common.async_protocol import (
     StepCounts,
     Trainer,
     dismiss,
-    led_by_server,
     next_message,
     post,
 )
@@ -35,7 +35,7 @@ from psgdsim.strategies.common.ops import DIFFERENCE, ZEROS
 from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import Workers
+from psgdsim.strategies.common.workers import Workers, led_by_server
 
 
 @register_strategy("async_diloco")
@@ -81,6 +81,7 @@ def async_diloco(
         momentum_share: c, at most 1 / n.
         on_peer_loss: `fail`, losing a worker ends the run; `drop`, the others continue, and it may rejoin.
     """
+    tolerated = tolerated_by(on_peer_loss)
 
     def check(world_size: int, _codec: Codec) -> None:
         if momentum_share > 1 / (delay := momentum_delay or world_size):
@@ -88,11 +89,11 @@ def async_diloco(
 
     async def server(node: Node, task: Task) -> None:
         model = DelayedNesterov(outer_learning_rate, outer_momentum, momentum_delay or node.world_size, momentum_share)
-        workers = Workers(node, task, tolerated_by(on_peer_loss))
+        workers = Workers(node, task, tolerated)
         pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=dynamic_period)
         await AsyncServer(node, task, workers, model, pace, grace).run()
 
-    return led_by_server(_work, server, check, period, on_peer_loss)
+    return led_by_server(_work, server, check, tolerated, steps=Steps(period=period), updates=Updates(is_encoded=False))
 
 
 async def _work(node: Node, task: Task) -> None:

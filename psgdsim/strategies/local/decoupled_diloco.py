@@ -20,6 +20,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.async_protocol import (
     CALL,
     CHANGE,
@@ -31,7 +32,6 @@ from psgdsim.strategies.common.async_protocol import (
     StepCounts,
     Trainer,
     dismiss,
-    led_by_server,
     next_message,
     post,
 )
@@ -39,8 +39,8 @@ from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import Workers
-from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, optimizer_rule
+from psgdsim.strategies.common.workers import Workers, led_by_server
+from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, outer_rule
 from psgdsim.strategies.local.streaming_diloco import deal
 
 
@@ -99,10 +99,9 @@ def decoupled_diloco(
         raise ValueError(f"fragments: expected at most one fragment per step of a period, {period}; got {fragments}")
     if max_lead is not None and max_lead < period // fragments:
         raise ValueError(f"max_lead: expected at least period / fragments, {period // fragments}; got {max_lead}")
-    outer = momentum_rule(outer_learning_rate, outer_momentum)
-    if outer_optimizer is not None:
-        outer = optimizer_rule(outer_optimizer, is_alone=outer == momentum_rule(0.4, 0.9))
+    outer = outer_rule(outer_optimizer, momentum_rule(outer_learning_rate, outer_momentum), default_rate=0.4)
     plan = _Plan(period, fragments, quorum, grace, merge == "radial", outer, max_lead or 4 * period)
+    tolerated = tolerated_by(on_peer_loss)
 
     def check(world_size: int, codec: Codec) -> None:
         if quorum > world_size:
@@ -114,9 +113,11 @@ def decoupled_diloco(
         await _Learner(node, task, plan).run()
 
     async def server(node: Node, task: Task) -> None:
-        await _Syncer(node, task, plan, Workers(node, task, tolerated_by(on_peer_loss))).run()
+        await _Syncer(node, task, plan, Workers(node, task, tolerated)).run()
 
-    return led_by_server(worker, server, check, period, on_peer_loss)
+    return led_by_server(
+        worker, server, check, tolerated, steps=Steps(period=period), updates=Updates(is_encoded=False)
+    )
 
 
 @dataclass(frozen=True)

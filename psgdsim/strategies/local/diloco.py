@@ -20,7 +20,7 @@ from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.uncoded_means import group_mean
 from psgdsim.strategies.local.local_sgd import InnerStep, Rounds
-from psgdsim.strategies.local.outer_optimizers import momentum_rule, optimizer_rule
+from psgdsim.strategies.local.outer_optimizers import momentum_rule, outer_rule
 
 
 @register_strategy("diloco")
@@ -68,9 +68,8 @@ def diloco(
     """
     refuse_beside(on_peer_loss, replicas=replicas > 1)
     reducer = Reducer(algorithm, group_size, segments)
-    outer = momentum_rule(outer_learning_rate, outer_momentum, is_nesterov=nesterov)
-    if outer_optimizer is not None:
-        outer = optimizer_rule(outer_optimizer, is_alone=outer == momentum_rule(0.7, 0.9))
+    momentum = momentum_rule(outer_learning_rate, outer_momentum, is_nesterov=nesterov)
+    outer = outer_rule(outer_optimizer, momentum, default_rate=0.7)
 
     def check(world_size: int, codec: Codec) -> None:
         reducer.check(world_size, codec)

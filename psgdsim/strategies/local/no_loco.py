@@ -15,7 +15,7 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Steps, Updates
 from psgdsim.strategies.common.local_step import local_step
-from psgdsim.strategies.common.ops import ZEROS
+from psgdsim.strategies.common.ops import ZEROS, add_change
 from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.uncoded_means import group_mean, without_codec
 
@@ -91,7 +91,7 @@ def groups(seed: int, step: int, world_size: int, size: int) -> list[list[int]]:
 
 def _pull(slow: Any, momentum: Any, mean: Any, rate: Any, kept: Any) -> tuple[Any, Any]:
     momentum = jax.tree.map(lambda delta, theta, phi: kept * delta + rate * (theta - phi), momentum, mean, slow)
-    return jax.tree.map(lambda phi, delta: phi + delta, slow, momentum), momentum
+    return add_change(slow, momentum), momentum
 
 
 PULL = Kernel("pull", lazy_jit(_pull))

@@ -119,8 +119,8 @@ def bmuf(
 
     async def step(node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
         momentum = 1 - 1 / node.world_size if block_momentum is None else block_momentum
-        buffer, ahead = await _outer_state(node, before), momentum if nesterov else 0.0
-        settings = block_learning_rate, momentum, ahead
+        buffer = await node.compute(ZEROS, before.model) if before.outer_state is None else before.outer_state
+        settings = block_learning_rate, momentum, momentum if nesterov else 0.0
         return Synced(*await node.compute(BLOCK_MOMENTUM, before.model, buffer, change, *settings))
 
     rounds = Rounds(period, buffers, reducer)
@@ -162,9 +162,11 @@ def momentum_rule(rate: float, momentum: float, *, is_nesterov: bool = True) -> 
     return OuterRule(NESTEROV if is_nesterov else HEAVY_BALL, (rate, momentum), ZEROS)
 
 
-def optimizer_rule(optimizer: Optimizer, *, is_alone: bool) -> OuterRule:
-    """Wrap any optimizer as an outer optimizer. `is_alone` means that the settings it replaces were not given."""
-    if not is_alone:
+def outer_rule(optimizer: Optimizer | None, momentum: OuterRule, *, default_rate: float) -> OuterRule:
+    """Return any optimizer as an outer optimizer, or without one `momentum`, which must otherwise be the default."""
+    if optimizer is None:
+        return momentum
+    if momentum != momentum_rule(default_rate, 0.9):
         raise ValueError(
             "outer_optimizer: expected no outer_learning_rate or setting of the outer momentum beside it, as it has "
             "its own settings"
@@ -181,11 +183,6 @@ def optimizer_rule(optimizer: Optimizer, *, is_alone: bool) -> OuterRule:
         return model, jax.tree.leaves((number + 1, opt_state))
 
     return OuterRule(Kernel("outer_update", jit_of(optimizer, outer_update)))
-
-
-async def _outer_state(node: Node, before: Synced) -> Any:
-    """Return the current momentum, initially zeros."""
-    return await node.compute(ZEROS, before.model) if before.outer_state is None else before.outer_state
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------

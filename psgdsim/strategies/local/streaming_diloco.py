@@ -31,7 +31,7 @@ from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.summable_payloads import Gathered, SummableCodec
-from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, optimizer_rule
+from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, outer_rule
 from psgdsim.strategies.sync.overlap import Channel
 
 
@@ -89,9 +89,7 @@ def streaming_diloco(
     if fragments > period:
         raise ValueError(f"fragments: expected at most one per step of a period, {period}; got {fragments}")
     reducer = Reducer(algorithm, group_size, segments)
-    outer = momentum_rule(outer_learning_rate, outer_momentum)
-    if outer_optimizer is not None:
-        outer = optimizer_rule(outer_optimizer, is_alone=outer == momentum_rule(0.4, 0.9))
+    outer = outer_rule(outer_optimizer, momentum_rule(outer_learning_rate, outer_momentum), default_rate=0.4)
 
     async def worker(node: Node, task: Task) -> None:
         blocks = task.blocks(node.world_size)

@@ -13,14 +13,14 @@ from psgdsim.base.settings import Positive
 from psgdsim.base.types import Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
-from psgdsim.core.node import Job, Kernel, Message, Node
+from psgdsim.core.node import Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.local_step import begin_local_step
-from psgdsim.strategies.common.ops import MOVE
+from psgdsim.strategies.common.ops import MOVE, difference
 from psgdsim.strategies.common.parameters import Period
-from psgdsim.strategies.common.workers import PUSH, Workers
+from psgdsim.strategies.common.workers import PUSH, Workers, led_by_server
 
 Sync = Literal["async", "bsp"]
 
@@ -74,15 +74,8 @@ def easgd(period: Period = 10, beta: Positive = 0.9, sync: Sync = "async") -> St
     async def server(node: Node, task: Task) -> None:
         await _Centre(node, task, period, beta / node.world_size, is_waiting=sync == "bsp").run()
 
-    return Strategy(
-        worker,
-        check,
-        server=server,
-        num_servers=1,
-        is_lock_step=False,
-        steps=Steps(period=period),
-        updates=Updates(is_weighted=False, sends_models=True),
-    )
+    updates = Updates(is_weighted=False, sends_models=True)
+    return led_by_server(worker, server, check, steps=Steps(period=period), updates=updates)
 
 
 class _Worker:
@@ -116,7 +109,8 @@ class _Worker:
                 node.record(version=version)
             node.record(loss=loss)
             node.end_step(step)
-        await self._leave(ears)
+        await ears.wait()
+        await node.send(self._server, None, tag=PUSH)
 
     async def _listen(self) -> None:
         await self._node.recv(self._server, tag=STOP)
@@ -128,10 +122,6 @@ class _Worker:
         payload, self._encoder = await node.compute(encode, params, self._encoder, node.rank, step)
         await node.send(self._server, payload, tag=PUSH)
         return (await node.recv(self._server, tag=PULL)).payload
-
-    async def _leave(self, ears: Job) -> None:
-        await ears.wait()
-        await self._node.send(self._server, None, tag=PUSH)
 
 
 class _Centre:
@@ -198,9 +188,5 @@ def _force(params: Params, centre: Any, alpha: Any) -> Any:
     return jax.tree.map(lambda x, c: alpha * (x - c), params, centre)
 
 
-def _pull_back(params: Params, force: Any) -> Any:
-    return jax.tree.map(lambda x, d: x - d, params, force)
-
-
 FORCE = Kernel("force", lazy_jit(_force))
-PULL_BACK = Kernel("pull_back", lazy_jit(_pull_back))
+PULL_BACK = Kernel("pull_back", lazy_jit(difference))

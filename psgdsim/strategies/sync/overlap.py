@@ -58,7 +58,7 @@ class Channel(Stateful):
 
     async def begin(self, own: PyTree, step: int, after: Job | None = None) -> None:
         """Encode this rank's contribution and start the sum, which sends nothing until the job `after` has finished."""
-        self._begun = {"coder": self._coder.snapshot, "own": _leaves(own), "step": step}
+        self._begun = {"coder": self._coder.snapshot, "own": jax.tree.leaves(own), "step": step}
         vectors = await self._coder.encode(own, step)
         self.job = self._node.spawn(self._add(vectors, f"{self._name} {step}", after))
 
@@ -132,7 +132,7 @@ class Buckets(Stateful):
 
     async def start(self, params: Params) -> None:
         """Initialize a codec state for each bucket."""
-        leaves = dict(enumerate(_leaves(params)))
+        leaves = dict(enumerate(jax.tree.leaves(params)))
         for channel, bucket in zip(self._channels, self._buckets, strict=True):
             await channel.start(self._named(leaves, bucket))
 
@@ -146,7 +146,7 @@ class Buckets(Stateful):
         for place in reversed(range(len(backward.stages))):
             own = backward.stages[place].own(params)
             gradient, slope = await node.compute(backward.back[place], own, inputs.pop(), slope)
-            gradients.update(zip(backward.leaves[place], _leaves(gradient), strict=True))
+            gradients.update(zip(backward.leaves[place], jax.tree.leaves(gradient), strict=True))
             num_begun += await self._begin_full(gradients, num_begun, step)
         return loss, await self._end_all()
 
@@ -190,7 +190,3 @@ def fill(leaves: Sequence[int], nbytes: Sequence[int], bucket_size: float) -> li
             buckets.append([])
         buckets[-1].append(leaf)
     return buckets
-
-
-def _leaves(tree: PyTree) -> list[Any]:
-    return jax.tree.leaves(tree)

@@ -6,13 +6,13 @@ import math
 
 import numpy as np
 import pytest
+from mixing import second_eigenvalue
 
 from psgdsim.strategies.gossip.graphs import (
     MixingGraph,
     check_doubly_stochastic,
     directed,
     metropolis,
-    second_eigenvalue,
 )
 
 CHORDS = [(0, 1), (1, 2), (2, 3), (3, 4), (0, 2)]
