@@ -128,7 +128,7 @@ class Coordinator:
     """The coordinator of one run, from launching the first process to collecting the last report.
 
     Args:
-        text: its scenario, as the workers get it.
+        text: the scenario, as the workers get it.
         token: the shared secret that authenticates every process.
         placement: the machine of each rank, if there are several on which to start them.
         output: a folder for each rank's output file.

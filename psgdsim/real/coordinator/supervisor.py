@@ -30,7 +30,7 @@ class Supervisor:
     """Reads the events of a run, and handles those about heartbeats, failures and rejoining ranks.
 
     Args:
-        processes: kills and restarts them.
+        processes: kills and restarts the ranks.
         proxies: connects the processes that cannot reach each other.
         on_heartbeat: called with the sender of each heartbeat.
 
