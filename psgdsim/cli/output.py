@@ -128,13 +128,7 @@ def print_summary(summary: Mapping[str, Any], folder: object) -> None:
 
 
 def finish(result: RunResult, *, is_json: bool, is_named: bool = True) -> None:
-    """Print the summary of a run; raise its error if it has failed.
-
-    Args:
-        result: the run.
-        is_json: whether to print it as JSON.
-        is_named: whether the user knows where the run folder is.
-    """
+    """Print the summary of a run, and raise its error if it failed; `is_named` if the user knows its folder."""
     if is_json:
         print_json(result.summary if is_named else {**result.summary, "folder": str(result.folder)})
     else:

@@ -74,15 +74,7 @@ class TerminalProgress:
         self._show()
 
     def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
-        """Show the run's progress.
-
-        Args:
-            time: the run's time, virtual in simulation [s].
-            step: the step that ended last.
-            last_step: the last step there can be; infinite if that is not known.
-            loss: the step's loss, None if it is not known.
-            nbytes: bytes that all ranks have sent so far.
-        """
+        """Show the run's progress; see `Progress` for the arguments."""
         now = clock.monotonic()
         if now - self._shown < REFRESH_SECONDS:
             return
@@ -140,14 +132,7 @@ def progress_line(
 ) -> str:
     """Format the progress line: run time, step, loss, accuracy, bytes and remaining wall time.
 
-    Args:
-        time: the run's time, virtual in simulation [s].
-        step: the step that ended last.
-        loss: None if it is not known.
-        nbytes: bytes that all ranks have sent so far.
-        last_step: infinite if it is not known.
-        left: wall time that is left [s]; infinite if it is not known.
-        accuracy: the test accuracy of the last evaluation; None if there is none.
+    The arguments are those of `Progress`, the wall time `left` [s], and the last test accuracy.
     """
     steps = f"step {step}/{int(last_step)}" if math.isfinite(last_step) else f"step {step}"
     parts = [f"time {time:.3f} s", steps]

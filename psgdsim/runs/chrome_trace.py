@@ -75,11 +75,7 @@ def _counters(report: RankReport) -> Iterator[dict[str, Any]]:
 
 
 class _Arrows:
-    """The ids of the flow arrows, one per sent message; the arrows of a multicast share their start.
-
-    Args:
-        reports: one per rank.
-    """
+    """The ids of the flow arrows, one per sent message; the arrows of a multicast share their start."""
 
     def __init__(self, reports: Sequence[RankReport]) -> None:
         self._begins: defaultdict[Any, deque[int]] = defaultdict(deque)  # by sender, receiver (-1: several) and tag

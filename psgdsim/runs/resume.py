@@ -137,16 +137,7 @@ def restart(
     announce: Callable[[str], None] | None = None,
     stage: Callable[[str], None] | None = None,
 ) -> RunResult:
-    """Resume a run that lost a rank from its last checkpoint, at most `num` times.
-
-    Args:
-        result: the run's result; returned unchanged unless the run lost a rank.
-        num: the maximum number of restarts.
-        hosts: as in `psgdsim.run`.
-        progress: likewise.
-        announce: likewise.
-        stage: likewise.
-    """
+    """Resume a run that lost a rank from its last checkpoint, at most `num` times; the keywords are as in `resume`."""
     folder = result.folder
     for left in range(num, 0, -1):
         if not isinstance(result.error, PeerLost | RankFailed) or not run_checkpoints.saved_steps(folder):

@@ -17,11 +17,9 @@ from psgdsim.sim.values import unwrap, wrap
 
 
 def flaw_of_hand_over(experiment: Experiment, steps: Sequence[int]) -> str | None:
-    """Describe what fails when a run is resumed; return None if nothing fails or the programs save no state.
+    """Describe what fails when a run with `execution: exact` is resumed after each of some steps.
 
-    Args:
-        experiment: the experiment to run, with `execution: exact`.
-        steps: the steps after which to resume.
+    Return None if nothing fails or the programs save no state.
     """
     try:
         whole = _run(experiment, 1, {}, steps)

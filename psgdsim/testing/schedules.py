@@ -138,12 +138,7 @@ class RandomSchedules:
 
 
 def tiny_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:
-    """Return a minimal scenario: a noisy quadratic on a network without delays.
-
-    Args:
-        strategy: as in a scenario.
-        world_size: the number of workers.
-    """
+    """Return a minimal scenario: a noisy quadratic on a network without delays."""
     return {
         "name": "tiny",
         "seed": 1,

@@ -22,12 +22,7 @@ class CancelledRunError(StrategyError):
 
 
 class WatchedSimulation(Simulation):
-    """A simulation that reports leftover coroutines and messages.
-
-    Args:
-        experiment: the experiment to run.
-        cancel_at: the time at which all programs that are still running are cancelled [s].
-    """
+    """A simulation that reports leftover coroutines and messages; it cancels all programs at `cancel_at` [s]."""
 
     def __init__(self, experiment: Experiment, cancel_at: float = math.inf) -> None:
         super().__init__(experiment)

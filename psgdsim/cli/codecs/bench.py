@@ -75,11 +75,7 @@ class Measurement:
         return max(0.0, 32 - self.bits) * self.dim / (self.encode_time + self.decode_time)
 
     def speedup(self, bandwidth: float) -> float:
-        """Return the speed-up of one encoded message over float32 values.
-
-        Args:
-            bandwidth: the bandwidth of the link [bit/s].
-        """
+        """Return the speed-up of one encoded message over float32 values, on a link of some bandwidth [bit/s]."""
         coded = self.encode_time + self.bits * self.dim / bandwidth + self.decode_time
         return 32 * self.dim / bandwidth / coded
 
@@ -106,10 +102,7 @@ def built_in() -> list[str]:
 
 
 def read_codec(spec: str) -> Codec:
-    """Build a codec from its spec.
-
-    Args:
-        spec: a codec as written in a scenario, such as `{kind: qsgd, levels: 1}`, or just a name.
+    """Build a codec from its name, or its spec as written in a scenario, such as `{kind: qsgd, levels: 1}`.
 
     Raises:
         ScenarioError: there is no such codec.
@@ -123,12 +116,7 @@ def read_codec(spec: str) -> Codec:
 
 
 def measure_all(specs: Mapping[str, Codec], dim: int) -> Iterator[Measurement]:
-    """Measure each codec in turn.
-
-    Args:
-        specs: the codecs by label.
-        dim: the length of the vector.
-    """
+    """Measure each codec, given by its label, on a vector of `dim` values."""
     vector = np.random.default_rng(0).standard_normal(dim).astype(np.float32)
     copy_time = _shortest(vector.copy)
     for spec, codec in specs.items():

@@ -65,13 +65,7 @@ def run_checks(
     num_updates: int = NUM_UPDATES,
     experiments: tuple[Sequence[str], int | None, Sequence[str]] = ((), None, ()),
 ) -> Iterator[Check]:
-    """Run the checks of the given subjects (default: `SUBJECTS`).
-
-    Args:
-        subjects: names in `SUBJECTS`, or `PAPERS`.
-        num_schedules: the number of random schedules per strategy.
-        num_updates: the number of gradients that workers compute in the longest stochastic runs.
-        experiments: the arguments of `papers.reproductions`.
+    """Run the checks of some subjects (default: `SUBJECTS`); `experiments` are the arguments of `reproductions`.
 
     Raises:
         ScenarioError: there is no such subject.

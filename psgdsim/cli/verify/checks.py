@@ -31,14 +31,7 @@ class Check(NamedTuple):
 
 
 def compare(name: str, expected: float, got: float, source: str, tolerance: float = 1e-12) -> Check:
-    """Compare two numbers.
-
-    Args:
-        name: the measured quantity, with its unit.
-        expected: the value given by the formula.
-        got: the measured value.
-        source: the source of the expected value.
-        tolerance: the largest relative error that passes; absolute if the expected value is 0.
+    """Compare two numbers; the tolerance is relative, or absolute if the expected value is 0.
 
     Example:
         >>> compare("time [s]", 2.0, 2.5, "a law").error
@@ -50,12 +43,6 @@ def compare(name: str, expected: float, got: float, source: str, tolerance: floa
 
 def at_most(name: str, limit: float, got: float, source: str) -> Check:
     """Check a number against an upper bound.
-
-    Args:
-        name: the measured quantity, with its unit.
-        limit: the upper bound.
-        got: the measured value.
-        source: the source of the bound.
 
     Example:
         >>> at_most("messages", 3, 2, "a law").is_right

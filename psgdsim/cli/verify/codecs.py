@@ -46,13 +46,7 @@ def gaussian(size: int = DIM) -> np.ndarray:
 
 
 def decode_many(codec: Codec, update: Any, num: int) -> Any:
-    """Encode and decode an update with each of the first `num` random keys; stack the results along the first axis.
-
-    Args:
-        codec: the codec; its state is reset for each key.
-        update: a pytree.
-        num: the number of keys.
-    """
+    """Encode and decode a pytree with each of the first `num` random keys, from a new state; stack the results."""
     return _many(codec)(update, jax.random.split(jax.random.key(1), num))
 
 

@@ -116,13 +116,7 @@ SIZES: Final = {"4 kB": 4_000, "400 kB": 400_000, "100 MB": 100_000_000}
 
 
 def run_law(name: str, num_ranks: int, nbytes: int) -> ProgramRun:
-    """Run a collective of `LAWS` on a star with the published latency and bandwidth, without message headers.
-
-    Args:
-        name: a key of `LAWS`.
-        num_ranks: `p` in the formulas.
-        nbytes: the size of the vector.
-    """
+    """Run a collective of `LAWS` on a star with the published latency and bandwidth, without message headers."""
     from psgdsim.topologies import star
 
     vector, network = sized(nbytes), star(bandwidth=8 * BANDWIDTH, latency=ALPHA)

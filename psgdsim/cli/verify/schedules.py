@@ -17,23 +17,14 @@ REQUIRED: Final[Mapping[str, dict[str, Any]]] = {
 
 
 def end_well(num: int) -> Iterator[Check]:
-    """Run each strategy, with its defaults, through the random schedules of seeds 0, 1, ...
-
-    Args:
-        num: the number of schedules.
-    """
+    """Run each strategy, with its defaults, through the random schedules of seeds 0 to `num - 1`."""
     for part in list(strategies):
         if part.module.startswith("psgdsim.strategies."):
             yield check_schedules({"kind": part.name, **REQUIRED.get(part.name, {})}, num)
 
 
 def check_schedules(strategy: Mapping[str, Any], num: int) -> Check:
-    """Run a strategy through random schedules; the check names the first that fails.
-
-    Args:
-        strategy: the strategy's spec, as in a scenario.
-        num: the number of schedules.
-    """
+    """Run a strategy through `num` random schedules; the check names the first that fails."""
     failures = list(RandomSchedules.of(strategy).failures(range(num)))
     got = f"{len(failures)} failed, first: {failures[0]}" if failures else "0 failed"
     return Check(f"{strategy['kind']}, {num} schedules", "0 failed", got, "psgdsim.testing.schedules")

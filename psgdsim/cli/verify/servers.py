@@ -64,13 +64,9 @@ class ServerRun(NamedTuple):
 
 @functools.lru_cache(64)
 def run_server(num_workers: int, num_gradients: int, compute: str = "exponential", **parameters: Any) -> ServerRun:
-    """Run a parameter server until it has applied `num_gradients` gradients.
+    """Run a parameter server until it has applied `num_gradients` gradients, a multiple of `num_workers`.
 
-    Args:
-        num_workers: the number of workers.
-        num_gradients: a multiple of `num_workers`.
-        compute: the compute-time distribution, a key of `COMPUTE`.
-        parameters: the strategy's parameters.
+    `compute` is a key of `COMPUTE`, and the other keywords are parameters of the strategy.
 
     Example:
         >>> run_server(4, 40, "constant", sync="async").share(3)
@@ -90,13 +86,7 @@ def run_server(num_workers: int, num_gradients: int, compute: str = "exponential
 
 
 def run_timed(experiment: Experiment) -> Outcome:
-    """Simulate only the timing of an experiment, which must not depend on array values.
-
-    Args:
-        experiment: the experiment to run.
-
-    Returns:
-        The outcome, without models or losses.
+    """Simulate only the timing of an experiment, which must not depend on array values; it has no models or losses.
 
     Raises:
         PsgdsimError: the run fails.
@@ -132,12 +122,7 @@ class OrderStatistic(NamedTuple):
 
 
 def four_errors(variation: float, num: int) -> float:
-    """Return four relative standard errors of a mean, the tolerance for all simulated means.
-
-    Args:
-        variation: the coefficient of variation of one sample, or an upper bound on it.
-        num: the number of independent samples.
-    """
+    """Return the tolerance of a mean of `num` samples: four standard errors, from their coefficient of variation."""
     return 4 * variation / math.sqrt(num)
 
 
@@ -145,11 +130,7 @@ def four_errors(variation: float, num: int) -> float:
 
 
 def times_and_staleness(num: int) -> Iterator[Check]:
-    """Run the server in all its modes.
-
-    Args:
-        num: the number of gradients computed in the longest run; the other runs use an eighth of that.
-    """
+    """Run the server in all its modes: the longest run computes `num` gradients, the others an eighth of that."""
     yield from staleness_distribution(num)
     for law in (k_sync, k_batch_sync, asynchronous_times, staleness, backup):
         yield from law(num // 8)

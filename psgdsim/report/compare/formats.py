@@ -58,9 +58,7 @@ def footnote(found: Comparison) -> str:
 def as_cells(found: Comparison, width: int | None = None) -> Cells:
     """Return a comparison as text cells, header first, omitting measures that are equal in all rows.
 
-    Args:
-        found: the comparison.
-        width: omit the last measures until the table has at most this many characters per line.
+    The last measures are omitted too, until the lines have at most `width` characters.
     """
     keys = list(dict.fromkeys([*found.within, *(key for row in found.rows for key in row.settings)]))
     ends = [key.rpartition(".")[2] for key in keys]

@@ -92,9 +92,6 @@ class Reading(NamedTuple):
 def read(folders: Iterable[str | os.PathLike[str]]) -> Reading:
     """Load runs and sweeps, and find the settings that distinguish them.
 
-    Args:
-        folders: run folders, folders of sweeps, or both.
-
     Raises:
         PsgdsimError: a folder is neither a run nor a sweep, or no run completed.
     """

@@ -80,13 +80,7 @@ def paired_chance(values: Sequence[float], others: Sequence[float]) -> float:
 
 
 def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable[[RunResult], float]:
-    """Return a measure of the time, bytes or steps that a run needed to reach a target; infinite if it never did.
-
-    Args:
-        target: the value to rise to, or to fall to if smaller values are better.
-        x: `time` [s], `bytes` [MB] or `step`.
-        metric: the metric that `target` refers to.
-    """
+    """Return a measure of the time [s], bytes [MB] or steps until a metric reached a target; infinite if never."""
 
     def measure(result: RunResult) -> float:
         quantities, values = metric_over(result, metric, x)

@@ -58,12 +58,7 @@ class Part(NamedTuple):
 
 
 class Network:
-    """Attributes the time of messages to the links and latency of a simulated network.
-
-    Args:
-        topology: the network.
-        utilisation: of each link that was used, by name.
-    """
+    """Attributes the time of messages to the latency and links of a simulated network, by their utilisation."""
 
     def __init__(self, topology: Topology, utilisation: Mapping[str, float]) -> None:
         self._topology, self._utilisation = topology, utilisation
@@ -92,12 +87,7 @@ class Network:
 
 
 def parts(piece: Piece, network: Network | None) -> Iterator[Part]:
-    """Split a piece of a critical path by cause.
-
-    Args:
-        piece: of the path.
-        network: the network; None if it is unknown, as in real mode.
-    """
+    """Split a piece of a critical path by cause; the network is unknown in real mode."""
     start, end, rank, event, _ = piece
     owner = f"rank {rank}"
     if event is None:

@@ -56,9 +56,6 @@ class _Slot(NamedTuple):
 class _Rank:
     """The events of one rank, sorted by end time, without those of zero duration.
 
-    Args:
-        events: in any order.
-
     Attributes:
         ends: the events' end times, ascending [ns].
     """
@@ -87,12 +84,9 @@ class _Rank:
 
 
 class CriticalPath:
-    """Find the critical path of a run.
+    """Find the critical path of a run from the events of each rank.
 
     Ties between events that ended together are broken in turn, so that ranks with equal work share the blame.
-
-    Args:
-        events: of each rank.
     """
 
     def __init__(self, events: Mapping[int, Sequence[Event]]) -> None:

@@ -71,11 +71,7 @@ def _recoveries(membership: Mapping[str, Any] | None) -> list[tuple[float, float
 
 
 def simulate(run: RunResult, changes: Sequence[str] = ()) -> Clock:
-    """Simulate the time of a run, with some settings changed.
-
-    Args:
-        run: a simulated or real run.
-        changes: such as `"topology.bandwidth=1 Gbit/s"`.
+    """Simulate the time of a simulated or real run, with changes such as `"topology.bandwidth=1 Gbit/s"`.
 
     Raises:
         ScenarioError: a change is not valid.

@@ -71,11 +71,7 @@ def read_timeline(folder: Path) -> tuple[dict[int, list[Event]], bool]:
 
 
 def mark(folder: Path, spans: Iterable[tuple[int, int, str]]) -> None:
-    """Write a run's bottlenecks above the ranks on its timeline, replacing earlier marks.
-
-    Args:
-        folder: the run folder.
-        spans: the start [ns], end [ns] and name of each mark.
+    """Write bottlenecks (start [ns], end [ns], name) above the ranks on a run's timeline, replacing earlier marks.
 
     Raises:
         OSError: the file cannot be written.

@@ -39,11 +39,7 @@ _UNITS: Final = ((3600, "h"), (60, "min"))
 
 
 class Dashboard:
-    """Writes the pages.
-
-    Args:
-        root: the folder whose runs and sweeps they show.
-    """
+    """Writes the pages about the runs and sweeps in a folder."""
 
     def __init__(self, root: Path) -> None:
         self._root, self._live, self._lock = root, LiveRuns(), Lock()
@@ -51,9 +47,7 @@ class Dashboard:
     def page(self, path: str, query: Mapping[str, Sequence[str]] | None = None) -> str | None:
         """Return the page at a URL path, or None. Only listed runs and sweeps are served.
 
-        Args:
-            path: the path.
-            query: `filter` has the words that listed runs must match, and `run` the names of those to overlay.
+        In the query, `filter` has the words that listed runs must match, and `run` the names of those to overlay.
         """
         found, query = index.find(self._root), query or {}
         words = " ".join(query.get("filter", ())).lower().split()

@@ -90,12 +90,7 @@ def _further_metrics(runs: Sequence[RunResult]) -> list[str]:
 
 
 def of_settings(found: Sequence[Group], metric: str | None = None) -> Iterator[Plot]:
-    """Yield the plots that compare settings.
-
-    Args:
-        found: the settings to draw, few enough to tell apart; the plots share one legend.
-        metric: the metric to draw first; by default the test accuracy, or else a loss.
-    """
+    """Yield the plots that compare a few settings under one legend; `metric` first, or else accuracy or a loss."""
     firsts = [group.runs[0] for group in found]
     if metric := metric or first_metric(firsts):
         name = METRICS[metric].capitalize() if metric in METRICS else as_text(metric)

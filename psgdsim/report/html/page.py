@@ -67,13 +67,7 @@ def page_text(
 
 
 def whole(heading: str, content: Iterable[str], head: str) -> str:
-    """Return a page.
-
-    Args:
-        heading: the title of its window, as text.
-        content: HTML.
-        head: HTML: the scripts.
-    """
+    """Return a page with the HTML of `content` and the scripts in `head`; the heading is plain text."""
     parts = [
         "<!doctype html>",
         f'<html lang="en"><head><meta charset="utf-8"><title>{html.escape(heading)}</title>',

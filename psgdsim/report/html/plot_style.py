@@ -45,13 +45,7 @@ def mark(style: Style) -> str:
 
 
 def new_figure(x: str, y: str, **layout: Any) -> Figure:
-    """Return an empty figure.
-
-    Args:
-        x: the label of the x axis, with its unit.
-        y: the label of the y axis.
-        layout: more of plotly's layout.
-    """
+    """Return an empty figure with the labels of its axes, and more of plotly's layout."""
     from plotly import graph_objects as go
 
     figure = go.Figure()

@@ -31,12 +31,7 @@ _HEADERS: Final = {
 
 
 class Server(ThreadingTCPServer):
-    """Serves a dashboard to any client that has its token.
-
-    Args:
-        folder: the folder whose runs and sweeps it shows.
-        host: the address to listen at.
-        port: the port; 0 for a free one.
+    """Serves the dashboard of a folder to any client that has its token; port 0 takes a free one.
 
     Raises:
         PsgdsimError: it cannot listen there, or plotly is not installed.

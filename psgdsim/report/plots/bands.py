@@ -39,16 +39,8 @@ def plot_bands(
 ) -> Axes:
     """Draw a curve for each setting, with a band if it has several runs.
 
-    Args:
-        results: name -> the runs of one setting.
-        metric: a column of `evals.csv` or `steps.csv`.
-        x: the quantity on the x axis.
-        styles: name -> style.
-        log: the logarithmic axes: `x`, `y` or `xy`.
-        until: the end of the x axis, in its default unit.
-        is_scaled: whether long times and many bytes get a larger unit than s and MB.
-        title: above the axes.
-        ax: where to draw; by default on a new figure.
+    `log` names the logarithmic axes, and `until` is the end of the x axis in its default unit. With `is_scaled`, long
+    times and many bytes get a larger unit than s and MB.
     """
     axes, runs = new_axes(ax), [run for each in results.values() for run in each]
     bands = {name: band(each, metric, x) for name, each in results.items()}

@@ -61,13 +61,6 @@ def draw_over(
 ) -> None:
     """Draw a measure over the values of a setting, a curve for each combination of the others.
 
-    Args:
-        runs: the runs.
-        key: the setting, such as `topology.bandwidth`.
-        measure: of runs that differ in nothing but their seed.
-        label: the label of the y axis.
-        axes: where to draw.
-
     Raises:
         PsgdsimError: the runs do not differ in that setting.
     """

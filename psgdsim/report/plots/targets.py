@@ -33,14 +33,6 @@ def plot_target(
     Over a setting, or over ranks if the runs differ in their number; else a line for each setting, the quickest first.
     Runs that never reach it are marked at their end.
 
-    Args:
-        runs: the runs.
-        target: the value.
-        over: the key of a setting.
-        title: above the axes.
-        ax: where to draw; by default on a new figure.
-        metric: the metric.
-
     Raises:
         PsgdsimError: the models of the runs do not classify, or no run has the metric.
     """

@@ -51,12 +51,7 @@ class RouteRow:
 
 
 def routes(topology: Topology, pairs: Iterable[tuple[int, int]]) -> list[RouteRow]:
-    """Return the routes between pairs of ranks.
-
-    Args:
-        topology: the network.
-        pairs: `(src, dst)`, ranks.
-    """
+    """Return the routes between pairs of ranks, `(src, dst)`."""
     rows = []
     for src, dst in pairs:
         start, end = topology.host_of(src), topology.host_of(dst)

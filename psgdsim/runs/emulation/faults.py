@@ -18,10 +18,6 @@ from psgdsim.runs.emulation.pacer import Pacer
 class FaultInjector(Supervisor):
     """A supervisor that also carries out the scenario's faults; the other arguments are those of `Supervisor`.
 
-    Args:
-        cluster: the emulated cluster.
-        pacer: its clock.
-
     Attributes:
         killed: the members that were told to crash and are not known to be lost yet.
     """

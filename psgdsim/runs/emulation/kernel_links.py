@@ -95,13 +95,7 @@ def _cable(name: str, peer: str) -> str:
 
 
 class KernelLinks:
-    """The namespaces and links of one run.
-
-    Args:
-        topology: the network.
-        num_ranks: how many ranks there are.
-        closing: the exit stack that tears everything down.
-        on_late: called if packets are late.
+    """The namespaces and links of one run, which `closing` tears down; `on_late` is called if packets are late.
 
     Attributes:
         router: the namespace in which the coordinator listens.

@@ -18,12 +18,9 @@ _WRITE: Final = os.O_WRONLY | getattr(os, "O_BINARY", 0)  # otherwise Windows tr
 
 
 class GrowingFile:
-    """An append-only file of whole lines. If the disk is full, lines are buffered until there is space.
+    """A new append-only file of whole lines. If the disk is full, lines are buffered until there is space.
 
     Flushed lines survive a crash of this process; the file is not synced to disk.
-
-    Args:
-        path: the file; must not exist.
 
     Attributes:
         error: the `errno` with which the last `flush` failed; None if it wrote all lines.
@@ -69,13 +66,9 @@ class GrowingFile:
 
 
 class Note:
-    """A short text file that is overwritten in place, which needs no new disk space and no sync.
+    """A new short text file that is overwritten in place, which needs no new disk space and no sync.
 
     Other processes can check whether its writer is alive (see `liveness.is_alive`).
-
-    Args:
-        path: the file; must not exist.
-        text: its first text.
     """
 
     def __init__(self, path: Path, text: str) -> None:
@@ -105,12 +98,7 @@ class Note:
 
 
 class GrowingTable(GrowingFile):
-    """A CSV file to which rows are added.
-
-    Args:
-        path: the file; must not exist.
-        columns: the initial columns.
-    """
+    """A new CSV file to which rows are added."""
 
     def __init__(self, path: Path, columns: Sequence[str]) -> None:
         super().__init__(path)

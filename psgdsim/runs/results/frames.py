@@ -52,14 +52,9 @@ def _pandas() -> Any:
 
 
 def write_parquet(path: Path, text: str, texts: Iterable[str] = ()) -> None:
-    """Write a CSV table as a Parquet file with typed numbers, booleans and missing values.
+    """Write a CSV table as a Parquet file with typed numbers, booleans and missing values; `texts` stay text.
 
     Without pyarrow, an existing Parquet file is removed so that it is not mistaken for the current table.
-
-    Args:
-        path: the file.
-        text: the table, as in the CSV file.
-        texts: the columns that are text, whatever they look like.
     """
     try:
         import pyarrow as pa

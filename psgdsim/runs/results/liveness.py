@@ -82,9 +82,7 @@ def seems_alive(path: Path, *, has_locks: bool) -> bool:
 def await_silence(path: Path, *, has_locks: bool | None = None) -> bool:
     """Wait for a process's heartbeat or for the timeout; return whether the process is dead.
 
-    Args:
-        path: the file that identifies the process.
-        has_locks: whether the file system has locks, if the caller has tried to take this one.
+    `has_locks` says whether the file system has locks, if the caller has tried to take this one.
     """
     if has_locks is None:
         with suppress(OSError), path.open("rb") as file:

@@ -48,10 +48,7 @@ def is_running(process: Mapping[str, Any]) -> bool | None:
 
 
 def ask_to_end(process: Mapping[str, Any]) -> None:
-    """Send SIGTERM to a process, unless it has ended: its PID may have been reused.
-
-    Args:
-        process: the result of `this_process` in that process.
+    """Send SIGTERM to a process that `this_process` described, unless it has ended: its PID may have been reused.
 
     Raises:
         PsgdsimError: it is on another machine, or belongs to another user.

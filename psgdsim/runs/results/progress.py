@@ -97,10 +97,7 @@ def step_times(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
 def model_steps(run: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Map each row of `steps.csv` to the index of its model step, or to `len(steps)` if it has none.
 
-    Args:
-        run: the run.
-        steps: some steps of the model, ascending.
-        times: their completion times [s].
+    `steps` are some steps of the model, ascending, and `times` their completion times [s].
     """
     rows = run.steps
     if not is_lock_step(run):
@@ -115,13 +112,8 @@ def model_steps(run: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndar
 def step_means(run: RunResult, name: str, places: np.ndarray, num_steps: int) -> np.ndarray:
     """Return the mean of a column of `steps.csv` in each step of the model; NaN for steps without a value.
 
-    The mean is over the workers, or over the servers if only they record the value.
-
-    Args:
-        run: the run.
-        name: a column of numbers.
-        places: the result of `model_steps`.
-        num_steps: the number of steps that it was given.
+    The mean is over the workers, or over the servers if only they record the value. `places` is the result of
+    `model_steps` for `num_steps` steps.
     """
     values = run.steps[name].astype(float)
     is_known = np.isfinite(values)

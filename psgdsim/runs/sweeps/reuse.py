@@ -32,13 +32,8 @@ _ASK_DEVICE = "import jax; d = jax.devices()[0]; print(d.platform, '' if d.platf
 def find(planned: Sequence[Job], folder: Path, mode: str, *, is_here: bool) -> tuple[list[Job], dict[str, Record]]:
     """Return the jobs with their folder names, and the existing runs keyed by those names.
 
-    Runs are matched by fingerprint, not by name.
-
-    Args:
-        planned: the jobs.
-        folder: the sweep's folder.
-        mode: `sim` or `real`.
-        is_here: whether the jobs would compute on this machine; remote devices are not known in advance.
+    Runs are matched by fingerprint, not by name. The device counts only if the jobs would compute on this machine
+    (`is_here`): remote devices are not known in advance.
     """
     _adopt(folder, {job.key: job for job in planned})
     records = {record.folder.name: record for record in read_records(folder)}

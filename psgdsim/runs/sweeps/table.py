@@ -35,14 +35,7 @@ RESULTS: Final = ("status", "time_s", "wall_s", "steps", "nbytes", "ended_by", *
 
 
 class Record(NamedTuple):
-    """A finished run of a sweep.
-
-    Args:
-        folder: its run folder.
-        key: the key of its job.
-        settings: its settings.
-        error: its error, or None if it completed.
-    """
+    """A finished run of a sweep, with the key of its job; the error is None if it completed."""
 
     folder: Path
     key: str
@@ -57,13 +50,7 @@ class Record(NamedTuple):
 
 
 class Table:
-    """The rows of the runs that have ended, in the order of the plan.
-
-    Args:
-        folder: the sweep's folder.
-        names: the names of the run folders, in row order.
-        keys: the first columns.
-    """
+    """The rows of the runs that have ended, in the order of their folders' `names`; `keys` are the first columns."""
 
     def __init__(self, folder: Path, names: Iterable[str], keys: Iterable[str]) -> None:
         self._folder, self._keys = folder, list(keys)

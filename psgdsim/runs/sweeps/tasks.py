@@ -60,14 +60,10 @@ def connect() -> Iterator[Any]:
 
 
 class TaskWorker:
-    """Runs each job as a task.
+    """Runs each job as a task of a Dask client; a run exits when the lock of the sweep's folder is released.
 
     An abandoned task may still be writing. Each task therefore writes to its own folder, which is moved into place at
     the end.
-
-    Args:
-        client: the Dask client.
-        lock: the lock file of the sweep's folder; a run exits when the lock is released.
     """
 
     def __init__(self, client: Any, lock: IO[str]) -> None:

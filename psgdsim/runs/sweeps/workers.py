@@ -109,16 +109,11 @@ def run_all(
     choose: Callable[[Iterable[Job], Iterable[Job]], Job | None] = first_job,
     on_idle: Callable[[], None] = lambda: None,
 ) -> None:
-    """Run jobs on several workers at the same time.
+    """Run jobs on several workers at the same time, each into its own subfolder of `folder`.
 
-    Args:
-        jobs: the jobs to run.
-        mode: `sim` or `real`.
-        folder: the parent of their run folders.
-        workers: the workers that run them.
-        done: called with each finished job, its error or None, and its duration [s]; never called concurrently.
-        choose: given the waiting and the running jobs, returns the next job to start, or None to wait until one ends.
-        on_idle: called every `IDLE_PERIOD` in which no job ends.
+    `choose` gets the waiting and the running jobs, and returns the next one to start, or None to wait until one ends.
+    `done` gets each finished job, its error or None, and its duration [s]; it is never called concurrently. `on_idle`
+    is called every `IDLE_PERIOD` in which no job ends.
     """
     free, waiting, running = list(workers), {job.name: job for job in jobs}, dict[str, Job]()
     ended: SimpleQueue[tuple[Worker, Job, str | None, float]] = SimpleQueue()

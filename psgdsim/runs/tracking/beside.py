@@ -23,12 +23,7 @@ FINISH_TIMEOUT: Final = 60.0
 
 @contextmanager
 def tracked(folder: Path, names: Sequence[str]) -> Iterator[None]:
-    """Log the run inside the block to trackers. A tracker's failure only produces a warning.
-
-    Args:
-        folder: the run folder, which need not exist yet.
-        names: the trackers, as returned by `check`.
-    """
+    """Log the run inside the block, whose folder need not exist yet, to trackers. Their failures are only warnings."""
     processes = [_start(folder, name) for name in names]
     listeners = [Thread(target=copy_context().run, args=(_listen, process), daemon=True) for process in processes]
     for listener in listeners:

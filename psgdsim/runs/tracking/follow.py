@@ -29,14 +29,7 @@ def follow(
     *,
     is_in_sweep: bool = False,
 ) -> None:
-    """Log a run to a tracker until the run ends.
-
-    Args:
-        folder: the run folder.
-        name: the tracker's name.
-        pause: waits for some seconds; returns true if the run has ended.
-        is_in_sweep: whether the run is part of a sweep.
-    """
+    """Log a run to a tracker until the run ends; `pause` waits for some seconds, and returns true if it has ended."""
     last, run, has_ended = -1, load_run(folder), False
     subject = subject_in(folder, is_in_sweep=is_in_sweep)._replace(metrics=list(run.summary.get("metrics", ())))
     tracker = start(name, subject)

@@ -27,11 +27,7 @@ FOLDER: Final = "psgdsim.folder"
 
 
 class Run:
-    """A run in MLflow. The time of a metric is the run's beginning plus the run's own time, virtual in simulation.
-
-    Args:
-        subject: the run.
-    """
+    """A run in MLflow. The time of a metric is the run's beginning plus the run's own time, virtual in simulation."""
 
     def __init__(self, subject: Subject) -> None:
         os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"  # otherwise the library sends usage data

@@ -34,11 +34,7 @@ def points(run: RunResult, *, has_bytes: bool = True) -> list[Point]:
 
     A point holds the `step_means` of each column of `steps.csv`, the best model's evaluation, and the bytes sent
     by all ranks so far. If ranks count their own steps, it covers the rows that ended since the previous point. Unknown
-    and non-finite values are omitted.
-
-    Args:
-        run: the run.
-        has_bytes: whether `steps.csv` has the rows of all ranks.
+    and non-finite values are omitted, and so are bytes unless `steps.csv` has the rows of all ranks (`has_bytes`).
     """
     steps, times = step_times(run)
     places = model_steps(run, steps, times)

@@ -20,9 +20,6 @@ class Run:
     """A run in TensorBoard. A value's wall time is the run's beginning plus the run's own time.
 
     So TensorBoard's horizontal axis "relative" is the run's time, virtual in simulation.
-
-    Args:
-        subject: the run.
     """
 
     def __init__(self, subject: Subject) -> None:

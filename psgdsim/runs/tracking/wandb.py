@@ -11,11 +11,7 @@ from psgdsim.runs.tracking.trackers import Point, Subject
 
 
 class Run:
-    """A run in Weights & Biases.
-
-    Args:
-        subject: the run.
-    """
+    """A run in Weights & Biases."""
 
     def __init__(self, subject: Subject) -> None:
         os.environ["WANDB_ERROR_REPORTING"] = "false"  # otherwise the library sends error reports
