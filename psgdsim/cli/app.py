@@ -37,7 +37,6 @@ from psgdsim.cli import (
     watch,
 )
 from psgdsim.cli.panels import BEGIN, MACHINES, MANY, TOOLS, PanelGroup
-from psgdsim.cli.scenarios import AsJson
 
 app = typer.Typer(
     name="psgdsim",
@@ -115,54 +114,17 @@ def worker(
     if stay:
         from psgdsim.real.worker import daemon
 
-        _exit(daemon.stay(*address))
-        return
+        raise typer.Exit(daemon.stay(*address))
     from psgdsim.real.worker import main as real_worker
 
-    _exit(real_worker.main(*address, is_started_by_hand=rank is not None))
+    raise typer.Exit(real_worker.main(*address, is_started_by_hand=rank is not None))
 
 
 def relay(connect: Connect) -> None:
     """Copy multicasts for a real run."""
     from psgdsim.real.worker import relay as real_relay
 
-    _exit(real_relay.main(*split_address(connect)))
-
-
-def server(
-    *,
-    node_count: classic.NodeCount,
-    batch_size: classic.BatchSize,
-    redundancy: classic.Redundancy = 1,
-    codec: classic.CodecName = "plain",
-    psgd: classic.PsgdName = "ssgd",
-    learn_rate: classic.LearnRate = 0.05,
-    epochs: classic.Epochs = 1,
-    working_ports: classic.Port = 55555,
-    block_assignment: classic.BlockAssignment = "iid",
-    data: classic.Data = "digits",
-    ip: classic.Address = "127.0.0.1",
-    out: run.Out = None,
-    as_json: AsJson = False,
-) -> None:
-    """Wait for clients, then train with them in real mode.
-
-    The flags describe the experiment. Start the clients with `psgdsim client`, here or on other machines.
-    """
-    scenario = classic.scenario(
-        num_nodes=node_count,
-        global_batch_size=batch_size,
-        redundancy=redundancy,
-        codec=codec,
-        psgd=psgd,
-        learning_rate=learn_rate,
-        epochs=epochs,
-        port=working_ports,
-        block_assignment=block_assignment,
-        data=data,
-        host=ip,
-    )
-    run.run_and_print(scenario, "real", out=out, overrides=[], seed=None, is_json=as_json)
+    raise typer.Exit(real_relay.main(*split_address(connect)))
 
 
 def client(
@@ -172,13 +134,7 @@ def client(
     """Join the run of a `psgdsim server` as a worker."""
     from psgdsim.real.worker import main as real_worker
 
-    _exit(real_worker.main(ip, port))
-
-
-def _exit(code: object) -> None:
-    """End with an exit code; None counts as success."""
-    if isinstance(code, int) and code:
-        raise typer.Exit(code)
+    raise typer.Exit(real_worker.main(ip, port))
 
 
 def split_address(text: str) -> tuple[str, int]:
@@ -223,7 +179,7 @@ for _panel, _name, _command in (
     (MACHINES, "doctor", doctor.doctor),
     (MACHINES, "submit", submit.submit),
     (MACHINES, "certs", certs.certs),
-    (MACHINES, "server", server),
+    (MACHINES, "server", classic.server),
     (MACHINES, "client", client),
     (MACHINES, "worker", worker),
 ):

@@ -9,11 +9,11 @@ import typer
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import SCENARIO_HELP, Overrides
+from psgdsim.cli.scenarios import File, Overrides
 
 
 def calibrate(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)],
+    file: File,
     *,
     out: Annotated[
         Path | None, typer.Option("--out", "-o", metavar="FILE", help="Write what is printed to a file.")

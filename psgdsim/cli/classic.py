@@ -1,7 +1,7 @@
 """Runs from flags alone: `psgdsim server` and `psgdsim client`, one machine or terminal per rank.
 
-The flags describe an ordinary scenario in real mode whose workers are started by hand; underscores and dashes
-are the same in their names.
+The flags describe an ordinary scenario in real mode whose workers are started by hand: an mlp 128-128 with tanh,
+trained by SGD over unicast. Underscores and dashes are the same in their names.
 """
 
 from __future__ import annotations
@@ -11,6 +11,8 @@ from typing import Annotated, Any
 import typer
 
 from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.cli.run import Out, run_and_print
+from psgdsim.cli.scenarios import AsJson
 
 NodeCount = Annotated[int, typer.Option("--node-count", "--node_count", min=1, help="The number of clients.")]
 BatchSize = Annotated[
@@ -41,78 +43,57 @@ Address = Annotated[str, typer.Option("--ip", help="The address to listen on.")]
 _ASSIGNMENTS = {"iid": "subsets", "subsets": "subsets", "duplicate": "duplicate", "cyclic": "cyclic"}
 
 
-def scenario(
+def server(
     *,
-    num_nodes: int,
-    global_batch_size: int,
-    redundancy: int,
-    codec: str,
-    psgd: str,
-    learning_rate: float,
-    epochs: int,
-    port: int,
-    block_assignment: str,
-    data: str,
-    host: str,
-) -> dict[str, Any]:
-    """Return the scenario that the flags describe: an mlp 128-128 with tanh, trained by SGD over unicast.
+    node_count: NodeCount,
+    batch_size: BatchSize,
+    redundancy: Redundancy = 1,
+    codec: CodecName = "plain",
+    psgd: PsgdName = "ssgd",
+    learn_rate: LearnRate = 0.05,
+    epochs: Epochs = 1,
+    working_ports: Port = 55555,
+    block_assignment: BlockAssignment = "iid",
+    data: Data = "digits",
+    ip: Address = "127.0.0.1",
+    out: Out = None,
+    as_json: AsJson = False,
+) -> None:
+    """Wait for clients, then train with them in real mode.
 
-    Args:
-        num_nodes: the number of ranks.
-        global_batch_size: samples per step, summed over all ranks.
-        redundancy: how many ranks compute each block.
-        codec: `plain`, `ccdc` or a registered codec that needs no parameters.
-        psgd: `ssgd`.
-        learning_rate: the learning rate of SGD.
-        epochs: passes over the data.
-        port: the coordinator's port.
-        block_assignment: `iid`, `subsets`, `duplicate` or `cyclic`.
-        data: a registered data set that needs no parameters.
-        host: the address to listen on.
-
-    Returns:
-        Plain data for `psgdsim.run`.
-
-    Raises:
-        ScenarioError: a name is unknown, or flags conflict; the message names the flag.
+    The flags describe the experiment. Start the clients with `psgdsim client`, here or on other machines.
     """
     _expect("--psgd", psgd, ["ssgd"])
     _expect("--block-assignment", block_assignment, _ASSIGNMENTS)
     strategy, codec_spec = _coding(codec, redundancy, block_assignment)
-    return {
-        "name": f"{psgd}-{codec}-{num_nodes}",
-        "world_size": num_nodes,
+    scenario = {
+        "name": f"{psgd}-{codec}-{node_count}",
+        "world_size": node_count,
         "model": {"kind": "mlp", "hidden": [128, 128], "activation": "tanh"},
         "data": {"kind": data},
-        "global_batch_size": global_batch_size,
-        "optimizer": {"kind": "sgd", "learning_rate": learning_rate},
+        "global_batch_size": batch_size,
+        "optimizer": {"kind": "sgd", "learning_rate": learn_rate},
         "strategy": strategy,
         "codec": codec_spec,
         "topology": {"kind": "star", "bandwidth": None, "latency": "0 s", "multicast": "unicast"},
         "epochs": epochs,
-        "real": {"processes": "manual", "host": host, "port": port},
+        "real": {"processes": "manual", "host": ip, "port": working_ports},
     }
+    run_and_print(scenario, "real", out=out, overrides=[], seed=None, is_json=as_json)
 
 
 def _coding(codec: str, redundancy: int, block_assignment: str) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the specs of the strategy and the codec."""
+    from psgdsim.cli.codecs.bench import built_in
+
     if codec == "ccdc":
         if _ASSIGNMENTS[block_assignment] != "subsets":
             raise ScenarioError(f"--block-assignment: codec ccdc needs 'iid'; got {block_assignment!r}")
         return {"kind": "coded_shuffle", "code": "cdc_all_gather", "redundancy": redundancy}, {"kind": "identity"}
     kind = "identity" if codec == "plain" else codec
-    _expect("--codec", codec, ["plain", "ccdc", *_codecs_without_parameters()])
+    _expect("--codec", codec, ["plain", "ccdc", *built_in()])
     strategy = {"kind": "all_reduce", "algorithm": "broadcast", "redundancy": redundancy}
     return {**strategy, "assignment": _ASSIGNMENTS[block_assignment]}, {"kind": kind}
-
-
-def _codecs_without_parameters() -> list[str]:
-    """Return the codecs whose parameters all have defaults."""
-    from psgdsim.base.registry import REQUIRED
-    from psgdsim.scenario.families import FAMILIES
-
-    codecs = FAMILIES["codecs"]
-    return [part.name for part in codecs if all(each.default is not REQUIRED for each in part.parameters)]
 
 
 def _expect(flag: str, value: str, valid: Any) -> None:

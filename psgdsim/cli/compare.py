@@ -2,36 +2,23 @@
 
 from __future__ import annotations
 
-import math
-from enum import StrEnum
-from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
+
+from psgdsim.cli.scenarios import AsJson, Folders, Metric
 
 if TYPE_CHECKING:
     from psgdsim.report.compare.table import Comparison
 
 
-class Format(StrEnum):
-    """The formats of the table."""
-
-    TEXT = "text"
-    MARKDOWN = "markdown"
-    LATEX = "latex"
-    CSV = "csv"
-
-
 def compare(
-    folders: Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")],
+    folders: Folders,
     *,
     target: Annotated[
         float | None, typer.Option(help="Compare the time to this test accuracy, or value of --metric.")
     ] = None,
-    metric: Annotated[
-        str | None,
-        typer.Option(metavar="NAME", help="A column of evals.csv or steps.csv, instead of the test accuracy."),
-    ] = None,
+    metric: Metric = None,
     target_loss: Annotated[float | None, typer.Option(help="Compare the time to this test loss.")] = None,
     best_of: Annotated[
         str | None,
@@ -42,11 +29,13 @@ def compare(
     by: Annotated[
         str | None, typer.Option(metavar="KEY", help="Rank within each value of a key, such as topology.bandwidth.")
     ] = None,
-    form: Annotated[Format, typer.Option("--format", help="The format of the table.")] = Format.TEXT,
+    form: Annotated[
+        Literal["text", "markdown", "latex", "csv"], typer.Option("--format", help="The format of the table.")
+    ] = "text",
     wide: Annotated[
         bool, typer.Option("--wide", help="Show all measures, not only those that fit 100 columns.")
     ] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON only.")] = False,
+    as_json: AsJson = False,
 ) -> None:
     """Rank runs, with confidence intervals.
 
@@ -56,17 +45,18 @@ def compare(
     from psgdsim.report.compare.formats import as_table
     from psgdsim.report.compare.groups import read
     from psgdsim.report.compare.table import compare_runs
+    from psgdsim.runs.results.summary import finite
 
     check_target(target, metric, "--metric")
-    if as_json and form != Format.TEXT:
+    if as_json and form != "text":
         raise typer.BadParameter(f"expected either --json or a format; got both, with {form}", param_hint="'--format'")
     found = compare_runs(read(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by)
     for warning in found.remarks:
         typer.echo(f"note: {warning}", err=True)
     if as_json:
-        print_json(_plain(found))
+        print_json(finite(_plain(found)))
         return
-    typer.echo(as_table(found, form.value, is_wide=wide))
+    typer.echo(as_table(found, form, is_wide=wide))
 
 
 def _plain(found: Comparison) -> list[dict[str, object]]:
@@ -74,15 +64,8 @@ def _plain(found: Comparison) -> list[dict[str, object]]:
         {
             "settings": dict(row.settings),
             "runs": row.num,
-            "measures": {
-                name: {key: _finite(value) for key, value in each._asdict().items()}
-                for name, each in row.measures.items()
-            },
-            "chance": _finite(row.chance),
+            "measures": {name: each._asdict() for name, each in row.measures.items()},
+            "chance": row.chance,
         }
         for row in found.rows
     ]
-
-
-def _finite(value: float) -> float | None:
-    return value if math.isfinite(value) else None

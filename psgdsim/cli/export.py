@@ -8,13 +8,14 @@ from typing import Annotated, Final
 import typer
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.cli.scenarios import Folders
 
 TRACKERS: Final = "tensorboard|mlflow|wandb"
 FORMATS: Final = "safetensors|hugging_face|peft"
 
 
 def export(
-    folders: Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")],
+    folders: Folders,
     *,
     to: Annotated[
         list[str],

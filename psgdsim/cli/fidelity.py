@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.cli import output
-from psgdsim.cli.output import print_json
+from psgdsim.cli.output import print_json, print_message
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
 
 if TYPE_CHECKING:
@@ -65,7 +64,7 @@ def fidelity(
             overrides=overrides or [],
             hosts=hosts,
             out=out,
-            announce=output.print_message,
+            announce=print_message,
         )
         if as_json:
             print_json(_plain_comparison(found))
@@ -139,7 +138,7 @@ def _suite(emulate: Emulation | None, repeat: int, out: Path | None, *, as_json:
     from psgdsim.report.fidelity import suite
     from psgdsim.report.fidelity.calibration import this_machine, today
 
-    show, how = output.print_message if as_json else typer.echo, emulate or "user"
+    show, how = print_message if as_json else typer.echo, emulate or "user"
     show(f"{today()}, {this_machine()}; the median step, the error of the whole time, the area between loss curves")
     show(f"{'strategy, workers, network':32}{'simulated':>11}{'real':>11}    error  spread    time   loss  bytes")
     errors: dict[str, list[float]] = {}

@@ -7,9 +7,11 @@ from typing import Annotated
 
 import typer
 
+from psgdsim.cli.scenarios import Folders
+
 
 def plot(
-    folders: Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")],
+    folders: Folders,
     *,
     kind: Annotated[
         str | None,

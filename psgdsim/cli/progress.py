@@ -8,7 +8,6 @@ import sys
 import threading
 import time as clock
 from collections.abc import Mapping
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 if TYPE_CHECKING:
@@ -58,9 +57,7 @@ class TerminalProgress:
             self._thread.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._has_ended.set()
         if self._thread.is_alive():
             self._thread.join(FIRST_SECONDS)

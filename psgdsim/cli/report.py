@@ -7,16 +7,15 @@ from typing import Annotated
 
 import typer
 
+from psgdsim.cli.scenarios import Folders, Metric
+
 
 def report(
-    folders: Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")],
+    folders: Folders,
     *,
     out: Annotated[Path, typer.Option("--out", "-o", metavar="FILE", help="The HTML file.")] = Path("report.html"),
     target: Annotated[float | None, typer.Option(help="A test accuracy or value of --metric, as in compare.")] = None,
-    metric: Annotated[
-        str | None,
-        typer.Option(metavar="NAME", help="A column of evals.csv or steps.csv, instead of the test accuracy."),
-    ] = None,
+    metric: Metric = None,
     best_of: Annotated[
         str | None, typer.Option(metavar="KEY", help="As in compare (default: a swept learning rate).")
     ] = None,

@@ -23,6 +23,10 @@ FAMILY_NAMES = (
 SCENARIO_HELP = "A scenario file (YAML), or the name of a scenario that `psgdsim list scenarios` shows."
 
 File = Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)]
+Folders = Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")]
+Metric = Annotated[
+    str | None, typer.Option(metavar="NAME", help="A column of evals.csv or steps.csv, instead of the test accuracy.")
+]
 Mode = Annotated[Literal["sim", "real"], typer.Option(help="`sim`, simulated; `real`, as processes connected by TCP.")]
 Overrides = Annotated[
     list[str] | None,

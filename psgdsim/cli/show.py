@@ -11,7 +11,7 @@ import typer
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import SCENARIO_HELP
+from psgdsim.cli.scenarios import AsJson, File
 
 if TYPE_CHECKING:
     from psgdsim.report.plots.topology import RouteRow
@@ -30,7 +30,7 @@ def show() -> None:
 
 @app.command()
 def topology(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)],
+    file: File,
     *,
     out: Annotated[
         Path | None, typer.Option(metavar="FILE", help="The plot, .png, .svg or .pdf (default: NAME-topology.png).")
@@ -40,7 +40,7 @@ def topology(
         list[str] | None,
         typer.Option("--set", metavar="KEY=VALUE", help="Change a setting, such as topology.k=8; repeatable."),
     ] = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON only.")] = False,
+    as_json: AsJson = False,
 ) -> None:
     """Draw the network of a scenario, and print its routes."""
     from psgdsim.report.plots.files import save_plot

@@ -7,11 +7,11 @@ from typing import Annotated
 
 import typer
 
-from psgdsim.cli.scenarios import SCENARIO_HELP, Overrides
+from psgdsim.cli.scenarios import File, Overrides
 
 
 def submit(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)],
+    file: File,
     *,
     out: Annotated[
         Path | None, typer.Option(metavar="DIR", help="The run folder (default: runs/NAME-real-TIME).")

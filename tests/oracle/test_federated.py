@@ -6,10 +6,11 @@ import itertools
 
 import numpy as np
 import pytest
+from bounds import at_least
 from by_hand import RATE, STEPS, N, agree, batch, gradient, run, shard, start, task, trained, vector
 
 from psgdsim.base import rng
-from psgdsim.cli.verify.checks import at_least, at_most, compare
+from psgdsim.cli.verify.checks import at_most, compare
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 0.6, "local_epochs": 2}
 

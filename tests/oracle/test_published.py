@@ -6,9 +6,10 @@ import functools
 import os
 
 import pytest
+from bounds import at_least
 
 import psgdsim
-from psgdsim.cli.verify.checks import at_least, at_most
+from psgdsim.cli.verify.checks import at_most
 from psgdsim.testing.training import run_scenario
 
 pytestmark = pytest.mark.skipif(

@@ -60,7 +60,10 @@ def bench(
     from psgdsim.base.units import BANDWIDTH
     from psgdsim.cli.codecs.bench import built_in, measure_all, read_codec
 
-    bandwidth = _bandwidth(link)
+    try:
+        bandwidth = BANDWIDTH.parse(link)
+    except ValueError as error:
+        raise PsgdsimError(f"--link: {error}") from None
     chosen = {spec: read_codec(spec) for spec in (specs or built_in())}
     typer.echo(f"{_HEADER[0]:<40}" + "".join(f"{name:>12}" for name in _HEADER[1:]))
     rows = []
@@ -71,16 +74,10 @@ def bench(
     if json_file is not None:
         _write(json_file, json.dumps([row.document(bandwidth) for row in rows], indent=2) + "\n")
     if picture is not None:
-        _draw(rows, picture)
+        from psgdsim.report.plots.codecs import plot_codecs
+        from psgdsim.report.plots.files import save_plot
 
-
-def _bandwidth(text: str) -> float:
-    from psgdsim.base.units import BANDWIDTH
-
-    try:
-        return BANDWIDTH.parse(text)
-    except ValueError as error:
-        raise PsgdsimError(f"--link: {error}") from None
+        save_plot(plot_codecs({row.codec: (row.bits, row.error) for row in rows}), picture)
 
 
 def _cells(row: Measurement, bandwidth: float) -> tuple[str, ...]:
@@ -101,10 +98,3 @@ def _write(file: Path, text: str) -> None:
         file.write_text(text, encoding="utf-8")
     except OSError as error:
         raise PsgdsimError(f"{file}: cannot be written: {error.strerror}") from None
-
-
-def _draw(rows: list[Measurement], file: Path) -> None:
-    from psgdsim.report.plots.codecs import plot_codecs
-    from psgdsim.report.plots.files import save_plot
-
-    save_plot(plot_codecs({row.codec: (row.bits, row.error) for row in rows}), file)

@@ -81,9 +81,10 @@ class Measurement:
 
     def document(self, bandwidth: float) -> dict[str, float | str]:
         """Return the measurement as plain data, for a link with the given bandwidth [bit/s]."""
-        plain: dict[str, float | str] = {"codec": self.codec, "dim": self.dim, "bits_per_value": self.bits}
         return {
-            **plain,
+            "codec": self.codec,
+            "dim": self.dim,
+            "bits_per_value": self.bits,
             "relative_error": self.error,
             "relative_bias": self.bias,
             "encode_bytes_per_second": self.encode_rate,

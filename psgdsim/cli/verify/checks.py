@@ -49,19 +49,3 @@ def at_most(name: str, limit: float, got: float, source: str) -> Check:
         True
     """
     return Check(name, f"at most {limit:.9g}", f"{got:.9g}", source, max(0.0, got - limit) / (abs(limit) or 1.0))
-
-
-def at_least(name: str, limit: float, got: float, source: str) -> Check:
-    """Check a number against a lower bound.
-
-    Args:
-        name: the measured quantity, with its unit.
-        limit: the lower bound.
-        got: the measured value.
-        source: the source of the bound.
-
-    Example:
-        >>> at_least("points", 3, 2, "a law").is_right
-        False
-    """
-    return Check(name, f"at least {limit:.9g}", f"{got:.9g}", source, max(0.0, limit - got) / (abs(limit) or 1.0))
