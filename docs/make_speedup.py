@@ -14,7 +14,8 @@ import matplotlib.pyplot as plt
 from psgdsim.fidelity.pairs import compare
 from psgdsim.fidelity.suite import Cell
 from psgdsim.real.launch import kept_template
-from psgdsim.report.plots import curve_style, finish
+from psgdsim.report.plots.colours import curve_style
+from psgdsim.report.plots.curves import finish
 
 WORKERS = (1, 2, 4, 6, 8)
 WAYS = {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final
 
@@ -36,7 +36,7 @@ def _spans(plan: Plan) -> list[str]:
     if not axis.numbers:
         return [", ".join(axis.values[i] for i in each.indices) for each in plan.ranges]
     ends = [axis.values[0], *map(axis.text, plan.crossovers), axis.values[-1]]
-    return [_from_to(ends[i : i + 2]) for i in range(len(plan.ranges))]
+    return [" to ".join(dict.fromkeys(ends[i : i + 2])) for i in range(len(plan.ranges))]
 
 
 def _row(plan: Plan, span: Range, where: str) -> list[str]:
@@ -71,10 +71,6 @@ def _close_calls(plan: Plan) -> Iterator[str]:
         yield f"too close to call{at}: {', '.join(methods)}"
 
 
-def _from_to(ends: Iterable[str]) -> str:
-    return " to ".join(dict.fromkeys(ends))
-
-
 def _aligned(rows: list[list[str]]) -> list[str]:
     columns = [column for column in zip(*rows, strict=True) if any(column)]
     padded = [[cell.ljust(max(map(len, column))) for cell in column] for column in columns]
@@ -83,13 +79,8 @@ def _aligned(rows: list[list[str]]) -> list[str]:
 
 def rows(plan: Plan) -> Iterator[dict[str, Any]]:
     """Yield the rows of `plan.csv`: one for each value of the setting, method and seed."""
-    for value, points in zip(plan.axis.values, plan.points, strict=True):
+    for index, points in enumerate(plan.points):
         for place, (method, point) in enumerate(points.items(), start=1):
+            known = {**plan.axis.setting(index), "place": place, "method": method, "candidate": point.name}
             for seed, (time, nbytes) in enumerate(zip(point.times, point.nbytes, strict=True), start=1):
-                known = {"place": place, "method": method, "candidate": point.name, "run": seed}
-                yield {
-                    **({plan.axis.key: value} if plan.axis.key else {}),
-                    **known,
-                    "time_s": time,
-                    "nbytes": round(nbytes),
-                }
+                yield {**known, "run": seed, "time_s": time, "nbytes": round(nbytes)}

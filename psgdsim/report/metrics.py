@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.lazy import np
-
-if TYPE_CHECKING:
-    from psgdsim.runs.results import RunResult
-
+from psgdsim.runs.results import RunResult, progress
+from psgdsim.runs.results.provenance import is_of_early_release
 
 Quantity = Literal["time", "bytes", "step", "samples"]
 
@@ -33,12 +31,10 @@ def rows_per_second(result: RunResult) -> float:
     Raises:
         PsgdsimError: the run has no step, took no time, or did not record its samples.
     """
-    from psgdsim.runs.results.progress import samples_of
-
     steps, time = result.summary["steps"], result.summary["time_s"]
     if not steps or not time:
         raise PsgdsimError(f"{result.folder}: {steps} steps in {time} s: expected at least one step that takes time")
-    samples = samples_of(result)
+    samples = progress.samples_of(result)
     if samples is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to get its throughput")
     return float(samples / time)
@@ -89,9 +85,7 @@ def added_metrics(results: Iterable[RunResult]) -> list[str]:
 
 def recorded_metrics(results: Iterable[RunResult]) -> list[str]:
     """Return the columns of `steps.csv` that can be used like a metric."""
-    from psgdsim.runs.results.progress import step_metrics
-
-    return list(dict.fromkeys(name for result in results for name in step_metrics(result)))
+    return list(dict.fromkeys(name for result in results for name in progress.step_metrics(result)))
 
 
 def is_evaluated(results: Iterable[RunResult], metric: str) -> bool:
@@ -122,10 +116,8 @@ def best_value(result: RunResult, metric: str) -> float:
 
 def own_target(results: Iterable[RunResult]) -> tuple[str, float] | None:
     """Return the metric and the value at which the scenarios of all runs stop; None if they differ or have none."""
-    from psgdsim.runs.results.progress import scenario_data
-
     found = set()
-    for data in (scenario_data(result.folder) for result in results):
+    for data in (progress.scenario_data(result.folder) for result in results):
         target = data.get("target") or {"metric": "test_accuracy", "value": data.get("target_accuracy")}
         found.add(None if target["value"] is None else (str(target["metric"]), float(target["value"])))
     return found.pop() if len(found) == 1 else None
@@ -166,8 +158,6 @@ def middle_run(results: Sequence[RunResult], metric: str) -> RunResult:
 
 def metric_over(result: RunResult, metric: str, x: Quantity) -> tuple[np.ndarray, np.ndarray]:
     """Return the quantity and the best model's metric at each evaluation, or a recorded value's mean in each step."""
-    from psgdsim.runs.results.progress import sent_until
-
     steps, times, values = (_evaluated if is_evaluated([result], metric) else _recorded)(result, metric)
     if x == "step":
         return steps, values
@@ -179,21 +169,18 @@ def metric_over(result: RunResult, metric: str, x: Quantity) -> tuple[np.ndarray
     if (kept := _only_kept_rank(rows)) is not None:  # assume that the others send at the same pace
         sent = np.interp(steps, rows["step"][kept], rows["bytes"][kept], 0) / max(1, rows["bytes"][kept].max())
         return sent * result.summary["bytes"]["total"] / 1e6, values
-    return sent_until(result, steps, times) / 1e6, values
+    return progress.sent_until(result, steps, times) / 1e6, values
 
 
 def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Return the training samples up to some steps, counted as in the summary: without redundant or dropped ones."""
-    from psgdsim.runs.results.progress import model_steps, samples_of
-    from psgdsim.runs.results.provenance import is_of_early_release
-
-    total, rows = samples_of(result), result.steps
+    total, rows = progress.samples_of(result), result.steps
     if total is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to plot over them")
     share: np.ndarray = steps / max(1, result.summary["steps"])
     has_counts = "samples" in rows and not is_of_early_release(result)  # there, only a strategy wrote such a column
     if has_counts and len(rows["step"]) and _only_kept_rank(rows) is None:
-        counts = np.bincount(model_steps(result, steps, times), np.nan_to_num(rows["samples"]), len(steps) + 1)
+        counts = np.bincount(progress.model_steps(result, steps, times), np.nan_to_num(rows["samples"]), len(steps) + 1)
         share = share[-1] * counts[:-1].cumsum() / counts[:-1].sum() if counts[:-1].any() else share
     return np.asarray(total * share)
 
@@ -209,12 +196,10 @@ def _evaluated(result: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, 
 
 def _recorded(result: RunResult, name: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the steps, the times [s] and the means over ranks of the steps that have a recorded value."""
-    from psgdsim.runs.results.progress import model_steps, step_means, step_times
-
     if name not in recorded_metrics([result]) or not len(result.steps[name]):
         return np.zeros(0, int), np.zeros(0), np.zeros(0)
-    steps, times = step_times(result)
-    values = step_means(result, name, model_steps(result, steps, times), len(steps))
+    steps, times = progress.step_times(result)
+    values = progress.step_means(result, name, progress.model_steps(result, steps, times), len(steps))
     is_known = np.isfinite(values)
     return steps[is_known], times[is_known], values[is_known]
 

@@ -14,7 +14,8 @@ from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Group, Run, groups
 from psgdsim.report.compare.statistics import Interval, fastest, interval, speedup
 from psgdsim.report.metrics import Quantity, metric_over
-from psgdsim.runs.results import WORKER_COLUMNS, RunResult
+from psgdsim.runs.results import RunResult
+from psgdsim.runs.results.summary import WORKER_COLUMNS
 
 AXIS_LABELS: Final[dict[Quantity, str]] = {
     "time": "time [s]",

@@ -17,13 +17,13 @@ from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, Progress, Watcher
 from psgdsim.data.report import lines as data_lines
 from psgdsim.real.launchers import devices
-from psgdsim.runs import results
 from psgdsim.runs.folder import Start, create, discard, record_device, write_results
 from psgdsim.runs.judge import check_divergence, judge
 from psgdsim.runs.preflight import Mode, refuse_if_ended
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, identify, settings_of
 from psgdsim.runs.results.live import Live
+from psgdsim.runs.results.summary import summarize
 from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario, placement
 from psgdsim.scenario.experiment import Experiment, build
@@ -118,7 +118,7 @@ def execute_prepared(
             record_device(identity, outcome, live)
             judge(experiment, mode, outcome)
             compiling = compile_clock().seconds - compiled_before if mode == "sim" else None
-            summary = results.summarize(experiment, mode, outcome, time.perf_counter() - started, compiling)
+            summary = summarize(experiment, mode, outcome, time.perf_counter() - started, compiling)
             summary |= live.best.summary() | _origin(start, outcome)
             summary |= {"resumed": list(start.losses)} if start.losses else {}
             live.enter("saving")

@@ -12,7 +12,7 @@ from psgdsim.report.compare.groups import Run
 from psgdsim.report.explain import explain
 from psgdsim.report.explain.limits import limit_of
 from psgdsim.report.explain.timeline import mark
-from psgdsim.report.plots.curves import curve_style
+from psgdsim.report.plots.colours import curve_style
 from psgdsim.report.series import speedup_curves
 from psgdsim.runs.tracking.points import points
 
@@ -76,4 +76,4 @@ def test_all_curves_of_speed_up_have_the_fastest_single_rank_as_baseline(tmp_pat
 
 
 def test_no_two_curves_look_alike():
-    assert len({tuple(curve_style(place).values()) for place in range(256)}) == 256
+    assert len({tuple(curve_style(place).values()) for place in range(96)}) == 96

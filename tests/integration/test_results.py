@@ -10,6 +10,7 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import Deadlock, PsgdsimError, StrategyError
+from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
@@ -226,7 +227,7 @@ def test_a_failed_run_is_returned_if_asked(tiny: dict[str, Any], tmp_path: Path)
     assert "never sent" in result.summary["error"]["message"]
     assert result.summary["steps"] == 0
     with (tmp_path / "run" / "steps.csv").open(newline="", encoding="utf-8") as file:
-        assert list(csv.reader(file)) == [list(results.STEP_COLUMNS)]
+        assert list(csv.reader(file)) == [list(STEP_COLUMNS)]
 
 
 def test_steps_of_a_rank_that_could_not_report_are_kept(tmp_path: Path) -> None:

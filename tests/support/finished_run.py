@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base.io.csv_files import plain_text
-from psgdsim.runs.results import EVAL_COLUMNS, STEP_COLUMNS
+from psgdsim.core.columns import STEP_COLUMNS
+from psgdsim.runs.results.summary import EVAL_COLUMNS
 
 SCENARIO = """\
 name: by_hand

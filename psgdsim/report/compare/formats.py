@@ -6,7 +6,7 @@ import itertools
 import math
 import re
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Literal
 
 from psgdsim.base.io.csv_files import table_text
@@ -37,8 +37,7 @@ def as_table(found: Comparison, form: Format = "text", *, is_wide: bool = False)
     """Return a comparison as a table; unless `is_wide`, with the measures that fit into `WIDTH` columns of text."""
     if form == "csv":
         owner = {"metrics_of": found.metrics_of} if found.metrics_of else {}
-        rows = [{key: None if _is_nan(x) else x for key, x in row.items()} | owner for row in found.records("p-value")]
-        return table_text([], rows).rstrip("\n")
+        return table_text([], [without_nan(row) | owner for row in found.records("p-value")]).rstrip("\n")
     head, *cells = as_cells(found, None if is_wide else WIDTH)
     parts = [[cells[i] for i in part] for part in found.parts]
     if form == "text":
@@ -46,8 +45,9 @@ def as_table(found: Comparison, form: Format = "text", *, is_wide: bool = False)
     return "\n".join((_markdown if form == "markdown" else _latex)(head, parts, footnote(found)))
 
 
-def _is_nan(value: object) -> bool:
-    return isinstance(value, float) and math.isnan(value)
+def without_nan(row: Mapping[str, object]) -> dict[str, object]:
+    """Return a row of a CSV file, with empty cells in place of NaN."""
+    return {key: None if isinstance(value, float) and math.isnan(value) else value for key, value in row.items()}
 
 
 def footnote(found: Comparison) -> str:

@@ -118,11 +118,6 @@ def read(folders: Iterable[str | os.PathLike[str]]) -> Reading:
     return Reading(_once_per_seed(_with_status(runs), warnings), unfinished, warnings, mix)
 
 
-def read_runs(folders: Iterable[str | os.PathLike[str]]) -> list[Run]:
-    """Return the runs of `read_named`."""
-    return read_named(folders).runs
-
-
 def read_named(folders: Iterable[str | os.PathLike[str]]) -> Reading:
     """Read like `read`, but count the unfinished runs whose folders were named explicitly."""
     places = list(map(Path, folders))

@@ -12,8 +12,6 @@ from psgdsim.report.explain.explanation import explain as explain_record
 from psgdsim.report.explain.records import Clock, record_of, simulate
 from psgdsim.runs.results import load_run
 
-__all__ = ["Bound", "Explanation", "WhatIf", "explain", "what_if"]
-
 
 class WhatIf(NamedTuple):
     """A run with other settings, simulated.

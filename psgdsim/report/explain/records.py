@@ -16,7 +16,6 @@ from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.progress import scenario_data
-from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import MAX_FULL, build, network
 from psgdsim.scenario.families import FAMILIES
 from psgdsim.scenario.load import read_text
@@ -89,11 +88,11 @@ def simulate(run: RunResult, changes: Sequence[str] = ()) -> Clock:
         raise outcome.error
     events = {report.rank: report.events for report in outcome.reports if report.events}
     steps = [Step(row["rank"], row["time"]) for row in outcome.rows]
-    links = {link.name: link.utilisation for link in outcome.links}
+    links = Network(network(changed).build(changed.num_ranks), {link.name: link.utilisation for link in outcome.links})
     is_cut = any(report.dropped_events for report in outcome.reports)
     servers = range(experiment.world_size, experiment.num_ranks)
     recoveries = _recoveries(None if outcome.membership is None else outcome.membership.summary())
-    record = Record(events, steps, _network(changed, links), is_cut, 0.0, outcome.time, servers, recoveries)
+    record = Record(events, steps, links, is_cut, 0.0, outcome.time, servers, recoveries)
     return Clock(outcome.time, experiment.num_steps(outcome.rows), record if events else None)
 
 
@@ -123,7 +122,3 @@ def _stored_network(run: RunResult, utilisation: Mapping[str, float]) -> Network
         placed = Hosts.model_validate(data.get("hosts", {})).place(part, num_servers)
         return Network(placed.build(run.summary["world_size"] + num_servers), utilisation)
     return None
-
-
-def _network(resolved: Scenario, utilisation: Mapping[str, float]) -> Network:
-    return Network(network(resolved).build(resolved.num_ranks), utilisation)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
-from psgdsim.core.columns import Activity
+from psgdsim.core.columns import STEP_COLUMNS, Activity
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report import series
 from psgdsim.report.compare.groups import Group, Run, groups, runs_of
@@ -30,11 +30,11 @@ from psgdsim.report.metrics import (
     recorded_metrics,
     whose,
 )
-from psgdsim.report.plots.colours import Style, styles_of
-from psgdsim.report.plots.curves import SHADES, curve_style
+from psgdsim.report.plots.colours import Style, curve_style, styles_of
+from psgdsim.report.plots.curves import SHADES
 from psgdsim.report.plots.over_setting import Reach, curves_over, is_wide, key_label
 from psgdsim.report.units import magnitude
-from psgdsim.runs.results import STEP_COLUMNS, RunResult
+from psgdsim.runs.results import RunResult
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
@@ -111,9 +111,7 @@ def of_overlay(found: Sequence[Group]) -> Iterator[Plot]:
     label = f"loss{whose(group.runs[0].summary for group in found)}"
     figure, styles = new_figure("time [s]", label, showlegend=False), styles_of(found)
     for group in found:
-        times, values = series.losses(group.runs[0])
-        look = {**curve(styles[group.name], group.name), "mode": "lines"}
-        figure.add_scatter(x=times.tolist(), y=values.tolist(), hovertemplate="%{y:.4g}", **look)
+        _add_curve(figure, *series.losses(group.runs[0]), curve(styles[group.name], group.name) | {"mode": "lines"})
     yield Plot("Loss of each step", figure)
 
 
@@ -193,6 +191,10 @@ def _speedup(found: Mapping[str, Mapping[int, Interval]], styles: Mapping[str, S
     return figure
 
 
+def _add_curve(figure: Figure, xs: np.ndarray, ys: np.ndarray, look: Mapping[str, object]) -> None:
+    figure.add_scatter(x=xs.tolist(), y=ys.tolist(), hovertemplate="%{y:.4g}", **look)
+
+
 def _progress(found: Sequence[Group], metric: str, x: Quantity) -> Figure:
     """Draw the median run of each setting, and those of its other seeds faintly."""
     title, unit = series.AXIS_LABELS[x], _UNITS[x]
@@ -224,9 +226,7 @@ def _workers(run: RunResult, metric: str) -> Figure:
         look = {**faint("#808080"), "hoverinfo": "name+y", "name": f"worker {worker}"}
         figure.add_scatter(x=times.tolist(), y=each[:, worker].tolist(), **look)
     for place, (name, values) in enumerate(statistics.items()):
-        figure.add_scatter(
-            x=times.tolist(), y=values.tolist(), hovertemplate="%{y:.4g}", **curve(curve_style(place), name)
-        )
+        _add_curve(figure, times, values, curve(curve_style(place), name))
     figure.update_xaxes(rangemode="tozero")
     return figure
 
@@ -250,18 +250,9 @@ def _breakdown(found: Sequence[Group]) -> Figure:
 
 def _loss(run: RunResult) -> Figure:
     figure = new_figure("time [s]", f"loss{whose([run.summary])}")
-    times, values = series.losses(run)
-    look = {"mode": "lines", "line": {"color": SHADES["compute"], "width": 1.5}}
-    figure.add_scatter(
-        x=times.tolist(), y=values.tolist(), name="training, mean of ranks", hovertemplate="%{y:.4g}", **look
-    )
-    evals = run.evals
-    figure.add_scatter(
-        x=evals["time"].tolist(),
-        y=evals["test_loss"].tolist(),
-        hovertemplate="%{y:.4g}",
-        **curve(curve_style(1), "test"),
-    )
+    look = {"name": "training, mean of ranks", "mode": "lines", "line": {"color": SHADES["compute"], "width": 1.5}}
+    _add_curve(figure, *series.losses(run), look)
+    _add_curve(figure, run.evals["time"], run.evals["test_loss"], curve(curve_style(1), "test"))
     figure.update_xaxes(rangemode="tozero")
     return figure
 

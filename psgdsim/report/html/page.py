@@ -8,11 +8,11 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.atomic import write_whole
 from psgdsim.report.compare.groups import read
 from psgdsim.report.html import scripts, sections
 from psgdsim.report.html.question import Question
 from psgdsim.report.html.style import STYLE
+from psgdsim.runs.results import write_text
 
 
 def report(
@@ -42,27 +42,20 @@ def report(
     Raises:
         PsgdsimError: there is no run that completed.
     """
-    text, page = page_text(folders, target, title, metric, best_of, by), Path(out)
+    text, page = page_text(folders, Question(target, metric, best_of, by), title), Path(out)
     try:
-        write_whole(page, lambda file: file.write(text.encode("utf-8")))
+        write_text(page, text)
     except OSError as error:
         raise PsgdsimError(f"{page}: cannot be written: {error.strerror}") from None
     return page
 
 
-def page_text(
-    folders: Sequence[sections.Folder],
-    target: float | None = None,
-    title: str | None = None,
-    metric: str | None = None,
-    best_of: str | None = None,
-    by: str | None = None,
-) -> str:
+def page_text(folders: Sequence[sections.Folder], question: Question | None = None, title: str | None = None) -> str:
     """Return the page that `report` writes."""
     reading = read(folders).announced()
     names = {str(run.result.summary["scenario"]) for run in reading.runs}
     heading = title or (names.pop() if len(names) == 1 else Path(folders[0]).resolve().name)
-    content = [f"<h1>{html.escape(heading)}</h1>", *sections.of_runs(reading, Question(target, metric, best_of, by))]
+    content = [f"<h1>{html.escape(heading)}</h1>", *sections.of_runs(reading, question or Question())]
     return whole(heading, content, f"<script>{plotly()}{scripts.DRAW}</script>")
 
 

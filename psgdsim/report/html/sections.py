@@ -39,7 +39,7 @@ def of_run(run: RunResult, warnings: Sequence[str] = ()) -> Iterator[str]:
     """Yield the sections of a report on one run, which may still be running."""
     summary = run.summary
     yield f"<p>{html.escape(_kind(summary))}</p>"
-    yield from _answers(answers.of_run(summary))
+    yield _answers(answers.of_run(summary))
     error = summary.get("error")
     yield from _list(
         [
@@ -86,7 +86,8 @@ def _of_settings(reading: Reading, asked: Question) -> Iterator[str]:
     if question.target is None and found.metric is not None:
         label = label_of(found.metric, [run.result for run in runs])
     yield from _curves(found, ranked, question, list(figures.over_settings(ranking, keys_in(question.best_of), label)))
-    yield from _table(found, "Settings" if question.best_of else "All settings")
+    what = "Settings" if question.best_of else "All settings"
+    yield f"<h2>{what}, the best first by {html.escape(found.by.removesuffix(' [s]'))}</h2>{_cells(found)}"
     if question.best_of:
         whole = compare_runs(reading, question.target, metric=question.metric, by=question.by)
         yield f"<details><summary>All {len(every)} settings</summary>{_cells(whole)}</details>"
@@ -110,10 +111,10 @@ def _headline(found: Comparison, ranked: Sequence[Group], question: Question) ->
         yield f"<div class='wide'><table class='verdicts'>{''.join(rows)}</table></div>"
     elif keys and all(map(is_condition, keys)):
         yield f"<p class='verdict'>One method, over {html.escape(' and '.join(keys))}.</p>"
-        yield from _answers(answers.of_settings(found, found.parts[0]))
+        yield _answers(answers.of_settings(found, found.parts[0]))
     else:
         yield f"<p class='verdict'>{html.escape(answers.verdict(found, found.parts[0], names))}</p>"
-        yield from _answers(answers.of_settings(found, answers.leaders(found, found.parts[0])))
+        yield _answers(answers.of_settings(found, answers.leaders(found, found.parts[0])))
 
 
 def _curves(found: Comparison, ranked: Sequence[Group], question: Question, over: list[figures.Plot]) -> Iterator[str]:
@@ -132,9 +133,9 @@ def _curves(found: Comparison, ranked: Sequence[Group], question: Question, over
     yield _plots(figures.of_settings(best, question.metric), "h3", styles_of(best))
 
 
-def _answers(found: Iterable[answers.Answer]) -> Iterator[str]:
+def _answers(found: Iterable[answers.Answer]) -> str:
     items = [f"<div><dt>{html.escape(what)}</dt><dd>{html.escape(number)}</dd></div>" for number, what in found]
-    yield f"<dl>{''.join(items)}</dl>"
+    return f"<dl>{''.join(items)}</dl>"
 
 
 def _list(found: Iterable[Finding]) -> Iterator[str]:
@@ -169,10 +170,6 @@ def _scenario(run: RunResult, heading: str) -> Iterator[str]:
         folded = f"<details><summary>With all defaults</summary>{whole}</details>"
         whole = f"<pre class='short'>{html.escape(text)}</pre>{folded}"
     yield f"<h2>{heading}</h2>{whole}"
-
-
-def _table(found: Comparison, what: str) -> Iterator[str]:
-    yield f"<h2>{what}, the best first by {html.escape(found.by.removesuffix(' [s]'))}</h2>{_cells(found)}"
 
 
 def _cells(found: Comparison) -> str:

@@ -62,7 +62,7 @@ def method_styles(names: Iterable[str], results: Iterable[RunResult] = ()) -> di
     places = _places(every if len(every) <= len(_PALETTE) else {*methods.values()})
     styles, seen = {}, Counter[str]()
     for name in sorted(methods):
-        styles[name] = _style(places[methods[name]], seen[methods[name]])
+        styles[name] = curve_style(places[methods[name]], seen[methods[name]])
         seen[methods[name]] += 1
     return {name: styles[name] for name in methods}
 
@@ -97,7 +97,8 @@ def _places(methods: Collection[str]) -> dict[str, int]:
     return {method: place for place, method in owners.items()} | rest
 
 
-def _style(place: int, variant: int) -> Style:
+def curve_style(place: int, variant: int = 0) -> Style:
+    """Return the style of a curve by its place in the palette; variants differ in marker and line."""
     shift = place + place // len(_PALETTE) + variant
     return {
         "color": _PALETTE[place % len(_PALETTE)],

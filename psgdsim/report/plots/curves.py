@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.log import logger
 from psgdsim.report.metrics import LOSSES, Quantity, first_metric, label_of, metric_over, require_metric
-from psgdsim.report.plots.colours import COLOURS, MARKERS, STYLES, Style, method_styles
+from psgdsim.report.plots.colours import COLOURS, Style, method_styles
 from psgdsim.report.plots.text import as_typed
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
 from psgdsim.runs.results.provenance import version_mix
@@ -236,18 +236,6 @@ def new_axes(ax: Axes | None) -> Axes:
     import matplotlib.pyplot as plt
 
     return plt.subplots(layout="constrained")[1]
-
-
-def curve_style(place: int) -> dict[str, Any]:
-    """Return the style of a curve that is no method, by its place in the legend; the first 256 all differ."""
-    turn = place // len(COLOURS)  # each time the colours repeat, markers and lines are shifted against them
-    return {
-        "color": COLOURS[place % len(COLOURS)],
-        "marker": MARKERS[(place + turn) % len(MARKERS)],
-        "linestyle": STYLES[(place + turn + turn // len(MARKERS)) % len(STYLES)],
-        "markersize": 5,
-        "linewidth": 1.8,
-    }
 
 
 def _colours(styles: Mapping[str, Style]) -> dict[str, str]:

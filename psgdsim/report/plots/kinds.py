@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
@@ -10,9 +9,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.report import series
+from psgdsim.report.compare.formats import without_nan
 from psgdsim.report.compare.groups import SIZE, Group, Run, groups, runs_of, without
 from psgdsim.report.metrics import Quantity, middle_run, whose
 from psgdsim.report.plots.bands import plot_bands
@@ -24,7 +23,7 @@ from psgdsim.report.plots.targets import default_over, plot_target, reach_of
 from psgdsim.report.plots.text import as_typed
 from psgdsim.report.plots.utilisation import plot_utilisation
 from psgdsim.report.plots.workers import plot_workers
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import RunResult, write_text
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -85,11 +84,10 @@ def write_numbers(
         owner = whose(run.result.summary for run in runs).removeprefix(" of ")
         for name, point in kind.numbers(runs, request):
             own = next((group for group in part if _has_point(group, name, point, (*tuned, *within))), None)
-            cells = {key: None if isinstance(x, float) and math.isnan(x) else x for key, x in point.items()}
             chosen = {key: own and own.settings.get(key) for key in (*within, *tuned)}
-            rows.append({"curve": name, **chosen, **cells, **({"metrics_of": owner} if owner else {})})
+            rows.append({"curve": name, **chosen, **without_nan(point), **({"metrics_of": owner} if owner else {})})
     try:
-        write_whole(Path(file), lambda stream: stream.write(table_text(["curve"], rows).encode("utf-8")))
+        write_text(Path(file), table_text(["curve"], rows))
     except OSError as error:
         raise PsgdsimError(f"{file}: cannot be written: {error.strerror}") from None
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from psgdsim.report.metrics import label_of
-from psgdsim.report.plots.colours import COLOURS
-from psgdsim.report.plots.curves import curve_style, finish, new_axes
+from psgdsim.report.plots.colours import COLOURS, curve_style
+from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.series import AXIS_LABELS, worker_curves
 
 if TYPE_CHECKING:

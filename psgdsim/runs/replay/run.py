@@ -23,7 +23,8 @@ from psgdsim.runs.replay.node import ReplayNode
 from psgdsim.runs.replay.post import Post
 from psgdsim.runs.replay.unfused import as_recorded
 from psgdsim.runs.replay.views import Process, view
-from psgdsim.runs.results import RunResult, load_run, versions
+from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results.summary import versions
 from psgdsim.scenario.experiment import Experiment, build
 
 Turn = tuple[float, int, ReplayNode]

@@ -31,24 +31,7 @@ from psgdsim.core.trace import Event, LinkBin, LinkReport, Outcome
 from psgdsim.runs.chrome_trace import chrome_trace
 from psgdsim.runs.results.read import RunResult as RunResult
 from psgdsim.runs.results.read import load_run as load_run
-from psgdsim.runs.results.summary import EVAL_COLUMNS, FINAL, MAX_LINKS, WORKER_COLUMNS, eval_rows, worker_rows
-from psgdsim.runs.results.summary import summarize as summarize
-from psgdsim.runs.results.summary import versions as versions
-
-__all__ = [
-    "EVAL_COLUMNS",
-    "FINAL",
-    "MAX_LINKS",
-    "STEP_COLUMNS",
-    "WORKER_COLUMNS",
-    "RunResult",
-    "load_run",
-    "named_params",
-    "summarize",
-    "versions",
-    "write_outcome",
-    "write_text",
-]
+from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, worker_rows
 
 
 def write_text(path: Path, text: str) -> None:

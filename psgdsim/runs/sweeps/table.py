@@ -14,8 +14,9 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.io.csv_files import read_table, table_text, unguarded
 from psgdsim.base.lazy import np
-from psgdsim.runs.results import FINAL, write_text
+from psgdsim.runs.results import write_text
 from psgdsim.runs.results.frames import write_parquet
+from psgdsim.runs.results.summary import FINAL
 from psgdsim.scenario.sweep import is_label
 
 RECORD: Final = "sweep.json"

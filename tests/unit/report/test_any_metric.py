@@ -9,6 +9,7 @@ import psgdsim
 from psgdsim.cli.app import main
 from psgdsim.errors import PsgdsimError
 from psgdsim.report.html.page import page_text
+from psgdsim.report.html.question import Question
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.runs.tracking.points import points
 from psgdsim.sweeps import load_sweep
@@ -91,7 +92,7 @@ def test_reports_show_every_metric(runs):
     page = page_text([runs["fast"].folder])
     for heading in ("f1", "gradient_norm", "F1 of each worker", "clients"):
         assert f"<h2>{heading}</h2>" in page
-    page = page_text([run.folder for run in runs.values()], 0.3, metric="f1")
+    page = page_text([run.folder for run in runs.values()], Question(0.3, "f1"))
     for text in ("<dt>to f1 0.3</dt>", "<h3>f1 over bytes</h3>", "<h3>f1_worst_tenth over time</h3>"):
         assert text in page
 

@@ -9,7 +9,7 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.report.compare.groups import groups, read_runs
+from psgdsim.report.compare.groups import groups, read_named
 from psgdsim.report.compare.statistics import chance, interval
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.report.series import speedup_curves
@@ -39,12 +39,12 @@ def test_runs_are_told_apart_by_their_scenarios(tiny, tmp_path):
     changes["d"] = {"optimizer": {"kind": "momentum", "learning_rate": 0.2}}
     for name, change in changes.items():
         psgdsim.run({**tiny, **change, "name": name}, out=tmp_path / name)
-    alike = read_runs([tmp_path / name for name in "abc"])
+    alike = read_named([tmp_path / name for name in "abc"]).runs
     assert [group.settings for group in groups(alike)] == [
         {"optimizer.learning_rate": "0.1"}, {"optimizer.learning_rate": "0.2"},
     ]  # fmt: skip
     assert [len(group.runs) for group in groups(alike)] == [2, 1]
-    other = read_runs([tmp_path / name for name in "ad"])
+    other = read_named([tmp_path / name for name in "ad"]).runs
     assert [run.settings["optimizer"] for run in other] == [
         "{kind: sgd, learning_rate: 0.1}",
         "{kind: momentum, learning_rate: 0.2}",
@@ -56,7 +56,7 @@ def test_both_modes_are_rows_of_their_own(tiny, tmp_path):
         psgdsim.run(tiny, out=tmp_path / name)
     summary = tmp_path / "b" / "summary.json"
     summary.write_text(summary.read_text(encoding="utf-8").replace('"mode": "sim"', '"mode": "real"'), encoding="utf-8")
-    found = groups(read_runs([tmp_path / "a", tmp_path / "b"]))
+    found = groups(read_named([tmp_path / "a", tmp_path / "b"]).runs)
     assert [group.settings for group in found] == [{"mode": "sim"}, {"mode": "real"}]
 
 
@@ -64,7 +64,7 @@ def test_a_name_stands_for_the_settings_that_it_is_for(tiny, tmp_path):
     settings = [{"name": "slow", "optimizer.learning_rate": 0.01}, {"name": "fast", "optimizer.learning_rate": 0.1}]
     sweep = {"settings": settings, "grid": {"max_steps": "2,3"}}
     psgdsim.sweep({**tiny, "sweep": sweep}, out=tmp_path / "s", jobs=1)
-    found = groups(read_runs([tmp_path / "s"]))
+    found = groups(read_named([tmp_path / "s"]).runs)
     assert [group.settings for group in found] == [
         {"name": name, "max_steps": str(steps)} for name in ("slow", "fast") for steps in (2, 3)
     ]
@@ -129,7 +129,7 @@ def _no_display():
 
 
 def test_speed_up_has_a_curve_for_each_setting_and_a_margin_over_seeds(swept):
-    curves = speedup_curves(read_runs([swept]))
+    curves = speedup_curves(read_named([swept]).runs)
     assert list(curves) == ["learning_rate=1e-06", "learning_rate=0.3"]
     for curve in curves.values():
         assert (list(curve), curve[1]) == ([1, 2], (1.0, 0.0, 2))

@@ -20,9 +20,10 @@ from psgdsim.report.compare.formats import as_table
 from psgdsim.report.compare.statistics import paired_chance
 from psgdsim.report.html.dashboard import Dashboard
 from psgdsim.report.html.page import page_text
+from psgdsim.report.html.question import Question
 from psgdsim.report.plots.colours import method_styles
 from psgdsim.report.plots.dispatch import plot
-from psgdsim.runs.results import EVAL_COLUMNS
+from psgdsim.runs.results.summary import EVAL_COLUMNS
 from psgdsim.runs.sweeps.table import Record
 
 RATE, BANDWIDTH = "optimizer.learning_rate", "topology.bandwidth"
@@ -79,7 +80,7 @@ def test_runs_that_miss_the_target_are_ordered_by_how_close_they_came(tmp_path):
     for target in ({"target": 0.9}, {"target_loss": 0.1}):
         assert [row.settings["name"] for row in psgdsim.compare(*folders, **target).rows] == ["near", "far"]
     assert "never (best 80 %)" in as_table(psgdsim.compare(*folders, target=0.9))
-    assert "No setting reached the target; near came closest." in page_text(folders, 0.9)
+    assert "No setting reached the target; near came closest." in page_text(folders, Question(0.9))
 
 
 def test_every_format_has_the_same_rows(grid):
