@@ -29,7 +29,6 @@ from psgdsim.runs.results.inputs import input_files
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
-from psgdsim.scenario.hosts import Hosts
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
 from psgdsim.scenario.sweep import as_yaml
 from psgdsim.scenario.yaml.reader import parse
@@ -101,23 +100,16 @@ def _resume(
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
     losses = (*_earlier_losses(path), _loss(before, state, reached, resolved)) if mode == "real" else ()
     start = start._replace(state=state, spared=spared, losses=losses)
-    return _attempt(prepared, path, start, machines, progress, stage)
+    return _attempt(path, start, lambda: execute_prepared(prepared, path, start, machines, progress, stage))
 
 
-def _attempt(
-    prepared: Prepared,
-    path: Path,
-    start: Start,
-    machines: Hosts | None,
-    progress: Progress | None,
-    stage: Callable[[str], None] | None,
-) -> RunResult:
+def _attempt(path: Path, start: Start, execute: Callable[[], RunResult]) -> RunResult:
     """Execute a run while its earlier results are set aside."""
     backup.set_aside(path)
     run_checkpoints.remove_after(path, _step(start.state), start.spared)  # this attempt may end after another step
     _note_losses(path, start.losses)  # write now, because this process may be killed too
     try:
-        result = execute_prepared(prepared, path, start, machines, progress, stage)
+        result = execute()
     except BaseException:
         backup.settle(path)
         _note_losses(path, start.losses[:-1])

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed, StrategyError
+from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed
 from psgdsim.base.lazy import jax, np
 from psgdsim.core.node import Kernel
 from psgdsim.core.task import TrainState
@@ -18,6 +18,7 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.node import SimNode
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Digests, numbers
+from psgdsim.testing.watched import end_if_endless
 
 JUMP: Final = 0.5
 """The share of its progress that the loss must give up at once to count as a jump."""
@@ -82,9 +83,7 @@ def observe(experiment: Experiment, calm: Observed | None = None) -> Observed:
     simulation.nodes[:] = [_ObservedNode(simulation, rank, observed) for rank in range(experiment.num_ranks)]
     simulation.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
     if calm is not None:
-        limit = ENDLESS * calm.outcome.time + experiment.scenario.real.join_timeout
-        simulation.env.at(limit, simulation.look)  # finds a deadlock, which the next event would hide
-        simulation.env.at(2 * limit, lambda: simulation.fail(0, StrategyError("the run never ends")))
+        end_if_endless(simulation, ENDLESS * calm.outcome.time + experiment.scenario.real.join_timeout)
     observed.outcome = simulation.run()
     if isinstance(observed.outcome.error, Interrupted):
         raise KeyboardInterrupt  # Hypothesis would shrink any other exception

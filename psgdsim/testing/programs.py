@@ -147,20 +147,17 @@ def _shapes_of(kernel: Kernel, structure: Any, leaves: tuple[Any, ...]) -> Any:
 
 def _experiment(num_ranks: int) -> Experiment:
     """Return a placeholder experiment in which only the number of ranks matters."""
-    return build(
-        from_dict(
-            {
-                "name": "timing",
-                "world_size": num_ranks,
-                "model": {"kind": "quadratic", "dim": 1},
-                "data": {"kind": "none"},
-                "batch_size": 1,
-                "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-                "strategy": {"kind": "all_reduce"},
-                "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
-                "max_steps": 1,
-                "execution": "exact",
-                "evaluate": {"every": None},
-            }
-        )
-    )
+    scenario = {
+        "name": "timing",
+        "world_size": num_ranks,
+        "model": {"kind": "quadratic", "dim": 1},
+        "data": {"kind": "none"},
+        "batch_size": 1,
+        "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+        "strategy": {"kind": "all_reduce"},
+        "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+        "max_steps": 1,
+        "execution": "exact",
+        "evaluate": {"every": None},
+    }
+    return build(from_dict(scenario))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from typing import Final
 
 from psgdsim.base.errors import StrategyError
@@ -21,6 +20,12 @@ class CancelledRunError(StrategyError):
     """A run was cancelled on purpose."""
 
 
+def end_if_endless(simulation: Simulation, limit: float) -> None:
+    """Fail a run that is in a deadlock at a time [s], or still runs at twice that time."""
+    simulation.env.at(limit, simulation.look)  # finds a deadlock, which the next event would hide
+    simulation.env.at(2 * limit, lambda: simulation.fail(0, StrategyError("the run never ends")))
+
+
 class WatchedSimulation(Simulation):
     """A simulation that reports leftover coroutines and messages; it cancels all programs at `cancel_at` [s]."""
 
@@ -29,17 +34,10 @@ class WatchedSimulation(Simulation):
         self._watched = [_WatchedNode(self, rank) for rank in range(experiment.num_ranks)]
         self.nodes[:] = self._watched
         self.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
-        self._call_at(TIME_LIMIT, self._look_closely)
+        end_if_endless(self, TIME_LIMIT)
         self.was_cancelled = False
         if cancel_at < math.inf:
-            self._call_at(cancel_at, self._cancel)
-
-    def _call_at(self, delay: float, action: Callable[[], None]) -> None:
-        self.env.timeout(delay).callbacks.append(lambda _: action())
-
-    def _look_closely(self) -> None:
-        self.look()  # detects a deadlock; without one, the programs loop forever
-        self._call_at(TIME_LIMIT, lambda: self.fail(0, StrategyError("the run never ends")))
+            self.env.timeout(cancel_at).callbacks.append(lambda _: self._cancel())
 
     def _cancel(self) -> None:
         """End the run as an error does."""

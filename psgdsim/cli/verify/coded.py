@@ -33,22 +33,19 @@ def loads() -> Iterator[Check]:
 
 
 def _coded(code: str, world_size: int, redundancy: int) -> dict[str, Any]:
-    experiment = build(
-        from_dict(
-            {
-                "name": "verify-coded",
-                "world_size": world_size,
-                "model": {"kind": "softmax_regression"},
-                "data": {"kind": "synthetic_classification"},
-                "global_batch_size": 60,
-                "optimizer": {"kind": "sgd", "learning_rate": 0.1},
-                "strategy": {"kind": "coded_shuffle", "code": code, "redundancy": redundancy},
-                "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us", "multicast": "native"},
-                "max_steps": 1,
-                "evaluate": {"every": None},
-            }
-        )
-    )
+    scenario = {
+        "name": "verify-coded",
+        "world_size": world_size,
+        "model": {"kind": "softmax_regression"},
+        "data": {"kind": "synthetic_classification"},
+        "global_batch_size": 60,
+        "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+        "strategy": {"kind": "coded_shuffle", "code": code, "redundancy": redundancy},
+        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us", "multicast": "native"},
+        "max_steps": 1,
+        "evaluate": {"every": None},
+    }
+    experiment = build(from_dict(scenario))
     rows = [row for report in run_scenario(experiment).reports for row in report.rows]
     summary: dict[str, Any] = experiment.strategy.summarize(world_size, rows)["coded"]
     return summary

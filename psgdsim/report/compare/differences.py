@@ -10,7 +10,7 @@ from typing import Any, Final
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, read_identity
 from psgdsim.runs.results.progress import scenario_data
-from psgdsim.runs.sweeps.table import RECORD, label_text
+from psgdsim.runs.sweeps.table import RECORD, unquoted
 from psgdsim.scenario.schema import NO_EFFECT
 from psgdsim.scenario.sweep import as_yaml, is_label, telling_keys
 
@@ -57,10 +57,9 @@ def _telling(found: Sequence[Settings]) -> list[Settings]:
 def swept_settings(folder: Path) -> Settings | None:
     """Return the settings that a sweep gave the run, or None if the run is not part of a sweep."""
     try:
-        settings: Settings = json.loads((folder / RECORD).read_text(encoding="utf-8"))["settings"]
+        return unquoted(json.loads((folder / RECORD).read_text(encoding="utf-8"))["settings"])
     except (OSError, ValueError, LookupError):
         return None
-    return {key: label_text(value) if is_label(key) else value for key, value in settings.items()}
 
 
 def _beyond_swept(said: Sequence[Settings], documents: Sequence[Any], sweeps: Sequence[object]) -> list[Settings]:

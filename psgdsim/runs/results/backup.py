@@ -88,7 +88,7 @@ def _is_backup(kept: Path) -> bool:
 def settle(folder: Path) -> Path:
     """Decide whether a finished attempt replaces the earlier results; return the folder of the attempt's results."""
     kept = folder / BEFORE
-    old, new = _summary(kept), _summary(folder)
+    old, new = read_summary(kept), read_summary(folder)
     if not new and not (folder / "live").exists():  # the attempt was rejected
         _restore(folder)
     elif old and _is_setback(old, new):
@@ -116,7 +116,8 @@ def _is_setback(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
     return new["status"] != "completed" and has_less
 
 
-def _summary(folder: Path) -> dict[str, Any]:
+def read_summary(folder: Path) -> dict[str, Any]:
+    """Return the summary in a folder; empty if it is missing or damaged."""
     try:
         return dict(json.loads((folder / SUMMARY).read_bytes()))
     except (OSError, ValueError):

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.io.csv_files import read_table, table_text, unguarded
 from psgdsim.base.lazy import np
 from psgdsim.runs.results import write_text
+from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.frames import write_parquet
 from psgdsim.runs.results.summary import FINAL
 from psgdsim.scenario.sweep import is_label
@@ -104,9 +105,10 @@ def read_columns(path: Path) -> dict[str, np.ndarray]:
     return table | {name: np.asarray([unguarded(row[name]) for row in rows], str) for name in text_columns(table)}
 
 
-def label_text(value: str) -> str:
-    """Return a label without the quotes that YAML needs around one that looks like a number."""
-    return value[1:-1] if re.fullmatch(r"'[^']*'", value) else value
+def unquoted(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return settings without the quotes that YAML needs around a label that looks like a number."""
+    is_quoted = re.compile(r"'[^']*'").fullmatch
+    return {key: value[1:-1] if is_label(key) and is_quoted(value) else value for key, value in settings.items()}
 
 
 def read_records(folder: Path) -> Iterator[Record]:
@@ -121,13 +123,10 @@ def read_records(folder: Path) -> Iterator[Record]:
 
 def row_of(record: Record) -> dict[str, Any]:
     """Return the row of a run: its settings, its status and its main metrics."""
-    try:
-        summary = json.loads((record.folder / "summary.json").read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        summary = {}
+    summary = read_summary(record.folder)
     final = summary.get("final") or {}
     return {
-        **{key: label_text(value) if is_label(key) else value for key, value in record.settings.items()},
+        **unquoted(record.settings),
         "status": "failed" if record.error else "completed",
         "time_s": summary.get("time_s"),
         "wall_s": summary.get("wall_s"),

@@ -95,18 +95,13 @@ def request(job: Job, mode: str, out: Path) -> str:
     return Request(job.text, written, mode, str(out.resolve()), hosts, source).line()
 
 
-def first_job(waiting: Iterable[Job], _running: Iterable[Job]) -> Job | None:
-    """Return the first waiting job, regardless of the running ones."""
-    return next(iter(waiting), None)
-
-
 def run_all(
     jobs: Iterable[Job],
     mode: str,
     folder: Path,
     workers: Sequence[Worker],
     done: Callable[[Job, str | None, float], None],
-    choose: Callable[[Iterable[Job], Iterable[Job]], Job | None] = first_job,
+    choose: Callable[[Iterable[Job], Iterable[Job]], Job | None],
     on_idle: Callable[[], None] = lambda: None,
 ) -> None:
     """Run jobs on several workers at the same time, each into its own subfolder of `folder`.

@@ -104,4 +104,5 @@ def test_the_table_gets_a_short_run_while_a_long_one_is_running(tiny, tmp_path, 
         assert error is None
         table.add(Record(tmp_path / job.name, job.key, {}, None))
 
-    run_all(jobs, "real", tmp_path, [SimpleNamespace(run=run, stop=is_written.set)], done, on_idle=on_idle)
+    workers = [SimpleNamespace(run=run, stop=is_written.set)]
+    run_all(jobs, "real", tmp_path, workers, done, lambda waiting, _: next(iter(waiting), None), on_idle)
