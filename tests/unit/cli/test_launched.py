@@ -28,7 +28,8 @@ def test_a_worker_that_is_started_by_hand_may_ask_for_a_rank(monkeypatch):
     monkeypatch.setattr(
         "psgdsim.real.worker.main.main", lambda *_, **how: calls.append((os.environ["PSGDSIM_RANK"], how))
     )
-    worker("127.0.0.1:1", rank=3)
+    with pytest.raises(typer.Exit):
+        worker("127.0.0.1:1", rank=3)
     assert calls == [("3", {"is_started_by_hand": True})]
 
 
