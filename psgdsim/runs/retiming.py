@@ -14,8 +14,7 @@ from psgdsim.core.metrics.base import WORKERS, Best
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results import RunResult, best, load_run, named_params
 from psgdsim.runs.results.identity import settings_of
-from psgdsim.runs.results.summary import ENGINE_OF_WAY
-from psgdsim.runs.results.summary import WORKER_COLUMNS
+from psgdsim.runs.results.summary import ENGINE_OF_WAY, WORKER_COLUMNS
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
