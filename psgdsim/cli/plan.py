@@ -28,7 +28,7 @@ def plan(
         Literal["time", "bytes"], typer.Option("--minimise", "--minimize", help="What to spend least of.")
     ] = "time",
     budget: Annotated[str | None, typer.Option(metavar="TIME", help="About how long to search, such as 10min.")] = None,
-    seeds: Annotated[int, typer.Option(min=1, help="Number of seeds that confirm the leaders.")] = 3,
+    seeds: Annotated[int, typer.Option(min=1, help="Number of seeds that confirm the finalists.")] = 3,
     overrides: Overrides = None,
     out: Annotated[
         Path | None, typer.Option(metavar="DIR", help="The plan's folder; finished runs in it are reused.")

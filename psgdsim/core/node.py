@@ -315,8 +315,8 @@ class Node(ABC):
         evaluation may end the run (`target_accuracy`); in real mode also after every evaluated step, and after
         each step if there is a `max_time`. Evaluations take no time of the run.
 
-        If ranks run freely (`is_lock_step=False`), only the leading ranks call it, and each continues by its own step
-        and time. It is a barrier only at the end of a run with several leading ranks. In real mode, models are
+        If ranks run freely (`is_lock_step=False`), only the counting ranks call it, and each continues by its own step
+        and time. It is a barrier only at the end of a run with several counting ranks. In real mode, models are
         evaluated after the run, unless the evaluation may end it.
 
         Args:
@@ -351,7 +351,7 @@ class Node(ABC):
 
     @abstractmethod
     def end_step(self, step: int, moment: Any = None) -> None:
-        """End a step on a non-leading rank; this only closes its row in `steps.csv`.
+        """End a step on a rank that does not count steps; this only closes its row in `steps.csv`.
 
         Args:
             step: the step that ended, by this rank's own count; the first is 1.

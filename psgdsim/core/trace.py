@@ -394,7 +394,7 @@ class Progress(Protocol):
     """A callback for the progress of a run."""
 
     def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
-        """Report that the first leader rank finished `step` of `last_step` at `time` [s].
+        """Report that the first counting rank finished `step` of `last_step` at `time` [s].
 
         `last_step` is infinite if unknown; `loss` is the latest loss of rank 0, or None; `nbytes` is the total that all
         ranks have sent so far [byte].

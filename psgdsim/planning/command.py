@@ -79,7 +79,7 @@ def plan(
             otherwise the test loss.
         minimise: `time`, or `bytes` sent.
         budget: the approximate limit on the plan's own wall-clock time, such as `"10 min"`, or in seconds.
-        seeds: the number of seeds that confirm the leaders.
+        seeds: the number of seeds that confirm the finalists.
         overrides: changes to the scenario, as in `run`.
         out: the folder; by default `runs/NAME-plan`.
         jobs: as in `sweep`.

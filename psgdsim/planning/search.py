@@ -1,4 +1,4 @@
-"""Tune each method by successive halving, then look again at the leaders.
+"""Tune each method by successive halving, then look again at the finalists.
 
 Li et al., "Hyperband", JMLR 2018, arXiv 1603.06560, section 2. Learning rates are compared by the steps to the target,
 because they do not change the time of a step. Methods are compared by the time or the bytes of those steps.
@@ -29,10 +29,10 @@ MAX_EXTENSIONS: Final = 3
 """How often a grid of learning rates is extended at an edge that wins."""
 
 CLOSE: Final = 1.25
-"""An arm that costs at most this multiple of the best is a leader, and gets more seeds."""
+"""An arm that costs at most this multiple of the best is a finalist, and gets more seeds."""
 
 MAX_LEADERS: Final = 3
-"""The most leaders at one value of the axis."""
+"""The most finalists at one value of the axis."""
 
 
 class Search:
@@ -193,39 +193,39 @@ class Search:
     def _finish(self, trials: Iterable[Trial]) -> None:
         self._advance(trials, self.horizon, is_final=True)
 
-    # --- the leaders ------------------------------------------------------------------------------------------
+    # --- the finalists ------------------------------------------------------------------------------------------
 
-    def leaders(self, index: int) -> list[Arm]:
+    def finalists(self, index: int) -> list[Arm]:
         """Return the best arms at one value of the axis."""
         ranking = self.ranking(index)[:MAX_LEADERS]
         return [arm for arm in ranking if self.score(arm, index) <= CLOSE * self.score(ranking[0], index)]
 
     def widen(self, variants: Sequence[Variant], first_steps: int) -> None:
-        """Tune the variants in reserve whose neighbour is a leader."""
-        leading = {arm.variant for index in self.indices for arm in self.leaders(index)}
+        """Tune the variants in reserve whose neighbour is a finalist."""
+        best = {arm.variant for index in self.indices for arm in self.finalists(index)}
         wanted = [
             variant
             for i, variant in enumerate(variants)
             if variant.is_reserve
-            and any(each in leading and each.method == variant.method for each in variants[max(0, i - 1) : i + 2])
+            and any(each in best and each.method == variant.method for each in variants[max(0, i - 1) : i + 2])
         ]
         if wanted and not self._is_late():
             self.tune(self.admit(wanted), first_steps)
 
     def look_again(self) -> None:
-        """Continue the rates beside the leaders' that were dropped early, for as long as they could still win."""
+        """Continue the rates beside the finalists' that were dropped early, for as long as they could still win."""
         for index in () if self._is_late() else self.indices:
-            for arm in self.leaders(index):
+            for arm in self.finalists(index):
                 own = self.trial(arm, index)
                 rates = sorted({trial.arm.rate for trial in self.trials.progress if trial.arm.variant == arm.variant})
                 beside = rates[max(0, rates.index(arm.rate) - 1) : rates.index(arm.rate) + 2]
                 self._advance([own._replace(arm=arm._replace(rate=each)) for each in beside], self.trials[own].steps)
 
     def confirm(self, baseline: Variant, num_seeds: int) -> None:
-        """Run the leaders and the baseline with more seeds, until all leaders have them."""
+        """Run the finalists and the baseline with more seeds, until all finalists have them."""
         while True:
             pairs = [
-                (arm, index) for index in self.indices for arm in (*self.leaders(index), self.best(baseline, index))
+                (arm, index) for index in self.indices for arm in (*self.finalists(index), self.best(baseline, index))
             ]
             trials = (self.trial(arm, index, seed) for arm, index in pairs if arm for seed in range(num_seeds))
             missing = [trial for trial in dict.fromkeys(trials) if trial not in self.trials.progress]

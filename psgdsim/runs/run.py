@@ -44,7 +44,7 @@ def run(
         out: the run folder, new or empty; by default `runs/NAME-MODE-TIMESTAMP`.
         overrides: changes of settings, such as `"strategy.redundancy=3"`: one or a list.
         seed: replaces the scenario's seed.
-        progress: called after every step of the first leader rank.
+        progress: called after every step of the first counting rank.
         announce: called with messages for the user, such as the address that workers should connect to, or the run
             folder if `out` is not given.
         stage: called with the name of each stage, such as `compiling`.

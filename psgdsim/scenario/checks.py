@@ -137,7 +137,7 @@ def measures_of(scenario: Scenario) -> Measures:
     if scenario.evaluate.per_worker:
         of_workers = ["test_loss", *(["test_accuracy"] if scenario.model.build().is_correct else [])]
         of_workers += [name for name, metric in metrics.items() if metric.score is not None]
-    have_own_models = not strategy.models.is_replicated and 0 in strategy.leaders(scenario.world_size)
+    have_own_models = not strategy.models.is_replicated and 0 in strategy.counting_ranks(scenario.world_size)
     is_wanted = bool(of_workers) or any(metric.needs_replicas for metric in metrics.values())
     return Measures(metrics, of_workers, needs_replicas=have_own_models and is_wanted)
 

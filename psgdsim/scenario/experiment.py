@@ -84,12 +84,12 @@ class Experiment:
 
     def start_log(self, rank: int, clock: Callable[[], float]) -> RankLog:
         """Return an empty log for a rank."""
-        return RankLog(rank, clock, self.max_events, self.trace != "off" or rank == self.leaders[0])
+        return RankLog(rank, clock, self.max_events, self.trace != "off" or rank == self.counting_ranks[0])
 
     @property
-    def leaders(self) -> range:
-        """The leading ranks (see `Strategy`)."""
-        return self.strategy.leaders(self.world_size)
+    def counting_ranks(self) -> range:
+        """The counting ranks (see `Strategy`)."""
+        return self.strategy.counting_ranks(self.world_size)
 
     def initial_models(self) -> list[Params]:
         """Return the parameters with which the strategy's programs begin, for each model that they train."""
@@ -99,15 +99,17 @@ class Experiment:
         ]
 
     def num_steps(self, rows: Iterable[Mapping[str, Any]]) -> int:
-        """Return the number of steps of a run: the highest step of any leading rank."""
-        return max((row["step"] for row in rows if row["rank"] in self.leaders), default=0)
+        """Return the number of steps of a run: the highest step of any counting rank."""
+        return max((row["step"] for row in rows if row["rank"] in self.counting_ranks), default=0)
 
     def end_time(self, reports: Iterable[RankReport]) -> float:
         """Return when the final model was there [s]: workers that compute beyond their server's end do not count."""
-        return max((each.rows[-1]["time"] for each in reports if each.rows and each.rank in self.leaders), default=0.0)
+        return max(
+            (each.rows[-1]["time"] for each in reports if each.rows and each.rank in self.counting_ranks), default=0.0
+        )
 
     @property
-    def is_led_by_servers(self) -> bool:
+    def is_server_driven(self) -> bool:
         """Whether servers alone decide when the run ends."""
         return self.strategy.num_servers > 0 and not self.strategy.is_lock_step
 

@@ -59,8 +59,7 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
 
     Args:
         experiment: what to run.
-        progress: called after every step of the first leader; it restarts at the first step if a faster engine is
-            abandoned.
+        progress: called after every step of the first counting rank; from step 1 again if an engine is abandoned.
         journal: writes intermediate results periodically.
 
     Returns:

@@ -55,7 +55,7 @@ class Simulation:
 
     Args:
         experiment: the experiment to run.
-        progress: called after every step of the first leading rank.
+        progress: called after every step of the first counting rank.
         journal: writes intermediate results when they are due.
         is_vectorized: whether to use the vectorized engine (see `ranks.vectorized`) instead of the event-driven one.
         values: replaces the default way of computing values; with `Shapes`, only time is simulated.
@@ -125,7 +125,7 @@ class Simulation:
         self._needs_replicas = self._has_numbers and experiment.task.measures.needs_replicas
         if self._has_numbers:
             self.evaluations.begin()
-        self._front, self._verdict = experiment.leaders[0], verdict
+        self._front, self._verdict = experiment.counting_ranks[0], verdict
         self._progress, self._journal = progress, journal
         self._findings = Findings(self.nodes, self.evaluations, self._state, is_untraced=experiment.trace == "off")
         self._programs: list[Running] = []
@@ -226,11 +226,13 @@ class Simulation:
 
     @property
     def first(self) -> Any:
-        """The node of the first leading rank that is up, or of the first leading rank if none is."""
+        """The node of the first counting rank that is up, or of the first counting rank if none is."""
         if self.views is not None:
             return self.views.front
-        leaders = self.experiment.leaders
-        return next((self.nodes[rank] for rank in leaders if self.nodes[rank].is_up), self.nodes[leaders[0]])
+        counting_ranks = self.experiment.counting_ranks
+        return next(
+            (self.nodes[rank] for rank in counting_ranks if self.nodes[rank].is_up), self.nodes[counting_ranks[0]]
+        )
 
     @property
     def _is_over(self) -> bool:
@@ -244,7 +246,7 @@ class Simulation:
         """Whether the run's last step has ended, by the coordinator's word or that of the servers that lead it."""
         if self.views is not None:
             return self.views.quorum.is_over
-        return self.experiment.is_led_by_servers and self.ends.have_all_ended
+        return self.experiment.is_server_driven and self.ends.have_all_ended
 
     def _interrupt(self, signum: int) -> None:
         """End the run and keep its results so far; a second signal ends the process."""
@@ -278,7 +280,7 @@ class Simulation:
                 self.fail(node.rank, program.error)
             elif not program.is_cancelled:
                 self.ends.end(node.ranks)
-                if node.ranks[0] in self.experiment.leaders:
+                if node.ranks[0] in self.experiment.counting_ranks:
                     self._forget_absent()
 
         program = self.experiment.strategy.program(node.ranks[0], self.experiment.world_size)
@@ -312,7 +314,7 @@ class Simulation:
         self._programs[rank].cancel()
         node.crash(cause)
         self.transport.crash(rank, cause)
-        if self.experiment.is_led_by_servers and not self.first.is_up:
+        if self.experiment.is_server_driven and not self.first.is_up:
             self.fail(rank, RankFailed(f"rank {rank} (server)", f"step {node.log.step}", cause))
         if self.views is not None:
             self.views.lose(node, at_step)
@@ -428,7 +430,7 @@ class Simulation:
         return sum(nbytes * num if isinstance(nbytes, int) else int(nbytes.sum()) for nbytes, num in sent)
 
     def _evaluate(self, step: int, time: float) -> float | None:
-        """Evaluate the first leading rank's models; return `Schedule.score` if they may end the run."""
+        """Evaluate the first counting rank's models; return `Schedule.score` if they may end the run."""
         if self.views is not None and step <= self._evaluated:  # by a member that was ahead, and has crashed
             return None
         experiment, num_awaited, self._evaluated = self.experiment, 0, step

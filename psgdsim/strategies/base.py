@@ -133,15 +133,17 @@ class Strategy:
         """
         return _guarded(self.worker if self.server is None or rank < world_size else self.server)
 
-    def leaders(self, world_size: int) -> range:
-        """Return the ranks that lead a run: those that end their steps with `Node.checkpoint`."""
+    def counting_ranks(self, world_size: int) -> range:
+        """Return the ranks that count the steps of a run: those that end them with `Node.checkpoint`."""
         first = 0 if self.is_lock_step or not self.num_servers else world_size
         return range(first, world_size + self.num_servers)
 
+    leaders = counting_ranks  # its released name
+
     def replicas(self, world_size: int) -> range:
-        """Return the ranks that must end with identical parameters: the leaders that hold the whole model."""
-        leaders = self.leaders(world_size) if self.models.is_replicated else range(0)
-        return leaders[:world_size] if self.models.is_sharded else leaders
+        """Return the ranks that must end with identical parameters: the counting ones with the whole model."""
+        ranks = self.counting_ranks(world_size) if self.models.is_replicated else range(0)
+        return ranks[:world_size] if self.models.is_sharded else ranks
 
     def staleness(self, counts: Mapping[int | float, int]) -> dict[str, Any]:
         """Return staleness statistics, with a histogram unless the ranks run in lock step.

@@ -51,7 +51,7 @@ def _flaw_after(step: int, experiment: Experiment, whole: dict[int, _Handing]) -
 
 
 def _run(experiment: Experiment, first_step: int, saved: dict[int, bytes], steps: Sequence[int]) -> dict[int, _Handing]:
-    """Simulate from `first_step`; return the nodes of the leading ranks."""
+    """Simulate from `first_step`; return the nodes of the counting ranks."""
     strategy, nodes = experiment.strategy, {}
 
     async def program(node: Node, task: Task) -> None:
@@ -63,7 +63,7 @@ def _run(experiment: Experiment, first_step: int, saved: dict[int, bytes], steps
     outcome = Simulation(replace(experiment, task=task, strategy=handing)).run()
     if outcome.error is not None:
         raise outcome.error
-    return {rank: nodes[rank] for rank in experiment.leaders}
+    return {rank: nodes[rank] for rank in experiment.counting_ranks}
 
 
 class _Handing:

@@ -46,7 +46,7 @@ def check_strategy(
 
     The basic checks use a noisy quadratic with two parameters. Under random compute times and message delays (see
     `psgdsim.testing.schedules`), the run must terminate with no message lost or unread, and with `is_replicated` all
-    leading ranks must end with the same bits. A run cancelled at a random time must leave nothing running. In lock
+    counting ranks must end with the same bits. A run cancelled at a random time must leave nothing running. In lock
     step, timing must not change the result. If the strategy passes a state to `Node.checkpoint`, it must resume from
     that state as in real mode; in lock step it must reach the same bits, also with a stateful optimizer.
 

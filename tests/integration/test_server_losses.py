@@ -138,7 +138,7 @@ def test_modes_in_which_nobody_waits_for_a_certain_worker_cannot_wait(parameters
 
 def test_real_mode_ends_with_a_worker_that_would_be_waited_for():
     strategy = parameter_server("bsp", "wait")
-    assert (strategy.survives_loss, strategy.awaits_lost, list(strategy.leaders(3))) == (False, True, [3])
+    assert (strategy.survives_loss, strategy.awaits_lost, list(strategy.counting_ranks(3))) == (False, True, [3])
 
 
 # --- answers ----------------------------------------------------------------------------------------------------------

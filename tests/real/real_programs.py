@@ -161,7 +161,7 @@ def build(text):
         world_size=int(world_size),
         num_ranks=int(world_size),
         leaders=range(int(world_size)),
-        is_led_by_servers=False,
+        is_server_driven=False,
         resumed=None,
         start_log=RankLog,
         end_time=lambda reports: max((each.rows[-1]["time"] for each in reports if each.rows), default=0.0),

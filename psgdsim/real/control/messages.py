@@ -136,7 +136,7 @@ class Start(Message):
 
 
 class Barrier(Message):
-    """A rank has reached a step barrier of the leading ranks.
+    """A rank has reached a step barrier of the counting ranks.
 
     Attributes:
         step: the step.
@@ -152,13 +152,13 @@ class Barrier(Message):
 
 
 class Evaluate(Message):
-    """The first leading rank is asked to evaluate its models."""
+    """The first counting rank is asked to evaluate its models."""
 
     step: int
 
 
 class Evaluated(Message):
-    """The first leading rank's evaluation, one row per model; asynchronous runs, and step 0, come unrequested.
+    """The first counting rank's evaluation, one row per model; asynchronous runs, and step 0, come unrequested.
 
     Attributes:
         step: the step after which the models were evaluated.
@@ -210,7 +210,7 @@ class Reply(Message):
 
 
 class Stop(Message):
-    """The target is reached: an asynchronous leading rank is to stop after its step."""
+    """The target is reached: an asynchronous counting rank is to stop after its step."""
 
 
 class Save(Message):

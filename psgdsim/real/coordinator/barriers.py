@@ -31,7 +31,7 @@ class Training:
     def __init__(self, experiment: Experiment, supervisor: Supervisor) -> None:
         self._experiment, self._supervisor, self._membership = experiment, supervisor, supervisor.membership
         self._schedule, self._strategy = experiment.task.schedule, experiment.strategy
-        self._leaders = experiment.leaders
+        self._counting_ranks = experiment.counting_ranks
         self._evals: list[dict[str, Any]] = [] if experiment.resumed is None else list(experiment.resumed.evals)
         self._arrived: dict[int, messages.Barrier] = {}
         self._finished: dict[int, float] = {}
@@ -49,11 +49,11 @@ class Training:
             self.views = Views(quorum, supervisor, self._clock)
 
     @property
-    def leading(self) -> Sequence[int]:
+    def counting(self) -> Sequence[int]:
         """The ranks that end the steps together, ascending; the models of the first are the run's."""
         if self.views is None:
-            return self._leaders
-        return sorted(self.views.quorum.state.members) or self._leaders
+            return self._counting_ranks
+        return sorted(self.views.quorum.state.members) or self._counting_ranks
 
     @property
     def evals(self) -> list[dict[str, Any]]:
@@ -112,7 +112,7 @@ class Training:
         """Warn if replicas end with different parameters although their GPUs rounded alike in the warm-up."""
         if self.is_exact or self._are_unlike:
             return
-        replicas = set(self._strategy.replicas(self._experiment.world_size)).intersection(self.leading)
+        replicas = set(self._strategy.replicas(self._experiment.world_size)).intersection(self.counting)
         reports = [member.report for member in self._membership.present if member.rank in replicas]
         if len({report.digest for report in reports if report is not None}) > 1:
             self._membership.warnings.append(
@@ -131,7 +131,7 @@ class Training:
             self._strategy.recovery.awaits_lost and self._supervisor.can_replace
         ):
             membership.expendable = set(membership.workers).difference(
-                self._leaders if self._experiment.is_led_by_servers else [0]
+                self._counting_ranks if self._experiment.is_server_driven else [0]
             )
         begin = self._hand_out()
         membership.send_all(membership.present, messages.Start(begin, self._is_mixed))
@@ -141,7 +141,7 @@ class Training:
             await self._meet_if_all_are_there()
         await self._supervisor.dismiss([member for member in membership.present if member.rank not in self._finished])
         if self._strategy.is_lock_step:
-            self.time = max((time for rank, time in self._finished.items() if rank in self.leading), default=self.time)
+            self.time = max((time for rank, time in self._finished.items() if rank in self.counting), default=self.time)
 
     async def _handle(self, event: Said | Left) -> None:
         if isinstance(event, Said):
@@ -160,7 +160,9 @@ class Training:
         if self.views is not None:
             return member.rank in self.views.quorum.state.members and member.rank not in self._finished
         is_late = member.incarnation > 1 and not member.progress.messages_received
-        return member.rank not in self._finished and not (is_late and self._finished.keys() >= set(self._leaders))
+        return member.rank not in self._finished and not (
+            is_late and self._finished.keys() >= set(self._counting_ranks)
+        )
 
     def _hand_out(self) -> float:
         """Send each rank of a resumed run its saved state; return the training time at which the run resumes [s]."""
@@ -194,7 +196,7 @@ class Training:
                 others = [
                     member
                     for member in self._membership.present
-                    if member.rank in self._leaders and member is not said.member
+                    if member.rank in self._counting_ranks and member is not said.member
                 ]
                 self._membership.send_all(others, messages.Stop())
         elif isinstance(message, messages.Evaluated) and not (self._strategy.is_lock_step and message.step):
@@ -215,14 +217,14 @@ class Training:
     @property
     def _at_barrier(self) -> list[Member]:
         """The present ranks that meet at the step barrier."""
-        leading = set(self.leading)
-        return [member for member in self._membership.present if member.rank in leading]
+        counting = set(self.counting)
+        return [member for member in self._membership.present if member.rank in counting]
 
     async def _meet_if_all_are_there(self) -> None:
-        """Release the step barrier, to continue or to stop, once all leading ranks have reached it."""
-        leading = [member.rank for member in self._at_barrier]
-        ended = [rank for rank in leading if rank in self._finished]
-        if not self._arrived or len(self._arrived) + len(ended) < len(leading):
+        """Release the step barrier, to continue or to stop, once all counting ranks have reached it."""
+        counting = [member.rank for member in self._at_barrier]
+        ended = [rank for rank in counting if rank in self._finished]
+        if not self._arrived or len(self._arrived) + len(ended) < len(counting):
             return
         if self._strategy.is_lock_step:
             check_together({rank: met.step for rank, met in self._arrived.items()}, ended)
@@ -260,7 +262,7 @@ class Training:
         """Have the first rank evaluate its models; return `Schedule.score`."""
         asked = None
         while True:
-            if (first := self._membership.workers[self.leading[0]]) is not asked:  # again after its loss
+            if (first := self._membership.workers[self.counting[0]]) is not asked:  # again after its loss
                 self._membership.send_all([asked := first], messages.Evaluate(step))
             event = await self._supervisor.next()
             if isinstance(event, Said) and isinstance(event.message, messages.Evaluated):

@@ -24,7 +24,7 @@ class Saver:
     Args:
         journal: writes the checkpoint.
         evals: returns the rows of all evaluations until now.
-        leading: returns the ranks that end the steps together.
+        counting: returns the ranks that end the steps together.
     """
 
     def __init__(
@@ -32,10 +32,10 @@ class Saver:
         experiment: Experiment,
         journal: Journal | None,
         evals: Callable[[], list[dict[str, Any]]],
-        leading: Callable[[], Sequence[int]],
+        counting: Callable[[], Sequence[int]],
     ) -> None:
         self._journal, self._evals = journal, evals
-        self._leading, self._is_elastic = leading, experiment.strategy.recovery.elasticity is not None
+        self._counting, self._is_elastic = counting, experiment.strategy.recovery.elasticity is not None
         self._schedule, self._is_lock_step = experiment.task.schedule, experiment.strategy.is_lock_step
         self._arrived: dict[int, dict[int, Any]] = {}
         self._last: RunState | None = None
@@ -64,7 +64,7 @@ class Saver:
             self._start(self._journal.save, self._last)
 
     def _is_complete(self, step: int) -> bool:
-        ranks, expected = self._arrived[step], set(self._leading())
+        ranks, expected = self._arrived[step], set(self._counting())
         if self._is_elastic:  # a state begins with the members of its step, and others may have joined since
             expected &= set(next(iter(ranks.values()))["state"][0])
         return expected <= ranks.keys() and not self._awaits_evaluation(step)
@@ -75,7 +75,7 @@ class Saver:
         return is_expected and all(row["step"] < step for row in self._evals())
 
     def take_best(self, data: bytes) -> None:
-        """Accept the best model that the first leading rank has evaluated.
+        """Accept the best model that the first counting rank has evaluated.
 
         Raises:
             CheckpointError: the data is corrupt.
@@ -102,7 +102,7 @@ class Saver:
         """Return the step after which all ranks should send their state, if a checkpoint is due.
 
         Args:
-            step: the last step that the leading rank reported.
+            step: the last step that the counting rank reported.
             now: a monotonic time [s].
         """
         seconds = self._seconds

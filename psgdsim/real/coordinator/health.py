@@ -34,8 +34,8 @@ class Findings:
 
     def state(self) -> dict[str, Any]:
         """Return the run's progress."""
-        leader = self._membership.workers.get(self._training.leading[0])
-        at = Heartbeat() if leader is None else leader.progress
+        first = self._membership.workers.get(self._training.counting[0])
+        at = Heartbeat() if first is None else first.progress
         ranks = sorted(self._membership.workers.items())
         return {
             "steps": at.step,

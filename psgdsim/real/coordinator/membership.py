@@ -23,7 +23,7 @@ class Layout:
         world_size: the number of workers.
         settings: where to listen, and whether to start the processes.
         num_servers: the number of servers.
-        leader: the rank whose models are the result of the run.
+        model_rank: the rank whose models are the result of the run.
         has_relay: whether there is a relay; its number is `num_ranks`.
         placement: the machine of each rank, if there is a hosts file.
     """
@@ -31,7 +31,7 @@ class Layout:
     world_size: int
     settings: RealMode
     num_servers: int = 0
-    leader: int = 0
+    model_rank: int = 0
     has_relay: bool = False
     placement: Sequence[Host] = ()
 

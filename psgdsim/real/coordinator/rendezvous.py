@@ -110,7 +110,7 @@ class Rendezvous:
         rank = self._choose_rank(claim, hello)
         host = layout.placement[rank].name if layout.placement else "" if is_loopback(address[0]) else hello.machine
         member = Member(Role.WORKER, rank, channel, address, _place(hello, address, host), host)
-        member.is_server, member.has_models = rank >= layout.world_size, rank == layout.leader
+        member.is_server, member.has_models = rank >= layout.world_size, rank == layout.model_rank
         if rank in membership.workers:
             member.follow(membership.workers[rank])
         membership.workers[rank] = member

@@ -37,7 +37,7 @@ class Collector:
     async def collect(self) -> None:
         """Collect the reports of a run that has finished."""
         membership = self._membership
-        owner = self._training.leading[0]
+        owner = self._training.counting[0]
         for member in membership.present:
             member.has_models = member.rank == owner
         membership.send_all(membership.members, messages.Collect(owner))
@@ -53,7 +53,7 @@ class Collector:
     def _ask_heir(self, left: Left) -> None:
         """Ask the next member for the models, because their owner is lost."""
         present = {member.rank: member for member in self._membership.present}
-        heir = next((present[rank] for rank in self._training.leading if rank in present), None)
+        heir = next((present[rank] for rank in self._training.counting if rank in present), None)
         if heir is None:
             raise left.unexpected()
         heir.has_models = True
@@ -87,7 +87,7 @@ class Collector:
         }
         # A process that has replaced another one has no models before its first step.
         fresh = {member.rank for member in ends if member.incarnation > 1 and len(member.rows) == member.num_before}
-        heirs = sorted(self._heirs, key=lambda rank: (rank not in self._training.leading, rank in fresh))
+        heirs = sorted(self._heirs, key=lambda rank: (rank not in self._training.counting, rank in fresh))
         heir = next((member for rank in heirs for member in ends if member.rank == rank), None)
         for member in membership.members:
             member.has_models = member is heir or member.models is not None
@@ -117,7 +117,7 @@ class Collector:
         if silent:
             yield f"steps and bytes of {', '.join(silent)} are missing: there was no report"
         owner = next((member for member in members if member.models is not None), None)
-        first = self._membership.workers[self._training.leading[0]].name
+        first = self._membership.workers[self._training.counting[0]].name
         if owner is None:
             yield f"the parameters are missing: {first} could not send them, nor could any other that has them"
         elif owner.name != first:

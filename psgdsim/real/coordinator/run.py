@@ -58,7 +58,7 @@ def run_real(
     Args:
         experiment: the experiment to run.
         scenario_text: the scenario it was built from; every worker rebuilds it.
-        progress: called with the progress of the first leading rank.
+        progress: called with the progress of the first counting rank.
         journal: records the run's stages, and periodically writes partial results.
         hosts: the machines on which to start the ranks, if not this one.
         output: a folder for a file with the output of each rank that prints anything.
@@ -132,7 +132,7 @@ class Coordinator:
         token: the shared secret that authenticates every process.
         placement: the machine of each rank, if there are several on which to start them.
         output: a folder for each rank's output file.
-        progress: called with the progress of the first leading rank.
+        progress: called with the progress of the first counting rank.
         journal: records the run's stages, and periodically writes partial results.
         make_group: replaces `ProcessGroup`.
     """
@@ -155,7 +155,7 @@ class Coordinator:
             experiment.world_size,
             _with_address(experiment.scenario.real),
             num_servers=experiment.num_ranks - experiment.world_size,
-            leader=experiment.leaders[0],
+            model_rank=experiment.counting_ranks[0],
             has_relay=experiment.topology.multicast != "unicast",
             placement=placement,
         )
@@ -163,9 +163,9 @@ class Coordinator:
         self._membership = self._group.membership
         self._stall = StallDetector()
         self._training = Training(experiment, self._group.supervisor)
-        self._saver = Saver(experiment, journal, lambda: self._training.evals, lambda: self._training.leading)
+        self._saver = Saver(experiment, journal, lambda: self._training.evals, lambda: self._training.counting)
         self._findings = Findings(self._membership, self._training)
-        heirs = [*experiment.leaders, *experiment.strategy.replicas(experiment.world_size)]
+        heirs = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]
         self._collector = Collector(self._group.supervisor, self._training, heirs)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._run_id, self._max_frame = secrets.token_hex(16), MAX_FRAME
@@ -192,7 +192,7 @@ class Coordinator:
             for member in sorted(self._membership.members, key=lambda member: member.rank):
                 self._welcome(member)
             await self._training.warm_up()
-            is_open = self._experiment.is_led_by_servers or self._training.views is not None
+            is_open = self._experiment.is_server_driven or self._training.views is not None
             self._membership.on_return = self._welcome if is_open else None
             self._enter("training")
             await self._training.run()
@@ -214,7 +214,7 @@ class Coordinator:
             self._journal.enter(stage)
 
     def _note_heartbeat(self, member: Member) -> None:
-        """Report the leading rank's progress, and check for a deadlock.
+        """Report the counting rank's progress, and check for a deadlock.
 
         Raises:
             Deadlock: no rank can make progress.
@@ -227,10 +227,10 @@ class Coordinator:
         views = self._training.views
         if views is not None and views.quorum.paused_until is not None:
             views.settle()
-        is_leader = member is workers.get(self._training.leading[0]) and at.step > 0
-        if is_leader:
+        is_first = member is workers.get(self._training.counting[0]) and at.step > 0
+        if is_first:
             self._ask_to_save(at.step)
-        if is_leader and self._progress is not None:
+        if is_first and self._progress is not None:
             loss = workers[0].progress.loss if member.is_server else at.loss  # a server has none
             self._progress(at.time, at.step, self._schedule.last_step, loss, self._findings.sent_nbytes)
         if self._journal is not None and self._journal.is_due:

@@ -60,7 +60,7 @@ class Snapshot:
 
 
 class DeferredEvaluations:
-    """The deferred evaluations of the first leading rank in an asynchronous run.
+    """The deferred evaluations of the first counting rank in an asynchronous run.
 
     Args:
         evaluate: evaluates the models of a step, a row each.
@@ -97,12 +97,12 @@ class DeferredEvaluations:
 
 
 class AsyncStop:
-    """The stop decision of a leading rank in an asynchronous run.
+    """The stop decision of a counting rank in an asynchronous run.
 
     Args:
         schedule: when the run is evaluated and when it ends.
         deferred: receives the models to evaluate; None if another rank's models are evaluated.
-        meet: waits for the other leading ranks at the end of the run, given the step and whether the target is reached;
+        meet: waits for the other counting ranks at the end, given the step and whether the target is reached;
             None if there are no others.
 
     Attributes:

@@ -29,8 +29,8 @@ class CheckpointSender:
 
     def __init__(self, experiment: Experiment, channel: Channel) -> None:
         self._schedule, self._channel = experiment.task.schedule, channel
-        self._leaders = experiment.leaders
-        self._num_needed = len(self._leaders) if experiment.strategy.recovery.elasticity is None else None
+        self._counting_ranks = experiment.counting_ranks
+        self._num_needed = len(self._counting_ranks) if experiment.strategy.recovery.elasticity is None else None
         self._last_steps: LastSteps | None = None
         self.asked: set[int] = set()
         self._saved: dict[str, Any] | None = None
@@ -56,7 +56,7 @@ class CheckpointSender:
 
     def guarded(self, welcome: messages.Welcome, log: RankLog) -> contextlib.AbstractAsyncContextManager[None]:
         """Return a context that saves this rank's last steps on an interruption, if it can access the run folder."""
-        is_wanted = self._schedule.is_saved and log.rank in self._leaders
+        is_wanted = self._schedule.is_saved and log.rank in self._counting_ranks
         if not is_wanted or welcome.folder is None or not os.access(welcome.folder, os.R_OK | os.W_OK):
             return contextlib.nullcontext()
         self._last_steps = LastSteps(Path(os.fsdecode(welcome.folder)), welcome.run_id, self._num_needed, log)

@@ -1,4 +1,4 @@
-"""A rank's part of an evaluation: the first leading rank computes it, and may ask the workers for their models."""
+"""A rank's part of an evaluation: the first counting rank computes it, and may ask the workers for their models."""
 
 from __future__ import annotations
 

@@ -205,7 +205,7 @@ class Participant:
             self._mesh.start_reading()
         aside = RealNode(self._mesh, self._executor, multicast="unicast", schedule=task.schedule, phase=ASIDE)
         self._evaluations = RankEvaluations(self._experiment, self._node, aside, self._channel, self._executor)
-        is_first = (welcome.rank, welcome.first_step, welcome.incarnation) == (experiment.leaders[0], 1, 1)
+        is_first = (welcome.rank, welcome.first_step, welcome.incarnation) == (experiment.counting_ranks[0], 1, 1)
         initial = await self._evaluations.evaluate_start() if is_first and task.schedule.evaluates_start else None
         await self._channel.send(await self._in_thread(self._describe))
         start = await self._checkpoints.receive(self._inbox, self._node.log)
@@ -226,13 +226,13 @@ class Participant:
         await reports.send_models(self._channel, self._node)
 
     def _choose_ends(self, experiment: Experiment, rank: int) -> StepEnds:
-        schedule, leaders = experiment.task.schedule, experiment.leaders
+        schedule, counting_ranks = experiment.task.schedule, experiment.counting_ranks
         if experiment.strategy.is_lock_step:
             return SyncBarrier(schedule, self._meet)
-        if rank == leaders[0]:
+        if rank == counting_ranks[0]:
             is_urgent = schedule.has_target or schedule.is_saved or experiment.task.measures.needs_replicas
             self._deferred = DeferredEvaluations(self._evaluate, self._send_evaluation, is_urgent=is_urgent)
-        return AsyncStop(schedule, self._deferred, self._meet if len(leaders) > 1 else None)
+        return AsyncStop(schedule, self._deferred, self._meet if len(counting_ranks) > 1 else None)
 
     def _new_node(self, phase: int) -> RealNode:
         experiment, mesh = self._experiment, self._mesh
@@ -281,7 +281,7 @@ class Participant:
             self._is_running = False
 
     async def _meet(self, step: int, is_reached: bool = False, *, is_asking: bool = False) -> bool:  # noqa: FBT001 - see `barriers`
-        """Wait at the step barrier for all leading ranks; evaluate if the coordinator asks."""
+        """Wait at the step barrier for all counting ranks; evaluate if the coordinator asks."""
         self._clock.hold()
         await self._channel.send(messages.Barrier(step, self._clock(), is_reached, is_asking))
         message = await self._inbox.get()

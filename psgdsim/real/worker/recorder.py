@@ -36,11 +36,9 @@ class RecordingNode(Node):
         self.rank, self.world_size, self.num_servers = node.rank, node.world_size, node.num_servers
         self._node, self._experiment, self._post = node, experiment, post
         self._hashes = record_format.hashes if experiment.scenario.real.record == "hashes" else None
-        strategy = experiment.strategy
-        self._is_expendable = (
-            strategy.recovery.survives_loss or strategy.recovery.awaits_lost
-        ) and node.rank != experiment.leaders[0]
-        self._is_expendable |= strategy.recovery.elasticity is not None
+        recovery, first = experiment.strategy.recovery, experiment.counting_ranks[0]
+        self._is_expendable = (recovery.survives_loss or recovery.awaits_lost) and node.rank != first
+        self._is_expendable |= recovery.elasticity is not None
         self._entries: list[Entry] = []
         self._numbers = itertools.count(1)
         self._sent_at = node.now

@@ -137,7 +137,7 @@ def pair(simulated: RunResult, real: Sequence[RunResult]) -> Comparison:
     """Compare a finished simulation with finished real runs."""
     resolved = scenario.load(real[0].folder / "scenario.yaml")
     strategy = resolved.strategy.build()
-    leader = strategy.leaders(resolved.world_size)[0]
+    first = strategy.counting_ranks(resolved.world_size)[0]
 
     def quantity(unit: str, measure: Callable[..., Any], *arguments: Any) -> Quantity:
         predicted, *measured = (float(measure(each, *arguments)) for each in (simulated, *real))
@@ -148,8 +148,8 @@ def pair(simulated: RunResult, real: Sequence[RunResult]) -> Comparison:
         return Distance(statistics.fmean(between(simulated, each) for each in real), statistics.fmean(among))
 
     quantities = {
-        "step, median": quantity("s", _step_time, leader, 50),
-        "step, 95 %": quantity("s", _step_time, leader, 95),
+        "step, median": quantity("s", _step_time, first, 50),
+        "step, 95 %": quantity("s", _step_time, first, 95),
         "time": quantity("s", lambda each: each.summary["time_s"]),
     }
     if (target := resolved.target_accuracy or _common_accuracy([simulated, *real])) is not None:

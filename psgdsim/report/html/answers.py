@@ -38,7 +38,7 @@ def of_run(summary: Mapping[str, Any]) -> Iterator[Answer]:
     yield Answer(f"{summary['steps']:,}", "steps")
 
 
-def leaders(found: Comparison, part: Sequence[int]) -> list[int]:
+def finalists(found: Comparison, part: Sequence[int]) -> list[int]:
     """Return the rows of a ranking that the seeds do not tell from its first; only the first if it has one seed."""
     first = found.rows[part[0]]
     has_seeds = first.num > 1 and first.measures[found.by].num
@@ -47,7 +47,7 @@ def leaders(found: Comparison, part: Sequence[int]) -> list[int]:
 
 def verdict(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
     """Return the result of one ranking in a sentence, given the name of each row of the comparison."""
-    first, name, close = found.rows[part[0]], names[part[0]], [names[i] for i in leaders(found, part)]
+    first, name, close = found.rows[part[0]], names[part[0]], [names[i] for i in finalists(found, part)]
     num = first.measures[found.by].num
     if not num:
         has_closest = CLOSEST in first.measures and first.measures[CLOSEST].num

@@ -100,7 +100,7 @@ def _headline(found: Comparison, ranked: Sequence[Group], question: Question) ->
     keys = [key for key in swept_keys(runs_of(ranked)) if key not in keys_in(question.best_of)]
     if len(found.parts) > 1:
         numbers = [
-            {what: number for number, what in answers.of_settings(found, answers.leaders(found, part))}
+            {what: number for number, what in answers.of_settings(found, answers.finalists(found, part))}
             for part in found.parts
         ]
         labels = list(dict.fromkeys(label for each in numbers for label in each))[:2]
@@ -114,7 +114,7 @@ def _headline(found: Comparison, ranked: Sequence[Group], question: Question) ->
         yield _answers(answers.of_settings(found, found.parts[0]))
     else:
         yield f"<p class='verdict'>{html.escape(answers.verdict(found, found.parts[0], names))}</p>"
-        yield _answers(answers.of_settings(found, answers.leaders(found, found.parts[0])))
+        yield _answers(answers.of_settings(found, answers.finalists(found, found.parts[0])))
 
 
 def _curves(found: Comparison, ranked: Sequence[Group], question: Question, over: list[figures.Plot]) -> Iterator[str]:

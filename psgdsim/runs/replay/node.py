@@ -123,7 +123,7 @@ class ReplayNode(Node):
         self.incarnation, self._entries, self._post = incarnation, entries, post
         self.upcoming = next(entries, None)
         self.waiting: dict[int, Strand] = {}
-        self.step = experiment.task.first_step - 1 if rank in experiment.leaders else 0
+        self.step = experiment.task.first_step - 1 if rank in experiment.counting_ranks else 0
         self.models: Sequence[Any] = ()
         self.state: Any = None
         self.kernels: Counter[str] = Counter()

@@ -36,7 +36,7 @@ class Replay:
     """The state of a run at the point where its replay stopped.
 
     Attributes:
-        step: the last step of the first leader rank.
+        step: the last step of the first counting rank.
         time: the time in the real run [s].
         params_sha256: the hash of `models`, as in `summary.json`.
         is_complete: whether this is the end of a completed run; the parameters are then the run's, bit for bit.
@@ -44,7 +44,7 @@ class Replay:
         num_hashed: the number of kernel results that were compared with recorded hashes; all were equal.
         num_messages: the number of messages received; all had their recorded checksums.
         metrics: an evaluation of each model.
-        models: the parameters of the first leader rank, as pytrees of numpy arrays.
+        models: the parameters of the first counting rank, as pytrees of numpy arrays.
         processes: each with `rank`, `incarnation`, `status`, `step`, `state` and `waits`.
         unread: by rank, the messages that were sent to it and not received.
     """
@@ -67,7 +67,7 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
 
     Args:
         folder: the run folder of a run with `real.record`; nothing in it is changed.
-        until: stop when the first leader rank has finished this step; by default at the end of the record.
+        until: stop when the first counting rank has finished this step; by default at the end of the record.
 
     Returns:
         The state of the run at that point.
@@ -79,21 +79,21 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
     experiment, post = _experiment(run), Post()
     _check_step(until, experiment.task.first_step, run)
     with _nodes(run, experiment, post) as nodes:
-        leading = nodes
+        counting = nodes
         if experiment.strategy.recovery.elasticity is None:
-            leading = [next(node for node in nodes if node.rank == experiment.leaders[0])]
+            counting = [next(node for node in nodes if node.rank == experiment.counting_ranks[0])]
         is_complete = until is None and run.summary["status"] == "completed"
         try:
-            time, stuck = _play(nodes, lambda: until is not None and any(node.step >= until for node in leading))
-            leader = max(leading, key=lambda node: (node.step, node.has_ended))
-            if until is None or leader.step < until:
-                _check_end(leader, _why_stuck(stuck, nodes, post), run, until)
+            time, stuck = _play(nodes, lambda: until is not None and any(node.step >= until for node in counting))
+            first = max(counting, key=lambda node: (node.step, node.has_ended))
+            if until is None or first.step < until:
+                _check_end(first, _why_stuck(stuck, nodes, post), run, until)
         except Divergence as error:
             error.add_note(_advice(run, experiment))
             raise
-        models = trees.numbers(list(leader.models))
+        models = trees.numbers(list(first.models))
         return Replay(
-            step=leader.step,
+            step=first.step,
             time=time,
             params_sha256=trees.digest(models),
             is_complete=is_complete,
@@ -114,12 +114,12 @@ def _experiment(run: RunResult) -> Experiment:
         raise ScenarioError(f"{run.folder}: no record; expected a run of `psgdsim run FILE --mode real --record`")
     use_cache_on_disk()
     experiment = build(scenario.load(run.folder / "scenario.yaml"), is_timed=False)
-    leader = experiment.leaders[0]
-    begin = next(record_format.read(files[leader, 1]), None) if (leader, 1) in files else None
+    first = experiment.counting_ranks[0]
+    begin = next(record_format.read(files[first, 1]), None) if (first, 1) in files else None
     if begin is None:
-        raise PsgdsimError(f"{run.folder / record_format.FOLDER}: nothing of rank {leader}, which leads the run")
+        raise PsgdsimError(f"{run.folder / record_format.FOLDER}: nothing of rank {first}, which leads the run")
     if begin.call != "begin" or begin.answer[0] != record_format.FORMAT:
-        raise PsgdsimError(f"{files[leader, 1]}: expected format {record_format.FORMAT}: use the psgdsim that wrote it")
+        raise PsgdsimError(f"{files[first, 1]}: expected format {record_format.FORMAT}: use the psgdsim that wrote it")
     return replace(experiment, task=as_recorded(replace(experiment.task, first_step=begin.answer[1]), begin))
 
 
@@ -186,13 +186,13 @@ def _why_stuck(stuck: Sequence[ReplayNode], nodes: Sequence[ReplayNode], post: P
     return "".join(f": it lacks how rank {src} came to send {tag!r}" for _, src, tag in (cut_short or wanted)[:1])
 
 
-def _check_end(leader: ReplayNode, lack: str, run: RunResult, until: int | None) -> None:
+def _check_end(first: ReplayNode, lack: str, run: RunResult, until: int | None) -> None:
     """Raise unless an exhausted replay has reached the expected step and the run's final parameters."""
     is_completed = run.summary["status"] == "completed"
-    if until is not None or (is_completed and (lack or not leader.has_ended)):
+    if until is not None or (is_completed and (lack or not first.has_ended)):
         expected = f"expected step {until or run.summary['steps']}"
-        raise PsgdsimError(f"{run.folder}: {expected}; the record ends after step {leader.step}{lack}")
-    found = trees.digest(trees.numbers(list(leader.models)))
+        raise PsgdsimError(f"{run.folder}: {expected}; the record ends after step {first.step}{lack}")
+    found = trees.digest(trees.numbers(list(first.models)))
     if is_completed and found != run.summary["params_sha256"]:
         raise Divergence(f"the replay ends with params_sha256 {found}; the run with {run.summary['params_sha256']}")
 

@@ -85,10 +85,10 @@ def step_times(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
     """Return the steps of the evaluated model and their completion times [s]; times never decrease."""
     rows, evals = run.steps, run.evals
     first = run.summary["world_size"] if "num_servers" in run.summary and not is_lock_step(run) else 0
-    leading = np.flatnonzero(rows["rank"] >= first)
-    leading = leading[np.argsort(rows["rank"][leading], kind="stable")]
-    steps, places = np.unique(np.concatenate([evals["step"], rows["step"][leading]]), return_index=True)
-    times = np.concatenate([evals["time"], rows["time"][leading]])[places].astype(float)
+    counting = np.flatnonzero(rows["rank"] >= first)
+    counting = counting[np.argsort(rows["rank"][counting], kind="stable")]
+    steps, places = np.unique(np.concatenate([evals["step"], rows["step"][counting]]), return_index=True)
+    times = np.concatenate([evals["time"], rows["time"][counting]])[places].astype(float)
     is_evaluated = places < len(evals["step"])
     next_evaluation = np.minimum.accumulate(np.where(is_evaluated, times, np.inf)[::-1])[::-1]
     return steps.astype(int), np.minimum(np.maximum.accumulate(times), np.where(is_evaluated, times, next_evaluation))

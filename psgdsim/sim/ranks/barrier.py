@@ -16,7 +16,7 @@ from psgdsim.sim.ranks.standstill import PassingTime
 
 
 class Barrier:
-    """Coordinates the leading ranks at the end of each step.
+    """Coordinates the counting ranks at the end of each step.
 
     `evaluate(step, time)` returns the score of the models, and `fail(rank, error)` ends the run.
     """
@@ -31,8 +31,8 @@ class Barrier:
     ) -> None:
         self._env, self._quorum, self._evaluate, self._fail = env, quorum, evaluate, fail
         self._schedule, self._is_lock_step = experiment.task.schedule, experiment.strategy.is_lock_step
-        self._leaders, self._awaits_lost = experiment.leaders, experiment.strategy.recovery.awaits_lost
-        self._num_leading = len(self._leaders)
+        self._counting_ranks, self._awaits_lost = experiment.counting_ranks, experiment.strategy.recovery.awaits_lost
+        self._num_counting = len(self._counting_ranks)
         self._time = PassingTime(experiment)
         self._barrier: simpy.Event = self._env.event()
         self._continues = True
@@ -43,11 +43,11 @@ class Barrier:
 
     @property
     def _num_expected(self) -> int:
-        return self._num_leading if self._quorum is None else len(self._quorum.state.members)
+        return self._num_counting if self._quorum is None else len(self._quorum.state.members)
 
     @property
     def have_all_ended(self) -> bool:
-        """Whether the programs of all leading ranks have ended, except those that are permanently lost."""
+        """Whether the programs of all counting ranks have ended, except those that are permanently lost."""
         return len(self._ended) >= self._num_expected
 
     def is_waiting(self, node: Rank) -> bool:
@@ -56,9 +56,9 @@ class Barrier:
 
     def end(self, ranks: Sequence[int]) -> None:
         """Record that the program of these ranks has ended."""
-        leading = [rank for rank in ranks if rank in self._leaders]
-        if leading:
-            self._ended += leading
+        counting = [rank for rank in ranks if rank in self._counting_ranks]
+        if counting:
+            self._ended += counting
             self._meet_if_all_are_there()
 
     def crash(self, node: Rank) -> None:
@@ -66,8 +66,8 @@ class Barrier:
         if self._awaits_lost and self._continues and not node.is_returning:
             fate = f"{node.fate}, and does not come back; the others wait for it, as the strategy says"
             self._fail(node.rank, RankFailed(f"rank {node.rank}", f"step {node.log.step}", fate))
-        if node.rank in self._leaders:
-            self._num_leading -= not node.is_returning
+        if node.rank in self._counting_ranks:
+            self._num_counting -= not node.is_returning
             if node in self._arrived:
                 self._arrived.remove(node)
             self._meet_if_all_are_there()
@@ -96,7 +96,7 @@ class Barrier:
         return continues
 
     async def _decide_alone(self, node: Rank, *, is_first: bool) -> bool:
-        """Let an asynchronous rank decide by its own step and time; the end is a barrier for all leading ranks."""
+        """Let an asynchronous rank decide by its own step and time; the end is a barrier for all counting ranks."""
         schedule, step = self._schedule, node.step
         is_evaluation = schedule.is_evaluation(step)
         score = self._evaluate(step, self._env.now) if is_first and is_evaluation else None

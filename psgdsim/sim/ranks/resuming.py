@@ -264,7 +264,7 @@ class Resuming:
     def end_step(
         self, step: int, nodes: Iterable[Rank], evals: Callable[[], list[dict[str, Any]]], *, is_end: bool
     ) -> None:
-        """Save a checkpoint if one is due, after the leading rank has ended a step, possibly the last."""
+        """Save a checkpoint if one is due, after the counting rank has ended a step, possibly the last."""
         if not self.is_due(step, is_end=is_end):
             return
         ranks: dict[int, dict[str, Any]] = {node.ranks[0]: {"num_replaced": node.log.num_replaced} for node in nodes}

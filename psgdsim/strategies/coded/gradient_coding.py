@@ -23,7 +23,7 @@ from psgdsim.strategies.capabilities import Models
 from psgdsim.strategies.coded.codes import CodeName, make_code
 from psgdsim.strategies.coded.codes_base import GradientCode
 from psgdsim.strategies.common.peer_loss import Tolerated
-from psgdsim.strategies.common.workers import LEAVE, PUSH, Workers, led_by_server
+from psgdsim.strategies.common.workers import LEAVE, PUSH, Workers, driven_by_server
 
 MODEL: Final = "model"
 """The tag of the server's calls: the parameters (None to end), the step, whether the worker's last sum was used."""
@@ -107,7 +107,7 @@ def gradient_coding(
         await _Server(node, task, make(node.world_size), tolerated).run()
 
     models = Models(evaluates_average=True, averages_state=code not in ("stochastic", "bernoulli"))
-    return led_by_server(worker, server, check, tolerated, models=models)
+    return driven_by_server(worker, server, check, tolerated, models=models)
 
 
 def _weights_of(code: GradientCode, task: Task, worker: int) -> dict[int, float]:

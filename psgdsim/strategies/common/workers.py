@@ -22,7 +22,7 @@ LEAVE: Final = ()
 """The last message of a worker, sent after it is told to stop."""
 
 
-def led_by_server(
+def driven_by_server(
     worker: Program, server: Program, check: Callable[[int, Codec], None], tolerated: Tolerated = (), **declared: Any
 ) -> Strategy:
     """Return a strategy in which one server leads. `declared` holds further `Strategy` arguments."""

@@ -20,7 +20,7 @@ from psgdsim.strategies.base import Program, Strategy
 from psgdsim.strategies.capabilities import Needs, Recovery, Updates
 from psgdsim.strategies.common.ops import MOVE, ZEROS, difference, factor_kernel
 from psgdsim.strategies.common.peer_loss import Tolerated
-from psgdsim.strategies.common.workers import PUSH, led_by_server
+from psgdsim.strategies.common.workers import PUSH, driven_by_server
 
 History = Annotated[int, Field(ge=1, le=1000)]
 
@@ -47,7 +47,9 @@ def lazy_strategy(
     """Return the strategy `lag` or `laq`, as `kind` says."""
     needs_all = f"on_peer_loss is 'fail'; with 'drop', {kind} continues with the remaining workers"
     recovery = Recovery(survives_loss=bool(tolerated), needs_all=needs_all)
-    return led_by_server(worker, server, check, tolerated, needs=Needs(values=True), recovery=recovery, updates=updates)
+    return driven_by_server(
+        worker, server, check, tolerated, needs=Needs(values=True), recovery=recovery, updates=updates
+    )
 
 
 class Pace:

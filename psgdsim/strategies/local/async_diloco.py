@@ -35,7 +35,7 @@ from psgdsim.strategies.common.ops import DIFFERENCE, ZEROS
 from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import Workers, led_by_server
+from psgdsim.strategies.common.workers import Workers, driven_by_server
 
 
 @register_strategy("async_diloco")
@@ -93,7 +93,9 @@ def async_diloco(
         pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=dynamic_period)
         await AsyncServer(node, task, workers, model, pace, grace).run()
 
-    return led_by_server(_work, server, check, tolerated, steps=Steps(period=period), updates=Updates(is_encoded=False))
+    return driven_by_server(
+        _work, server, check, tolerated, steps=Steps(period=period), updates=Updates(is_encoded=False)
+    )
 
 
 async def _work(node: Node, task: Task) -> None:

@@ -39,7 +39,7 @@ from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import Workers, led_by_server
+from psgdsim.strategies.common.workers import Workers, driven_by_server
 from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, outer_rule
 from psgdsim.strategies.local.streaming_diloco import deal
 
@@ -115,7 +115,7 @@ def decoupled_diloco(
     async def server(node: Node, task: Task) -> None:
         await _Syncer(node, task, plan, Workers(node, task, tolerated)).run()
 
-    return led_by_server(
+    return driven_by_server(
         worker, server, check, tolerated, steps=Steps(period=period), updates=Updates(is_encoded=False)
     )
 

@@ -19,7 +19,7 @@ from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.async_protocol import CHANGE, DOWN, MODEL, Member, Trainer
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Period
-from psgdsim.strategies.common.workers import PUSH, Workers, led_by_server
+from psgdsim.strategies.common.workers import PUSH, Workers, driven_by_server
 from psgdsim.strategies.local.async_diloco import AsyncServer, DelayedNesterov, Pace
 from psgdsim.strategies.local.streaming_diloco import MIX
 
@@ -98,7 +98,7 @@ def halos(
         pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=False)
         await AsyncServer(node, task, regions, DelayedNesterov(*central), pace, None).run()
 
-    return led_by_server(worker, server, check, steps=Steps(period=period), updates=Updates(is_encoded=False))
+    return driven_by_server(worker, server, check, steps=Steps(period=period), updates=Updates(is_encoded=False))
 
 
 async def _round(node: Node, trainer: Trainer, params: Params, *order: int) -> tuple[Any, float]:

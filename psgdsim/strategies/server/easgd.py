@@ -20,7 +20,7 @@ from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.local_step import begin_local_step
 from psgdsim.strategies.common.ops import MOVE, difference
 from psgdsim.strategies.common.parameters import Period
-from psgdsim.strategies.common.workers import PUSH, Workers, led_by_server
+from psgdsim.strategies.common.workers import PUSH, Workers, driven_by_server
 
 Sync = Literal["async", "bsp"]
 
@@ -75,7 +75,7 @@ def easgd(period: Period = 10, beta: Positive = 0.9, sync: Sync = "async") -> St
         await _Centre(node, task, period, beta / node.world_size, is_waiting=sync == "bsp").run()
 
     updates = Updates(is_weighted=False, sends_models=True)
-    return led_by_server(worker, server, check, steps=Steps(period=period), updates=updates)
+    return driven_by_server(worker, server, check, steps=Steps(period=period), updates=updates)
 
 
 class _Worker:

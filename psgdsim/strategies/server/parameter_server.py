@@ -171,7 +171,7 @@ def parameter_server(
         sync, {"delay_threshold": delay_threshold, "interrupt": interrupt or None, "aggregation": aggregation}
     )
     _check_losses(sync, on_peer_loss, servers)
-    is_led = sync != "bsp" or on_peer_loss != "fail"
+    is_server_driven = sync != "bsp" or on_peer_loss != "fail"
     tolerated = tolerated_by(on_peer_loss)
 
     def check(world_size: int, codec: Codec) -> None:
@@ -191,7 +191,7 @@ def parameter_server(
             elif sync == "ssp":
                 await BoundedWorker(node, task, tolerated, bound=staleness_bound if cached_reads else None).run()
             else:
-                await work(node, task, downlink, is_led=is_led)
+                await work(node, task, downlink, is_server_driven=is_server_driven)
 
     async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
         rule = _rule(sync, k if backup is None else node.world_size - backup, delay_compensation)
@@ -202,18 +202,18 @@ def parameter_server(
             program = partial(BoundedServer, bound=staleness_bound)
         elif delay_threshold is not None:
             program = partial(RingmasterServer, threshold=delay_threshold, interrupts=interrupt)
-        elif not is_led:
+        elif not is_server_driven:
             program = SynchronousServer if servers == 1 else ShardServer
-        await program(node, task, rule, tolerated).run(is_led=is_led)
+        await program(node, task, rule, tolerated).run(is_server_driven=is_server_driven)
 
     return Strategy(
         worker,
         check,
         server=server,
         num_servers=servers,
-        is_lock_step=not is_led,
+        is_lock_step=not is_server_driven,
         check_task=partial(check_shards, num_servers=servers) if servers > 1 else None,
-        steps=Steps(depends_on_time=is_led),
+        steps=Steps(depends_on_time=is_server_driven),
         recovery=Recovery(
             survives_loss=on_peer_loss == "drop",
             awaits_lost=on_peer_loss == "wait",
@@ -228,7 +228,7 @@ def parameter_server(
             is_attackable=sync in USERS["aggregation"],
         ),
         engines=Engines(
-            vectorized=not is_led and servers == 1 and aggregation is None,
+            vectorized=not is_server_driven and servers == 1 and aggregation is None,
             arrivals_first=AsyncUpdates(delay_compensation) if sync == "async" and downlink is None else None,
         ),
     )

@@ -118,7 +118,7 @@ class Server(Stateful):
         self._blank: Any = None
         self._holdings = None if rule.downlink is None else Holdings(node, task, rule.downlink)
 
-    async def run(self, *, is_led: bool) -> None:
+    async def run(self, *, is_server_driven: bool) -> None:
         """Update the model until the run ends, then stop the workers if the server leads."""
         self._state = await self._begin()
         await self._workers.start(self._state.params)
@@ -135,10 +135,10 @@ class Server(Stateful):
                 self._node.record(staleness=sum(staleness) / len(staleness))
             self._node.record(version=self._version)
             # If the workers lead too, checkpoint their copy of the model.
-            params = self._state.params if is_led else self._params_of(0)
+            params = self._state.params if is_server_driven else self._params_of(0)
             if not await self._node.checkpoint(step, [params], self._aggregator.saved(self.snapshot)):
                 break
-        if is_led:
+        if is_server_driven:
             await self._dismiss()
 
     async def _begin(self) -> Any:

@@ -20,15 +20,15 @@ from psgdsim.strategies.server.server import QUESTION_TAG, Outcome, answer_tag
 from psgdsim.strategies.server.shards import Shards
 
 
-async def work(node: Node, task: Task, downlink: Codec | None, *, is_led: bool) -> None:
+async def work(node: Node, task: Task, downlink: Codec | None, *, is_server_driven: bool) -> None:
     """Compute and push gradients, each at the parameters from the servers' last replies."""
     blocks, shards = task.blocks(node.world_size), Shards(node)
-    answer = await _ask(node) if is_led else ((await node.compute(task.init, 0, None)).params, 0, 0)
+    answer = await _ask(node) if is_server_driven else ((await node.compute(task.init, 0, None)).params, 0, 0)
     if answer is None:
         return
     params, version, term = answer
     ends = await _begin_codecs(node, task, downlink, await shards.cut(params))
-    if not is_led:
+    if not is_server_driven:
         params, version, ends.snapshot = await node.restore((params, version, ends.snapshot))
 
     async def push(step: int) -> Any:  # a function, so that its arrays are freed on return
@@ -48,7 +48,7 @@ async def work(node: Node, task: Task, downlink: Codec | None, *, is_led: bool) 
         await node.gather(*(node.send(server, (version, payload, term), tag=PUSH) for server, payload in pairs))
         return losses[0]
 
-    for step in itertools.count(1 if is_led else task.first_step):
+    for step in itertools.count(1 if is_server_driven else task.first_step):
         loss = await push(step)
         answers = [(await node.recv(server, tag=answer_tag(version, term))).payload for server in node.servers]
         if answers[0] is None:
@@ -57,7 +57,7 @@ async def work(node: Node, task: Task, downlink: Codec | None, *, is_led: bool) 
         node.record(loss=loss, staleness=staleness, version=version + staleness + 1)
         taken = [await held.take(part) for held, (part, _, _) in zip(ends.held, answers, strict=True)]
         params, version = await shards.join(taken, params), made
-        if is_led:
+        if is_server_driven:
             node.end_step(step)
         elif not await node.checkpoint(step, [params], (params, version, ends.snapshot)):
             return

@@ -23,7 +23,7 @@ def test_a_worker_that_is_cut_off_from_the_server_is_named_and_one_that_died_is_
             strategy=Strategy(None, is_lock_step=False, survives_loss=True),
             resumed=None,
             leaders=[3],
-            is_led_by_servers=True,
+            is_server_driven=True,
         )
         silence, death = "it sent no heartbeat for 5 s", "its connection ended"
         group.membership.events.put_nowait(Left(workers[0], death))
