@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 import textwrap
+from dataclasses import is_dataclass
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -54,8 +55,9 @@ def _signature(found: Any) -> str:
         return ""
     signature = inspect.signature(found)
     bare = [each.replace(annotation=each.empty) for each in signature.parameters.values() if each.name != "self"]
+    bare = [each.replace(default=object()) if is_dataclass(each.default) else each for each in bare]  # as `...`
     text = str(signature.replace(parameters=bare, return_annotation=signature.empty))
-    return re.sub(r"=<.*?>(?=, \w+=|\))", "=...", text)
+    return re.sub(r"=<.*?>(?=, \w+=|, \*|\))", "=...", text)
 
 
 def _docstring(text: str) -> str:
