@@ -160,7 +160,7 @@ def build(text):
     return _record(
         world_size=int(world_size),
         num_ranks=int(world_size),
-        leaders=range(int(world_size)),
+        counting_ranks=range(int(world_size)),
         is_server_driven=False,
         resumed=None,
         start_log=RankLog,

@@ -20,7 +20,7 @@ def conductor(progress=None):
     experiment = SimpleNamespace(
         world_size=2,
         num_ranks=2,
-        leaders=range(2),
+        counting_ranks=range(2),
         strategy=Strategy(None),
         task=SimpleNamespace(schedule=Schedule(1, last_step=6)),
         topology=SimpleNamespace(multicast="unicast"),

@@ -22,7 +22,7 @@ def test_a_worker_that_is_cut_off_from_the_server_is_named_and_one_that_died_is_
             task=SimpleNamespace(schedule=Schedule(1, last_step=9)),
             strategy=Strategy(None, is_lock_step=False, survives_loss=True),
             resumed=None,
-            leaders=[3],
+            counting_ranks=[3],
             is_server_driven=True,
         )
         silence, death = "it sent no heartbeat for 5 s", "its connection ended"

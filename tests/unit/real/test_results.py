@@ -44,7 +44,7 @@ def collect(*tellings, heirs=(0, 1, 2), stage="training"):
             worker.stage, worker.is_gone = stage, telling is None
             if telling is not None:
                 tasks.append(asyncio.create_task(telling(group, worker)))
-        missing = await Collector(group.supervisor, SimpleNamespace(leading=heirs), heirs).collect_partial(ERROR)
+        missing = await Collector(group.supervisor, SimpleNamespace(counting=heirs), heirs).collect_partial(ERROR)
         now = asyncio.get_running_loop().time()
         await cancel(*tasks)
         return group.membership.workers, missing, now

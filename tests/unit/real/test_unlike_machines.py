@@ -31,7 +31,7 @@ def warm_up(*arithmetics, replicas="close", **traits):
             scenario=SimpleNamespace(real=RealMode(replicas=replicas)),
             world_size=len(arithmetics),
             resumed=None,
-            leaders=range(len(arithmetics)),
+            counting_ranks=range(len(arithmetics)),
         )
         training = Training(experiment, group.supervisor)
         await training.warm_up()
