@@ -28,6 +28,7 @@ class Dataset:
         augment: `(inputs, ids, key) -> inputs`, a jittable function that changes a training batch at random.
         has_images: whether a sample is an image, `(height, width)` or `(height, width, channels)`.
         test_groups: the group of each test sample, if known; `evaluate.per_worker` gives a worker those of its groups.
+        drop_last: whether a pass over a worker's samples leaves out a last batch that is not full.
     """
 
     train_inputs: np.ndarray
@@ -40,6 +41,7 @@ class Dataset:
     augment: Callable[[Array, Array, Key], Array] | None = None
     has_images: bool = False
     test_groups: np.ndarray | None = None
+    drop_last: bool = False
 
     @property
     def input_shape(self) -> tuple[int, ...]:

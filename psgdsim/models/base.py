@@ -90,6 +90,7 @@ class Prepared:
         is_opaque: whether jax sees only callbacks, and so cannot count or merge the operations.
         mean_loss: `(params, inputs, targets, key) -> (loss, state)`, a faster way to the training loss than through
             the outputs.
+        module: `(params) -> module`, the PyTorch module with these parameters; the model cannot be trained afterwards.
     """
 
     num_trained: int
@@ -99,6 +100,7 @@ class Prepared:
     held: Held | None = None
     is_opaque: bool = False
     mean_loss: Callable[[Params, jax.Array, jax.Array, jax.Array], tuple[jax.Array, Any]] | None = None
+    module: Callable[[Params], Any] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -131,13 +131,18 @@ def _facts(network: Network, mean_loss: Any) -> Prepared:
 
         return save
 
+    def module(params: Params) -> Any:
+        with computing(0):
+            network.assign(params)
+            return network.module.eval()
+
     trained, total = (sum(each.numel() for each in some.values()) for some in (network.trained, network.parameters))
     notes = (
         *network.notes,
         f"PyTorch computes with {num_threads()} CPU thread(s) per process; OMP_NUM_THREADS sets that",
     )
     writers = {name: writer(write) for name, write in network.writers().items()}
-    return Prepared(trained, total - trained, notes, writers, is_opaque=True, mean_loss=mean_loss)
+    return Prepared(trained, total - trained, notes, writers, is_opaque=True, mean_loss=mean_loss, module=module)
 
 
 def _state_batches(module: Any, otherwise: int) -> int:
