@@ -7,7 +7,10 @@ random samples, in a process of its own. Neither reads data or evaluates more th
 
     python benchmarks/pytorch_loop.py [--turns 3] [--set model.width=256] [WORKLOAD ...]
 
-All workloads but the transformer need MNIST (docs/data.md). Unless PyTorch is installed, pip installs it once into the
+A workload `own_NAME` trains the loop's own module and samples through `from_torch`, with `loss=`. Its time includes
+compiling and forking, which every such run repeats, and it needs PyTorch in this environment.
+
+The others but the transformer need MNIST (docs/data.md). Unless PyTorch is installed, pip installs it once into the
 user's cache folder. Prints JSON; times in seconds.
 """
 
@@ -21,6 +24,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+from own_module import through_pytorch
 from peers.environment import TORCH, interpreter_of
 from timing import print_results, simulate
 
@@ -71,6 +75,8 @@ WORKLOADS: dict[str, dict[str, Any]] = {
         "max_steps": 25,
     },
 }
+OWN_STEPS = {"diloco_transformer": 60, "local_sgd_resnet": 40, "fedavg_cnn": 4, "fedavg_mlp": 30}
+WORKLOADS |= {f"own_{name}": WORKLOADS[name] | {"max_steps": num} for name, num in OWN_STEPS.items()}
 
 
 def scenario_of(workload: str, changes: list[str]) -> dict[str, Any]:
@@ -83,9 +89,10 @@ def scenario_of(workload: str, changes: list[str]) -> dict[str, Any]:
     return scenario
 
 
-def compare(scenario: dict[str, Any], num_turns: int) -> dict[str, Any]:
+def compare(scenario: dict[str, Any], num_turns: int, *, is_own: bool) -> dict[str, Any]:
     """Measure both in turn."""
-    simulate(scenario)
+    ours = through_pytorch(scenario) if is_own else scenario
+    simulate(ours)
     command = [interpreter_of("ddp", TORCH), LOOP]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as peer:
 
@@ -95,7 +102,7 @@ def compare(scenario: dict[str, Any], num_turns: int) -> dict[str, Any]:
             return json.loads(peer.stdout.readline())
 
         loop()
-        turns = [(simulate(scenario)._asdict(), loop()) for _ in range(num_turns)]
+        turns = [(simulate(ours)._asdict(), loop()) for _ in range(num_turns)]
     return {
         clock: {
             "ratio": statistics.median(theirs[clock] / own[clock] for own, theirs in turns),
@@ -116,7 +123,8 @@ def main() -> None:
     if unknown := set(arguments.workloads) - set(WORKLOADS):
         parser.error(f"expected workloads of {', '.join(WORKLOADS)}; got {', '.join(sorted(unknown))}")
     scenarios = {name: scenario_of(name, arguments.set) for name in arguments.workloads or WORKLOADS}
-    print_results({name: compare(scenario, arguments.turns) for name, scenario in scenarios.items()}, peer=TORCH)
+    found = {name: compare(each, arguments.turns, is_own=name.startswith("own_")) for name, each in scenarios.items()}
+    print_results(found, peer=TORCH)
 
 
 if __name__ == "__main__":

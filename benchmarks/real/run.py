@@ -5,7 +5,8 @@ perceptron 784-1024-1024-10 (1.9 million parameters, 128 samples per rank, SGD),
 context 128 (8 samples, AdamW), and a ResNet of depth 20 on MNIST (32 samples, SGD). Each program has as many threads
 per rank as there are cores for it. A step's time is the mean over a run without its first fifth, an all-reduce's the
 median. All are measured in turn, `--turns` times; `ratio` is the median over turns of a peer's seconds over psgdsim's,
-so above 1 psgdsim is faster.
+so above 1 psgdsim is faster. In the rows `own_transformer` and `own_resnet`, psgdsim trains the module of DDP through
+`from_torch`, which needs PyTorch in this environment.
 
     python benchmarks/real/run.py [--ranks 2,4] [--turns 5] [--rows perceptron,transformer,resnet,sums]
                                   [--peers pytorch,mpi]
@@ -31,6 +32,7 @@ HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent), str(HERE.parent / "peers")]
 
 from environment import TORCH, interpreter_of  # noqa: E402
+from own_module import through_pytorch  # noqa: E402
 from timing import print_results  # noqa: E402
 
 import psgdsim  # noqa: E402
@@ -63,6 +65,7 @@ MODELS: dict[str, dict[str, Any]] = {
         "data": {"kind": "mnist", "subset": 4096, "split": "t10k"},
     },
 }
+MODELS |= {f"own_{name}": MODELS[name] | {"max_steps": 60} for name in ("transformer", "resnet")}
 
 
 def steps_of(num_ranks: int, num_steps: int, strategy: dict[str, Any], **changes: Any) -> dict[str, Any]:
@@ -91,7 +94,10 @@ def seconds_of_step(num_ranks: int, scenario: dict[str, Any]) -> float:
 
 def measure_own(num_ranks: int, models: dict[str, Any], sizes: dict[str, int]) -> dict[str, float]:
     """Return the seconds of a training step of each model and of an all-reduce of each size in psgdsim."""
-    steps = {name: seconds_of_step(num_ranks, scenario) for name, scenario in models.items()}
+    steps = {
+        name: seconds_of_step(num_ranks, through_pytorch(scenario) if name.startswith("own_") else scenario)
+        for name, scenario in models.items()
+    }
     if not sizes:
         return steps
     small = {"model": {"kind": "mlp", "hidden": []}, "plugins": ["all_reduces"]}

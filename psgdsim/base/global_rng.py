@@ -6,26 +6,44 @@ import contextlib
 import random
 import threading
 from collections.abc import Iterator
+from typing import Any
 
 from psgdsim.base.lazy import np
 
-_LOCK = threading.RLock()
+LOCK = threading.RLock()
 """jax runs callbacks in threads of its own, and the generators belong to the whole process."""
+
+_OF_NUMPY = 0x9E3779B9
+"""PyTorch and numpy have the same generator, and would draw the same numbers from the same seed."""
+
+_spares: list[Any] = []
+"""Generators that stand in for numpy's; saving and restoring its state takes as long as reading five samples."""
+
+
+def seed_all(seed: int) -> None:
+    """Seed the generators of PyTorch (CPU), numpy and Python."""
+    import torch
+
+    torch.default_generator.manual_seed(seed)
+    np.random.seed(seed % 2**32 ^ _OF_NUMPY)
+    random.seed(seed)
 
 
 @contextlib.contextmanager
 def seeded(seed: int) -> Iterator[None]:
-    """Seed the generators of PyTorch (CPU), numpy and Python for a block, and restore them afterwards."""
+    """Seed the generators for a block, and restore them afterwards."""
     import torch
 
-    with _LOCK:
-        of_torch, of_numpy, of_python = torch.get_rng_state(), np.random.get_state(), random.getstate()
-        torch.default_generator.manual_seed(seed)
-        np.random.seed(seed % 2**32)
-        random.seed(seed)
+    numpy: Any = np.random
+    with LOCK:
+        of_torch, of_numpy, of_python = torch.get_rng_state(), numpy.get_bit_generator(), random.getstate()
+        spare = _spares.pop() if _spares else numpy.MT19937()
+        numpy.set_bit_generator(spare)
+        seed_all(seed)
         try:
             yield
         finally:
             torch.set_rng_state(of_torch)
-            np.random.set_state(of_numpy)
+            numpy.set_bit_generator(of_numpy)
+            _spares.append(spare)
             random.setstate(of_python)

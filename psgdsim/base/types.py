@@ -6,7 +6,8 @@ computed later. The names say what a function expects.
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeAlias
 
 Array: TypeAlias = Any
 """One array: of jax, of numpy, or a simulator's handle to one."""
@@ -22,3 +23,18 @@ Params: TypeAlias = Any
 
 Payload: TypeAlias = Any
 """The content of a message: a pytree of arrays, numbers and short strings."""
+
+
+class Reader(NamedTuple):
+    """How a data set of PyTorch's is read in training, where its transforms draw anew each time.
+
+    Attributes:
+        read: draws from the global generators. With `redraw`, it returns the arrays `(inputs, targets)` for ids of
+            training samples. Without, it returns a `DataLoader`'s batch for some of the data set's inputs.
+        redraw: `(ids, key) -> (inputs, targets)`, the jittable form of `read`; None if samples are not arrays.
+        keeps_axes: whether images have the axes that the user gave them, which may or may not have channels last.
+    """
+
+    read: Callable[[Any], Any]
+    redraw: Callable[[Any, Any], Any] | None = None
+    keeps_axes: bool = False

@@ -72,13 +72,11 @@ class Evaluator:
                 None if they are not known.
         """
         whole = self.with_state(params)
-        train_loss, _ = self._mean_metrics(whole, self.dataset.train_inputs, self.dataset.train_targets)
-        test_loss, accuracy = self._mean_metrics(whole, self.dataset.test_inputs, self.dataset.test_targets)
-        row: Row = {"train_loss": train_loss, "test_loss": test_loss, "test_accuracy": accuracy}
-        row |= dict.fromkeys(self.measures.goals)
+        row = self._means(whole)
+        row |= {name: row.get(name) for name in self.measures.goals}
         try:
             with np.errstate(all="ignore"):  # a model that has diverged
-                row |= self._measure_model(params, train_loss, replicas if self.measures.needs_replicas else {})
+                row |= self._measure_model(params, row["train_loss"], replicas if self.measures.needs_replicas else {})
                 row |= self._measure_predictions(whole, replicas or {})
         except MetricFailed as error:
             row[PROBLEM] = str(error)
@@ -109,12 +107,17 @@ class Evaluator:
         """Return the parameters with their state; unless it is shared, it is recomputed from fixed training batches."""
         if self.model.stateful_apply is None or self.model.has_shared_state:
             return params
-        inputs, params = self.dataset.train_inputs, jax.device_put(params)
-        for ids in rng.stream(0, "model state").integers(
-            len(inputs), size=(self.model.facts.state_batches, STATE_ROWS)
-        ):
-            params |= self._next_state(params, inputs[ids], ids)
+        params, size = jax.device_put(params), (self.model.facts.state_batches, self._state_rows)
+        for ids in rng.stream(0, "model state").integers(len(self.dataset.train_inputs), size=size):
+            params |= self._state_after(params, ids)
         return params
+
+    @property
+    def _state_rows(self) -> int:
+        return STATE_ROWS
+
+    def _state_after(self, params: Params, ids: np.ndarray) -> Any:
+        return self._next_state(params, self.dataset.train_inputs[ids], ids)
 
     @cached_property
     def _next_state(self) -> Any:
@@ -124,6 +127,11 @@ class Evaluator:
             return train(params, inputs, key_of(ids))[1]
 
         return jit_of(self.model, next_state)
+
+    def _means(self, params: Params) -> Row:
+        train_loss, _ = self._mean_metrics(params, self.dataset.train_inputs, self.dataset.train_targets)
+        test_loss, accuracy = self._mean_metrics(params, self.dataset.test_inputs, self.dataset.test_targets)
+        return {"train_loss": train_loss, "test_loss": test_loss, "test_accuracy": accuracy}
 
     def _mean_metrics(self, params: Params, inputs: Array, targets: np.ndarray) -> tuple[float | None, float | None]:
         if len(inputs) == 0:
@@ -151,9 +159,12 @@ class Evaluator:
             num = min(num, MAX_OUTPUTS // math.prod(inputs.shape[1:]))
         return max(1, num)
 
+    def _most_rows(self, inputs: Array) -> int:
+        return self.max_rows or (MAX_STREAMED if isinstance(inputs, Streamed) else len(inputs))
+
     def _sample(self, inputs: Array) -> np.ndarray | None:
         """Return the ids of the samples that are evaluated; None for all."""
-        most = self.max_rows or (MAX_STREAMED if isinstance(inputs, Streamed) else len(inputs))
+        most = self._most_rows(inputs)
         return rng.stream(0, "evaluation").choice(len(inputs), most, replace=False) if len(inputs) > most else None
 
     def _ids(self, inputs: Array) -> np.ndarray:
@@ -190,13 +201,17 @@ class Evaluator:
         expected = self.model.facts.expected_loss
         if expected is not None and len(inputs) * _num_values(params) > MAX_VALUES:
             return [np.asarray(leaf, float) for leaf in jax.tree.leaves(jax.grad(expected)(params))]
-        ids, num = self._ids(inputs), max(1, self._rows_per_call(params, inputs, targets) // BACKWARD_FACTOR)
+        batches = self._gradient_batches(params, self._ids(inputs).astype(np.int32))
         total: list[np.ndarray] = []
-        for part in np.array_split(ids.astype(np.int32), math.ceil(len(ids) / num)):
+        for part in batches:
             leaves = self._batch_gradient(params, inputs[part], targets[part], part)
-            shares = [np.asarray(leaf, float) * (len(part) / len(ids)) for leaf in leaves]
+            shares = [np.asarray(leaf, float) * (len(part) / sum(map(len, batches))) for leaf in leaves]
             total = [np.add(*pair) for pair in zip(total, shares, strict=True)] if total else shares
         return total
+
+    def _gradient_batches(self, params: Params, ids: np.ndarray) -> list[np.ndarray]:
+        num = self._rows_per_call(params, self.dataset.train_inputs, self.dataset.train_targets) // BACKWARD_FACTOR
+        return np.array_split(ids, math.ceil(len(ids) / max(1, num)))
 
     @cached_property
     def _batch_gradient(self) -> Any:
@@ -227,7 +242,7 @@ class Evaluator:
         are_logits = outputs.shape[:-1] == targets.shape or outputs.shape == targets.shape
         num_outputs = outputs.size // len(targets) * len(self._ids(self.dataset.test_inputs))
         for name, metric in scored.items():
-            if metric.needs_classes and not (are_logits and targets.dtype.kind in "iu"):
+            if metric.needs_classes and not (are_logits and (targets.dtype.kind in "iu" or self.model.is_correct)):
                 got = f"outputs of shape {outputs.shape} for targets {targets.dtype}{list(targets.shape)}"
                 raise ValueError(f"{name} needs classes, and a logit for each; got {got}")
             if metric.per_sample is None and num_outputs > MAX_KEPT_OUTPUTS:

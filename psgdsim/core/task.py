@@ -23,11 +23,12 @@ from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
 from psgdsim.core.evaluation import Evaluator, Measures
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.own_loss import OwnLossEvaluator
 from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.order import SampleOrder, share_rows, split_rows
-from psgdsim.data.streams import for_kernels
+from psgdsim.data.streams import Drawn, for_kernels
 from psgdsim.models.base import Model, split_state
 
 
@@ -139,8 +140,9 @@ class Task:
 
     def _deal(self, num_blocks: int) -> SampleOrder:
         generator = rng.stream(self.seed, "partition")
-        groups = self.dataset.train_groups
-        shards = self.partition.split(self.dataset.train_targets if groups is None else groups, num_blocks, generator)
+        labels = self.dataset.train_targets if self.dataset.train_groups is None else self.dataset.train_groups
+        is_read = isinstance(labels, Drawn) and self.partition.needs_labels
+        shards = self.partition.split(labels[:] if is_read else labels, num_blocks, generator)
         sizes = [len(shard) for shard in shards]
         is_shared = self.partition.has_rates
         rows = share_rows(self.global_rows, sizes) if is_shared else split_rows(self.global_rows, num_blocks)
@@ -398,7 +400,8 @@ class Task:
     @_shared
     def evaluator(self) -> Evaluator:
         """The evaluator of this task's models."""
-        return Evaluator(self.model, self.dataset, self.evaluated_rows, self.measures)
+        kind = Evaluator if self.model.own_loss is None else OwnLossEvaluator
+        return kind(self.model, self.dataset, self.evaluated_rows, self.measures)
 
     @_shared
     def _transform(self) -> Any:
@@ -410,8 +413,8 @@ class Task:
 
     @_shared
     def _held_rows(self) -> Held:
-        inputs, targets = self.dataset.train_inputs, self.dataset.train_targets
-        return Held(None, lambda: (for_kernels(inputs), for_kernels(targets)))
+        both, is_redrawn = (self.dataset.train_inputs, self.dataset.train_targets), self.model.setup.redraw is not None
+        return Held(None, lambda: tuple(for_kernels(rows, is_redrawn=is_redrawn) for rows in both))
 
     @_shared
     def _start(self) -> Any:

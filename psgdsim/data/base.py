@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 
 from psgdsim.base.lazy import np
 from psgdsim.base.registry import Family
-from psgdsim.base.types import Array, Key
+from psgdsim.base.types import Array, Key, Reader
 from psgdsim.data.source import Source
 
 
@@ -29,6 +29,8 @@ class Dataset:
         has_images: whether a sample is an image, `(height, width)` or `(height, width, channels)`.
         test_groups: the group of each test sample, if known; `evaluate.per_worker` gives a worker those of its groups.
         drop_last: whether a pass over a worker's samples leaves out a last batch that is not full.
+        has_worker_groups: whether group i is the data of worker i.
+        reader: how PyTorch's samples are read in training.
     """
 
     train_inputs: np.ndarray
@@ -42,6 +44,13 @@ class Dataset:
     has_images: bool = False
     test_groups: np.ndarray | None = None
     drop_last: bool = False
+    has_worker_groups: bool = False
+    reader: Reader | None = None
+
+    @property
+    def has_batches(self) -> bool:
+        """Whether only PyTorch can read the samples; the inputs are then their numbers, and the targets any labels."""
+        return self.reader is not None and self.reader.redraw is None
 
     @property
     def input_shape(self) -> tuple[int, ...]:
@@ -63,10 +72,12 @@ class DatasetPart:
     Args:
         load: seed -> the data; reads files or generates, and downloads only if the scenario asks for it.
         known: the facts that hold without loading it, if any; `psgdsim check` then need not load it.
+        load_batches: `(seed, needs_labels=)`, replaces `load` for a PyTorch model with its own loss.
     """
 
     load: Callable[[int], Dataset]
     known: Known | None = None
+    load_batches: Callable[..., Dataset] | None = None
 
 
 @dataclass(frozen=True)
@@ -77,10 +88,12 @@ class Partition:
         split: `(targets, num_blocks, generator)` -> the sample ids of each block; every id in exactly one block,
             and no block empty.
         has_rates: whether a step samples each block in proportion to its size, rather than equally.
+        needs_labels: whether `split` reads the targets, not only their number.
     """
 
     split: Callable[[np.ndarray, int, np.random.Generator], list[np.ndarray]]
     has_rates: bool = False
+    needs_labels: bool = True
 
 
 datasets = Family("dataset", product=DatasetPart)

@@ -25,7 +25,7 @@ def iid() -> Partition:
         check_rows(targets, num_blocks)
         return _cut(generator.permutation(len(targets)), num_blocks)
 
-    return Partition(split)
+    return Partition(split, needs_labels=False)
 
 
 @register_partition("contiguous")
@@ -36,7 +36,7 @@ def contiguous() -> Partition:
         check_rows(targets, num_blocks)
         return _cut(np.arange(len(targets)), num_blocks)
 
-    return Partition(split)
+    return Partition(split, needs_labels=False)
 
 
 @register_partition("by_group")
@@ -58,6 +58,20 @@ def by_group() -> Partition:
             owners[group] = loads.argmin()
             loads[owners[group]] += sizes[group]
         return _by_owner(owners[groups], num_blocks)
+
+    return Partition(split)
+
+
+def per_worker() -> Partition:
+    """Give block i the samples of group i."""
+
+    def split(groups: np.ndarray, num_blocks: int, _generator: np.random.Generator) -> list[np.ndarray]:
+        if (num := int(groups.max()) + 1) != num_blocks:
+            raise ScenarioError(
+                f"data: expected {num_blocks} Datasets, one per worker; got {num}. Change world_size, give several "
+                "to a worker with partition by_group, or pool them with ConcatDataset"
+            )
+        return _by_owner(groups, num_blocks)
 
     return Partition(split)
 
@@ -204,7 +218,7 @@ def power_law(
             owners[ids] = takers.repeat(min_samples + _in_shares(len(ids) - len(takers) * min_samples, shares))
         return _by_owner(owners, num_blocks)
 
-    return Partition(split)
+    return Partition(split, needs_labels=classes_per_block is not None)
 
 
 @register_partition("repeated")

@@ -40,11 +40,14 @@ def lines(dataset: Dataset) -> list[str]:
     columns = f" from {listed(source.inputs)}" if source.inputs else ""
     classes = f"; {len(source.classes)} classes: {listed(source.classes)}" if source.classes else ""
     streamed = "; streamed from disk" if isinstance(dataset.train_inputs, Streamed) else ""
+    arrays = (
+        f"inputs: {' x '.join(map(str, dataset.input_shape))}{columns}{streamed}",
+        f"target: {source.target}{classes}",
+    )
     found = [
         f"train: {len(dataset.train_inputs):,} samples from {train}",
         f"test: {len(dataset.test_inputs):,} samples from {test or 'the same data'}",
-        f"inputs: {' x '.join(map(str, dataset.input_shape))}{columns}{streamed}",
-        f"target: {source.target}{classes}",
+        *(() if dataset.has_batches else arrays),
         *(f"skipped, {reason}: {listed(names, 3)}" for reason, names in source.skipped.items()),
         *(f"dropped, {reason}: {num:,}" for reason, num in source.dropped.items()),
     ]

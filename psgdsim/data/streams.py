@@ -36,6 +36,29 @@ class Streamed:
         return self._read(places.reshape(-1)).reshape((*places.shape, *self.shape[1:]))
 
 
+class Drawn(Streamed):
+    """Rows as evaluations see them. Training draws them anew, so its kernels get None (see `Model.train_loss`).
+
+    Anything else that is asked of them as an array reads them all.
+    """
+
+    def __array__(self, dtype: Any = None, copy: bool | None = None) -> np.ndarray:  # noqa: FBT001 (numpy's protocol)
+        return np.asarray(self[:], dtype)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not hasattr(np.ndarray, name):
+            raise AttributeError(name)
+        return getattr(self[:], name)
+
+    def __eq__(self, other: object) -> Any:
+        return self[:] == other
+
+    def __ne__(self, other: object) -> Any:
+        return self[:] != other
+
+    __hash__ = Streamed.__hash__
+
+
 def some_rows(read: Callable[[np.ndarray], np.ndarray], places: np.ndarray, *, stream: bool | None = None) -> Any:
     """Return inputs or targets for a `Dataset`: an array, or an object that reads its rows on demand.
 
@@ -66,21 +89,25 @@ def stretches(num_rows: int, row_nbytes: int) -> Iterator[slice]:
     return (slice(first, first + num) for first in range(0, num_rows, num))
 
 
-def for_kernels(rows: np.ndarray | Streamed) -> Any:
-    """Return an argument for compiled functions that they can index with sample ids."""
-    return _static_fetcher()(weakref.proxy(rows)) if isinstance(rows, Streamed) else jnp.asarray(rows)
+def for_kernels(rows: np.ndarray | Streamed, *, is_redrawn: bool = False) -> Any:
+    """Return an argument for compiled functions that they can index with sample ids; `is_redrawn` is for `Drawn`."""
+    if not isinstance(rows, Streamed):
+        return jnp.asarray(rows)
+    return _static_fetcher()(None if is_redrawn and isinstance(rows, Drawn) else weakref.proxy(rows))
 
 
 @dataclass(frozen=True, eq=False)
 class _Fetcher:
     """Fetches rows from the host. The reference is weak, because jax keeps compiled functions after their run."""
 
-    rows: Streamed
+    rows: Streamed | None
 
     def __getitem__(self, ids: Any) -> Any:
+        if (rows := self.rows) is None:
+            return None
         like: Any = jax.ShapeDtypeStruct
-        result = like((*ids.shape, *self.rows.shape[1:]), jax.dtypes.canonicalize_dtype(self.rows.dtype))
-        return jax.pure_callback(lambda ids: self.rows[np.asarray(ids)], result, ids, vmap_method="expand_dims")
+        result = like((*ids.shape, *rows.shape[1:]), jax.dtypes.canonicalize_dtype(rows.dtype))
+        return jax.pure_callback(lambda ids: rows[np.asarray(ids)], result, ids, vmap_method="expand_dims")
 
 
 @functools.cache

@@ -12,8 +12,9 @@ from psgdsim.base.flat_names import with_flat_names
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.registry import Family
 from psgdsim.base.settings import DataPath
-from psgdsim.base.types import Params
+from psgdsim.base.types import Params, Reader
 from psgdsim.base.xla.jit import Held
+from psgdsim.models.host import Host
 from psgdsim.models.tuning import Lora, Patterns, Tuning
 from psgdsim.models.weights import ZEROS, Translate, weight_files
 
@@ -68,13 +69,42 @@ def compose(stages: Sequence[Stage]) -> Callable[[Params, jax.Array], jax.Array]
 
 
 class Problem(NamedTuple):
-    """The data that a model is built for: two training samples, facts as in `Dataset`, and the scenario's seed."""
+    """The data that a model is built for: some training samples, facts as in `Dataset`, and the scenario's seed.
+
+    A model with its own loss gets one batch of samples, and any other gets two. `is_binary()` says whether all
+    targets are 0 or 1.
+    """
 
     inputs: Any
     targets: Any
     num_outputs: int
     has_images: bool = False
     seed: int = 0
+    reader: Reader | None = None
+    drop_last: bool = False
+    is_binary: Callable[[], bool] = bool
+
+    @property
+    def has_batches(self) -> bool:
+        """As in `Dataset`."""
+        return self.reader is not None and self.reader.redraw is None
+
+
+class OwnLoss(NamedTuple):
+    """A loss that the user's PyTorch code computes from whole batches.
+
+    Attributes:
+        goals: its further values, each with `max` or `min`.
+        rows: the batch size.
+        scores: `(params, inputs, targets) -> values`: for `loss` and each further name, the value of each sample's
+            batch in an evaluation.
+        needs_full_batches: whether it takes no fewer samples than `rows`.
+    """
+
+    goals: Mapping[str, Any]
+    rows: int
+    scores: Callable[[Params, Any, Any], dict[str, Any]]
+    needs_full_batches: bool = False
 
 
 @dataclass(frozen=True, eq=False)
@@ -88,9 +118,11 @@ class Prepared:
         writers: by format, `(params, path)` saves the model; it cannot be trained afterwards.
         held: the frozen arrays, if jax computes with them.
         is_opaque: whether jax sees only callbacks, and so cannot count or merge the operations.
-        mean_loss: `(params, inputs, targets, key) -> (loss, state)`, a faster way to the training loss than through
-            the outputs.
+        mean_loss: `(params, inputs, targets, ids, key) -> (loss, state)`, a faster way to the training loss than
+            through the outputs; the arguments are as in `Model.train_loss`.
         module: `(params) -> module`, the PyTorch module with these parameters; the model cannot be trained afterwards.
+        own_loss: the user's loss; the model then has no outputs.
+        host: what computes the model outside jax.
     """
 
     num_trained: int
@@ -99,8 +131,10 @@ class Prepared:
     writers: Mapping[str, Callable[[Params, Path], None]]
     held: Held | None = None
     is_opaque: bool = False
-    mean_loss: Callable[[Params, jax.Array, jax.Array, jax.Array], tuple[jax.Array, Any]] | None = None
+    mean_loss: Callable[..., tuple[jax.Array, Any]] | None = None
     module: Callable[[Params], Any] | None = None
+    own_loss: OwnLoss | None = None
+    host: Host | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -120,6 +154,7 @@ class Facts:
             `expected_loss`, the minimum of that.
         translate: `(arrays, shapes, folder) -> arrays`, converts the arrays of a `weights` file that another library
             wrote to the model's names and shapes.
+        has_own_loss: whether it will have an `OwnLoss`, whose metrics are known only once it is built for its data.
     """
 
     expected_loss: Callable[[Params], jax.Array] | None = None
@@ -130,6 +165,7 @@ class Facts:
     targets: Literal["classes", "numbers", "none"] | None = None
     min_loss: Callable[[Any, Any], float] | None = None
     translate: Translate | None = None
+    has_own_loss: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -138,6 +174,7 @@ class Setup:
 
     Args:
         augment: the data's `Dataset.augment`, which changes each training batch.
+        redraw: the data's `Reader.redraw`.
         tuning: the scenario's `weights`, `trainable` and `lora`.
         sources: for each name in the scenario, a function that finds the files that the model reads.
         prepare: builds a model whose functions exist only once the data is known.
@@ -147,6 +184,7 @@ class Setup:
     """
 
     augment: Callable[[jax.Array, jax.Array, jax.Array], jax.Array] | None = None
+    redraw: Callable[[jax.Array, jax.Array], Any] | None = None
     tuning: Tuning = field(default_factory=Tuning)
     sources: Mapping[str, Callable[[], Sequence[Path]]] = field(default_factory=dict, hash=False)
     prepare: Callable[[Model, Problem], Model] | None = None
@@ -218,7 +256,7 @@ class Model:
     @property
     def is_random(self) -> bool:
         """Whether training draws random numbers, for dropout or augmentation."""
-        return self.noisy_apply is not None or self.setup.augment is not None
+        return self.noisy_apply is not None or self.setup.augment is not None or self.setup.redraw is not None
 
     @property
     def held(self) -> Held | None:
@@ -229,6 +267,23 @@ class Model:
     def is_opaque(self) -> bool:
         """Whether another library than jax computes the model."""
         return self.setup.prepared is not None and self.setup.prepared.is_opaque
+
+    @property
+    def own_loss(self) -> OwnLoss | None:
+        """The user's loss, once the model is built for its data."""
+        return None if self.setup.prepared is None else self.setup.prepared.own_loss
+
+    @property
+    def host(self) -> Host | None:
+        """What computes the model outside jax, once it is built for its data."""
+        return None if self.setup.prepared is None else self.setup.prepared.host
+
+    @property
+    def has_accuracy(self) -> bool:
+        """Whether evaluations report `test_accuracy`, or may if the model is not yet built for its data."""
+        if self.own_loss is not None:
+            return "accuracy" in self.own_loss.goals
+        return self.is_correct is not None or self.facts.has_own_loss
 
     def lines(self) -> list[str]:
         """Return the lines to print before the first step."""
@@ -249,25 +304,35 @@ class Model:
 
         Args:
             params: the parameters, in the form that `plain` gives them.
-            inputs: `(samples, *input_shape)`.
-            targets: the targets of the samples.
+            inputs: `(samples, *input_shape)`; None for those that `Setup.redraw` draws.
+            targets: the targets of the samples; likewise.
             ids: the sample ids, `(samples,)`.
             draw: as in `key_of`.
         """
         from jax.lax import stop_gradient
 
-        if self.setup.augment is not None:
-            inputs = self.setup.augment(inputs, ids, jax.random.fold_in(key_of(ids, draw), _AUGMENTATION))
         mean_loss = None if self.setup.prepared is None else self.setup.prepared.mean_loss
+        if mean_loss is None or self.setup.augment is not None:
+            inputs, targets = self._drawn(inputs, targets, ids, draw)
         if self.stateful_apply is None and mean_loss is None:
             return self.loss(self.train_outputs(params, inputs, ids, draw), targets).mean()
         before = stop_gradient(split_state(params)[1])
-        loss, after = (mean_loss or self._mean_loss)({**params, **before}, inputs, targets, key_of(ids, draw))
+        loss, after = (mean_loss or self._mean_loss)({**params, **before}, inputs, targets, ids, key_of(ids, draw))
         zeros = [((params[name] - old) * stop_gradient(old - after[name])).sum() for name, old in before.items()]
         return loss + sum(zeros)
 
+    def _drawn(self, inputs: Any, targets: Any, ids: jax.Array, draw: Any) -> tuple[jax.Array, jax.Array]:
+        """Return a training batch after its random transforms."""
+        redraw, augment = self.setup.redraw, self.setup.augment
+        if redraw is not None and (inputs is None or targets is None):
+            drawn = redraw(ids, jax.random.fold_in(key_of(ids, draw), _AUGMENTATION + 1))
+            inputs, targets = (new if old is None else old for old, new in zip((inputs, targets), drawn, strict=True))
+        if augment is not None:
+            inputs = augment(inputs, ids, jax.random.fold_in(key_of(ids, draw), _AUGMENTATION))
+        return inputs, targets
+
     def _mean_loss(
-        self, params: Params, inputs: jax.Array, targets: jax.Array, key: jax.Array
+        self, params: Params, inputs: jax.Array, targets: jax.Array, _ids: jax.Array, key: jax.Array
     ) -> tuple[jax.Array, Any]:
         assert self.stateful_apply is not None
         outputs, state = self.stateful_apply(params, inputs, key)

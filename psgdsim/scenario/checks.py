@@ -13,7 +13,7 @@ from psgdsim.models.sized import transformer_shape
 from psgdsim.scenario.yaml.document import Path
 
 if TYPE_CHECKING:
-    from psgdsim.models.base import StateKept
+    from psgdsim.models.base import Model, StateKept
     from psgdsim.scenario.schema import Scenario
 
 
@@ -86,7 +86,20 @@ def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
         )
     yield from _misfits_of_model(scenario)
     yield from _misfits_of_large_model(scenario)
-    yield from list(_misfits_of_metrics(scenario)) or _misfits_of_criteria(scenario)
+    yield from misfits_of_evaluation(scenario, scenario.model.build())
+
+
+def misfits_of_evaluation(scenario: Scenario, model: Model) -> Iterator[tuple[Path, str]]:
+    """Yield the problems of the metrics and criteria; those of a model's own loss show once it is built."""
+    if scenario.target_accuracy is not None and not model.has_accuracy:
+        hint = "; its loss may return 'accuracy'" * (model.own_loss is not None)
+        yield (
+            ("target_accuracy",),
+            f"needs test samples and a model that classifies; got model {scenario.model.kind!r}{hint}",
+        )
+    found = list(_misfits_of_metrics(scenario, model))
+    are_known = model.own_loss is not None or not model.facts.has_own_loss
+    yield from found if found or not are_known else _misfits_of_criteria(scenario, model)
 
 
 def _misfits_of_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
@@ -102,8 +115,6 @@ def _misfits_of_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
             "gradients of a library's module, or of a model with state or dropout cannot be sent in parts: leave out "
             "bucket_size",
         )
-    if scenario.target_accuracy is not None and model.is_correct is None:
-        yield ("target_accuracy",), f"needs test samples and a model that classifies; got model {kind!r}"
     if model.has_shared_state:
         for reason in _against_sharing(scenario):
             yield ("model",), f"expected the state 'auto' or 'recomputed'; got 'shared', but {reason}"
@@ -130,25 +141,28 @@ def _named_metrics(scenario: Scenario) -> list[tuple[str, Metric]]:
     return [(metric.name or kind, metric) for kind, metric in built]
 
 
-def measures_of(scenario: Scenario) -> Measures:
-    """Return the measures that a scenario asks for, as far as they do not depend on its data."""
+def measures_of(scenario: Scenario, model: Model) -> Measures:
+    """Return the measures that a scenario asks for, without the workers' test samples."""
     metrics, strategy = dict(_named_metrics(scenario)), scenario.strategy.build()
-    of_workers = []
+    own = {} if model.own_loss is None else model.own_loss.goals
+    columns = {f"{split}_{name}": goal for name, goal in own.items() for split in ("train", "test")}
+    of_loss, of_workers = {name: goal for name, goal in columns.items() if name not in GOALS}, []
     if scenario.evaluate.per_worker:
-        of_workers = ["test_loss", *(["test_accuracy"] if scenario.model.build().is_correct else [])]
+        of_workers = ["test_loss", *(["test_accuracy"] if model.has_accuracy else [])]
+        of_workers += [name for name in of_loss if name.startswith("test_")]
         of_workers += [name for name, metric in metrics.items() if metric.score is not None]
     have_own_models = not strategy.models.is_replicated and 0 in strategy.counting_ranks(scenario.world_size)
     is_wanted = bool(of_workers) or any(metric.needs_replicas for metric in metrics.values())
-    return Measures(metrics, of_workers, needs_replicas=have_own_models and is_wanted)
+    return Measures(metrics, of_workers, needs_replicas=have_own_models and is_wanted, of_loss=of_loss)
 
 
-def goals_of(scenario: Scenario) -> dict[str, Goal]:
+def goals_of(scenario: Scenario, model: Model) -> dict[str, Goal]:
     """Return all metrics of a scenario's evaluations, each with its goal."""
-    return {**GOALS, **measures_of(scenario).goals}
+    return {**GOALS, **measures_of(scenario, model).goals}
 
 
-def _misfits_of_metrics(scenario: Scenario) -> Iterator[tuple[Path, str]]:
-    model, kind, evaluate = scenario.model.build(), scenario.model.kind, scenario.evaluate
+def _misfits_of_metrics(scenario: Scenario, model: Model) -> Iterator[tuple[Path, str]]:
+    kind, evaluate = scenario.model.kind, scenario.evaluate
     if not model.facts.has_values:
         asked: dict[Path, Any] = {
             ("evaluate", key): getattr(evaluate, key) for key in ("metrics", "per_worker", "keep_best")
@@ -156,13 +170,16 @@ def _misfits_of_metrics(scenario: Scenario) -> Iterator[tuple[Path, str]]:
         asked |= {("target",): scenario.target, ("max_steps",): scenario.max_steps == 0}
         yield from ((path, f"model {kind!r} has no values to evaluate") for path, value in asked.items() if value)
         return
-    taken = {*RESERVED, *(name + suffix for name in measures_of(scenario).of_workers for suffix in SUFFIXES)}
+    measures = measures_of(scenario, model)
+    taken = {*RESERVED, *measures.of_loss, *(name + suffix for name in measures.of_workers for suffix in SUFFIXES)}
     for i, (name, metric) in enumerate(_named_metrics(scenario)):
         path = "evaluate", "metrics", i
         if name in taken:
             yield path, f"the column {name!r} is taken; give this metric another one, such as name: {name}_2"
         taken.add(name)
-        if metric.needs_classes and model.is_correct is None:
+        if metric.score is not None and (model.facts.has_own_loss or model.own_loss is not None):
+            yield path, f"{name} needs the outputs of model {kind!r}, which only its loss sees; return it from loss="
+        elif metric.needs_classes and model.is_correct is None:
             yield path, f"{name} needs a model that classifies; got model {kind!r}"
         try:
             if metric.check is not None:
@@ -171,14 +188,14 @@ def _misfits_of_metrics(scenario: Scenario) -> Iterator[tuple[Path, str]]:
             yield path, f"{name} with model {kind!r}: {error}"
 
 
-def _misfits_of_criteria(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+def _misfits_of_criteria(scenario: Scenario, model: Model) -> Iterator[tuple[Path, str]]:
     """Yield the keys that name a metric which the evaluations do not have."""
     target = None if scenario.target is None else scenario.target.metric
     for path, name in ((("target", "metric"), target), (("evaluate", "keep_best"), scenario.evaluate.keep_best)):
-        if name is not None and name not in goals_of(scenario):
-            hint = nearest(name, goals_of(scenario))
+        if name is not None and name not in goals_of(scenario, model):
+            hint = nearest(name, goals_of(scenario, model))
             yield path, f"expected a column of evals.csv, which evaluate.metrics can add; got {name!r}; {hint}"
-        elif name == "test_accuracy" and scenario.model.build().is_correct is None:
+        elif name == "test_accuracy" and not model.has_accuracy:
             yield path, f"test_accuracy needs a model that classifies; got model {scenario.model.kind!r}"
 
 

@@ -18,12 +18,13 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule, Target
 from psgdsim.core.task import Task
 from psgdsim.core.trace import MAX_EVENTS, Level, RankLog, RankReport
+from psgdsim.models.base import Model
 from psgdsim.scenario.calibration import Clock, resolve_compute
 from psgdsim.scenario.changes import Change
 from psgdsim.scenario.checks import goals_of, measures_of
 from psgdsim.scenario.faults import Fault, with_faults
 from psgdsim.scenario.memory import check_memory
-from psgdsim.scenario.model_building import build_model
+from psgdsim.scenario.model_building import build_model, load_data, partition_of
 from psgdsim.scenario.schema import Interval, Scenario
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.timed_as import LargeModel, compute_by_size, describe, large_model
@@ -130,7 +131,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         ScenarioError: the data is too small for the scenario, a file of a change is not valid, or a measurement needs
             a clock.
     """
-    dataset = scenario.data.build().load(scenario.seed)
+    dataset = load_data(scenario)
     rows = len(dataset.train_inputs)
     strategy: Strategy = scenario.strategy.build()
     if scenario.global_rows > rows and not strategy.steps.has_epochs:
@@ -138,20 +139,21 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
             f"scenario {scenario.name!r}: one step takes {scenario.global_rows} samples, but data "
             f"{scenario.data.kind!r} has {rows} to train on; lower batch_size or world_size"
         )
-    if scenario.target_accuracy is not None and not (len(dataset.test_inputs) and scenario.model.build().is_correct):
+    if scenario.target_accuracy is not None and not len(dataset.test_inputs):
         raise ScenarioError(
             f"scenario {scenario.name!r}: target_accuracy needs test samples and a model that classifies; got data "
             f"{scenario.data.kind!r} and model {scenario.model.kind!r}"
         )
+    model = build_model(scenario, dataset)
     task = Task(
-        model=build_model(scenario, dataset),
+        model=model,
         dataset=dataset,
-        partition=scenario.data.partition.build(),
+        partition=partition_of(scenario, dataset),
         optimizer=scenario.optimizer.build(),
         codec=scenario.codec.build(),
         seed=scenario.seed,
         global_rows=scenario.global_rows,
-        schedule=_schedule(scenario, rows),
+        schedule=_schedule(scenario, model, rows),
         on_nonfinite=scenario.on_nonfinite,
         evaluated_rows=scenario.evaluate.max_rows,
     )
@@ -248,9 +250,10 @@ def network(scenario: Scenario) -> TopologyPart:
 
 def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
     """Return the task with the scenario's metrics; raise `ScenarioError` if the data or the outputs do not fit."""
-    measures, schedule = measures_of(scenario), task.schedule
+    measures, schedule = measures_of(scenario, task.model), task.schedule
     criteria = [schedule.keep_best, schedule.target and schedule.target.criterion]
-    on_test = [each.metric for each in criteria if each and each.metric in ("test_loss", "test_accuracy")]
+    of_test = ("test_loss", "test_accuracy", *(name for name in measures.of_loss if name.startswith("test_")))
+    on_test = [each.metric for each in criteria if each and each.metric in of_test]
     on_test += [name for name, metric in measures.metrics.items() if metric.score is not None]
     on_test += ["evaluate.per_worker"] * bool(measures.of_workers)
     if on_test and not len(task.dataset.test_inputs):
@@ -290,7 +293,7 @@ def _check_shapes(scenario: Scenario, task: Task) -> None:
         raise ScenarioError(f"scenario {scenario.name!r}: codec {scenario.codec.kind!r}: {error}") from None
 
 
-def _schedule(scenario: Scenario, rows: int) -> Schedule:
+def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:
     steps_per_epoch = max(1, rows // scenario.global_rows)
     stops = [
         math.inf if scenario.epochs is None else scenario.epochs * steps_per_epoch,
@@ -298,7 +301,7 @@ def _schedule(scenario: Scenario, rows: int) -> Schedule:
     ]
     every = scenario.evaluate.every
     saved = None if scenario.checkpoint is None else scenario.checkpoint.every
-    goals, target, best = goals_of(scenario), scenario.target, scenario.evaluate.keep_best
+    goals, target, best = goals_of(scenario, model), scenario.target, scenario.evaluate.keep_best
     return Schedule(
         steps_per_epoch=steps_per_epoch,
         last_step=min(stops),

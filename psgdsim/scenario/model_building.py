@@ -1,20 +1,44 @@
-"""Build a scenario's model for its data."""
+"""Load a scenario's data in the form that its model takes, and build the model for it."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
-from psgdsim.data.base import Dataset
+from psgdsim.data.base import Dataset, Partition
+from psgdsim.data.partition import per_worker
+from psgdsim.data.splits import fixed_permutation
 from psgdsim.models.base import Model, Problem
 from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
-from psgdsim.scenario.checks import fitting_state
+from psgdsim.scenario.checks import fitting_state, misfits_of_evaluation
 from psgdsim.scenario.schema import Scenario
+
+
+def load_data(scenario: Scenario) -> Dataset:
+    """Return the data; as PyTorch's batches if the model has its own loss, or the data has no other form."""
+    part = scenario.data.build()
+    if part.load_batches is None or not (part.load is part.load_batches or scenario.model.build().facts.has_own_loss):
+        return part.load(scenario.seed)  # type: ignore[no-any-return]
+    return part.load_batches(scenario.seed, needs_labels=scenario.data.partition.build().needs_labels)  # type: ignore[no-any-return]
+
+
+def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
+    """Return the scenario's partition; data that comes divided among the workers replaces the default."""
+    spec = scenario.data.partition
+    if not dataset.has_worker_groups or spec.kind == "by_group":
+        return spec.build()  # type: ignore[no-any-return]
+    if spec.kind != "iid":
+        raise ScenarioError(
+            f"scenario {scenario.name!r}: data.partition: expected none, or by_group, with one Dataset per worker; got "
+            f"{spec.kind!r}. To divide the samples anew, pool them with ConcatDataset"
+        )
+    return per_worker()
 
 
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:
@@ -22,15 +46,25 @@ def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     model: Model = scenario.model.build()
     if model.stateful_apply is not None and model.state == "auto":
         model = replace(model, state=fitting_state(scenario))
-    if dataset.augment is not None:
-        model = replace(model, setup=replace(model.setup, augment=dataset.augment))
+    if dataset.augment is not None or dataset.reader is not None:
+        redraw = None if dataset.reader is None else dataset.reader.redraw
+        model = replace(model, setup=replace(model.setup, augment=dataset.augment, redraw=redraw))
     try:
-        if model.setup.prepare is not None:
-            return model.setup.prepare(model, _problem(dataset, scenario.seed))
-        model = plain(model, dataset.input_shape, dataset.num_outputs)
-        return model if model.setup.tuning == Tuning() else tuned(model, _problem(dataset, scenario.seed))
+        return _fitted(scenario, model, dataset)
     except ValueError as error:
         raise _refusal(scenario, error) from None
+
+
+def _fitted(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
+    if model.setup.prepare is None:
+        if dataset.has_batches:
+            raise ValueError("expected a PyTorch model, from from_torch, for data with collate_fn")
+        model = plain(model, dataset.input_shape, dataset.num_outputs)
+        return model if model.setup.tuning == Tuning() else tuned(model, _problem(scenario, model, dataset))
+    model = model.setup.prepare(model, _problem(scenario, model, dataset))
+    for path, message in misfits_of_evaluation(scenario, model):
+        raise ScenarioError(f"scenario {scenario.name!r}: {'.'.join(map(str, path))}: {message}")
+    return model
 
 
 def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
@@ -41,9 +75,19 @@ def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
         raise _refusal(scenario, error) from None
 
 
-def _problem(dataset: Dataset, seed: int) -> Problem:
-    ids = np.arange(2) % len(dataset.train_inputs)
-    return Problem(dataset.train_inputs[ids], dataset.train_targets[ids], dataset.num_outputs, dataset.has_images, seed)
+def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
+    ids = np.arange(2) % len(data.train_inputs)
+    if model.facts.has_own_loss or data.has_batches:
+        parts = scenario.world_size * scenario.strategy.parameters.get("accumulation", 1)
+        ids = fixed_permutation(len(data.train_inputs))[: math.ceil(scenario.global_rows / parts)]
+
+    def is_binary() -> bool:
+        return bool(np.isin(data.train_targets[:], (0, 1)).all())
+
+    inputs, targets = data.train_inputs[ids], data.train_targets[ids]
+    return Problem(
+        inputs, targets, data.num_outputs, data.has_images, scenario.seed, data.reader, data.drop_last, is_binary
+    )
 
 
 def _refusal(scenario: Scenario, error: ValueError) -> ScenarioError:

@@ -37,6 +37,9 @@ FEW_RANKS: Final = 32
 FEW_VALUES: Final = 2**26
 """Above this many parameters over all ranks, a faster engine saves memory, because the ranks share one model."""
 
+MANY_NBYTES: Final = 2**31
+"""Up to this size of all ranks' models [byte], the event-driven engine gives a PyTorch model the most cores."""
+
 VECTORIZED: Final = COMMON | {"network"}
 VECTORIZED_WITHOUT_SERVERS: Final = VECTORIZED | {"codec_rate", "server_rate", "max_time"}
 """The scenario keys that the vectorized engine supports."""
@@ -66,6 +69,8 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
         The outcome; `error` holds what went wrong in a program.
     """
     outcome = _run_fastest(experiment, progress, journal)
+    if (host := experiment.task.model.host) is not None and host.device != "cpu":
+        outcome.devices = [host.device]
     if outcome.membership is not None and outcome.membership.num_steps and outcome.error is None:
         outcome.membership.step_seconds = _pace_without_faults(experiment, outcome)
     return outcome
@@ -212,6 +217,9 @@ def _faster_engine(experiment: Experiment) -> Engine | None:
 def _faster_engine_of_new_run(experiment: Experiment) -> Engine | None:
     is_vectorized, task = can_vectorize(experiment), experiment.task
     if not (is_vectorized or arrivals_first.can_run(experiment)):
+        return None
+    is_wide = is_vectorized and experiment.num_ranks > FEW_RANKS
+    if task.model.is_opaque and not is_wide and experiment.num_ranks * sum(task.backward.leaf_nbytes) <= MANY_NBYTES:
         return None
     num_gradients = experiment.world_size * task.schedule.last_step
     if not pays_off(experiment.num_ranks, num_gradients, task.model.facts.least_values, task):

@@ -43,11 +43,22 @@ from psgdsim.sim.ranks.timed import pairs_for
 from psgdsim.sim.ranks.vectorized import VectorizedNode
 from psgdsim.sim.ranks.views import Views
 from psgdsim.sim.values import Digests, Values, known, numbers, processes
+from psgdsim.sim.values.ahead import Ahead
 from psgdsim.sim.values.evaluations import Evaluations
+from psgdsim.sim.values.forks import forking, num_processes
 from psgdsim.sim.values.last_loss import last_loss
+from psgdsim.sim.values.row_programs import smallest_chunk
 from psgdsim.sim.values.shapes import Shapes
 from psgdsim.sim.values.side_by_side import SideBySide
 from psgdsim.sim.values.vectorized import VectorizedValues
+
+
+def _values_for(experiment: Experiment, *, is_vectorized: bool) -> Values:
+    task = experiment.task
+    if is_vectorized:
+        return VectorizedValues(experiment.world_size, smallest_chunk(task))
+    num = min(num_processes(task.model.host), experiment.world_size)
+    return Ahead(num) if num > 1 else SideBySide()
 
 
 class Simulation:
@@ -95,7 +106,7 @@ class Simulation:
         self.link_stats = LinkStats(self.network, occupancy, len(self.bare.links))
         self.nodes: list[Any] = []
         self.sizes = FrameSizes()
-        self.values: Values = values or (VectorizedValues(experiment.world_size) if is_vectorized else SideBySide())
+        self.values: Values = values or _values_for(experiment, is_vectorized=is_vectorized)
         self._has_numbers = not isinstance(self.values, Shapes)
         self.resuming = Resuming(experiment, self.values, journal)
         self.late_checks = LateChecks()
@@ -161,10 +172,15 @@ class Simulation:
         return again._run_once()
 
     def _run_once(self) -> Outcome:
-        with rare_collections(self.experiment.num_ranks):
-            with signals_to(self._interrupt):
-                self._run_programs()
-            return self._end()
+        host = self.experiment.task.model.host if self._has_numbers else None
+        with rare_collections(self.experiment.num_ranks), forking(host):
+            try:
+                with signals_to(self._interrupt):
+                    self._run_programs()
+                return self._end()
+            finally:
+                if isinstance(self.values, Ahead):
+                    self.values.close()
 
     def _run_programs(self) -> None:
         self._start_all()

@@ -47,17 +47,19 @@ class Measures:
         of_workers: the columns that are also computed for each worker; empty without `evaluate.per_worker`.
         test_shards: the ids of each worker's test samples, for these columns.
         needs_replicas: whether workers have different models, and an evaluation needs all of them.
+        of_loss: the columns of the further values of a model's `OwnLoss`, each with its goal.
     """
 
     metrics: Mapping[str, Metric] = field(default_factory=dict)
     of_workers: Sequence[str] = ()
     test_shards: Sequence[np.ndarray] = ()
     needs_replicas: bool = False
+    of_loss: Mapping[str, Goal] = field(default_factory=dict)
 
     @property
     def goals(self) -> dict[str, Goal]:
         """The additional columns of an evaluation, each with its goal."""
-        own = {name: metric.goal for name, metric in self.metrics.items()}
+        own = {**self.of_loss, **{name: metric.goal for name, metric in self.metrics.items()}}
         return own | {name + suffix: {**GOALS, **own}[name] for name in self.of_workers for suffix in SUFFIXES}
 
     def reduce(self, outputs: np.ndarray, targets: np.ndarray) -> dict[str, np.ndarray]:

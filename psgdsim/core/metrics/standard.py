@@ -39,7 +39,7 @@ def f1(average: Literal["auto", "macro", "weighted"] = "auto") -> Metric:
         return predicted == 1 if average == "auto" and logits.shape[-1] == 2 else predicted
 
     def score(predicted: np.ndarray, targets: np.ndarray) -> float:
-        guesses, truths = predicted.ravel().astype(int), targets.ravel()
+        guesses, truths = predicted.ravel().astype(int), targets.ravel().astype(int)
         num = 1 + max(1, guesses.max(), truths.max())
         hits, guessed, true = (
             np.bincount(each, minlength=num) for each in (truths[guesses == truths], guesses, truths)

@@ -19,8 +19,9 @@ from psgdsim.base.settings import DataPath
 from psgdsim.models import hub, weights
 from psgdsim.models.base import STATE, Model, Problem, Setup, StateKept, register_model
 from psgdsim.models.modules import Predict, losses_of
-from psgdsim.models.pytorch.bridge import prepared, unprepared
-from psgdsim.models.pytorch.network import Network, Tensor, Tensors, channels_first, to_numpy, torch
+from psgdsim.models.pytorch.building import prepared, unprepared
+from psgdsim.models.pytorch.network import Network
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, to_numpy, torch
 from psgdsim.models.tuning import Lora, Tuning, listed, matching
 
 transformers: Any = LazyModule("transformers")
@@ -40,6 +41,7 @@ def hugging_face(
     state: StateKept = "auto",
     *,
     preprocess: bool = True,
+    device: str | None = None,
 ) -> Model:
     """Fine-tune a model of Hugging Face's `transformers` in PyTorch; needs `pip install -e ".[hugging-face]"`.
 
@@ -53,9 +55,14 @@ def hugging_face(
         config: numbers and flags to change in the model's `config.json`, such as `{resid_pdrop: 0}`.
         state: how the running means of batch normalisation are handled, as for `resnet`.
         preprocess: whether to resize images, and normalise them from [0, 1] as `preprocessor_config.json` says.
+        device: PyTorch's device, such as `cpu` or `cuda:1`; null for the best that it has.
     """
 
     def prepare(model: Model, problem: Problem) -> Model:
+        if problem.has_batches:
+            raise ValueError(
+                "expected data without collate_fn; for such data, wrap the model with from_torch and loss="
+            )
         if not all(map(importlib.util.find_spec, ("torch", "transformers", "peft"))):
             raise ValueError(hub.MISSING_EXTRA)
         task, predict = _task_of(problem)
@@ -63,7 +70,7 @@ def hugging_face(
         model = replace(
             model, loss=loss, is_correct=is_correct, facts=replace(model.facts, is_language=predict == "token")
         )
-        create = functools.partial(_Pretrained, name, task, dtype, config or {}, preprocess=preprocess)
+        create = functools.partial(_Pretrained, name, task, dtype, config or {}, preprocess=preprocess, device=device)
         return prepared(model, problem, create)
 
     return replace(
@@ -85,7 +92,15 @@ class _Pretrained(Network):
     """A model of `transformers` for one task; see `hugging_face` for the arguments."""
 
     def __init__(
-        self, name: str, task: _Task, dtype: str, changes: Mapping[str, Any], problem: Problem, *, preprocess: bool
+        self,
+        name: str,
+        task: _Task,
+        dtype: str,
+        changes: Mapping[str, Any],
+        problem: Problem,
+        *,
+        preprocess: bool,
+        device: str | None,
     ) -> None:
         self._name, self._task, self._folder = name, task, hub.folder_of(name)
         self._adapted: Any = None
@@ -102,7 +117,7 @@ class _Pretrained(Network):
                 output_loading_info=True,
             )
         self._images = _Images(self._folder, config, is_on=preprocess and problem.has_images)
-        super().__init__(module, problem)
+        super().__init__(module, problem, device)
         new = {*found["missing_keys"], *(each[0] for each in found["mismatched_keys"])}
         self._new = [each for each in self.parameters if each in new]
         self.notes += [f"{name} as {type(module).__name__}", *self._images.notes]

@@ -5,67 +5,16 @@ from __future__ import annotations
 import contextlib
 import functools
 import math
-import os
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-from psgdsim.base.lazy import LazyModule, np
+from psgdsim.base.lazy import np
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Problem
+from psgdsim.models.pytorch import devices
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, like, to_numpy, to_tensor, torch
 from psgdsim.models.tuning import Lora, Tuning, dotted, matching
-
-torch: Any = LazyModule("torch")
-
-Tensor = Any
-Tensors = dict[str, Tensor]
-
-ROWS: Final = 64
-"""The maximum number of samples per forward pass in an evaluation; it bounds the memory for activations."""
-
-SHARED_NBYTES: Final = 4 << 20
-"""From this size, PyTorch reads a parameter in jax's memory; smaller ones are copied, in case a module changes them."""
-
-ALIGNMENT: Final = 64
-"""That of PyTorch's own tensors [byte]; its kernels may add in another order at other addresses."""
-
-
-def num_threads() -> int:
-    """Return PyTorch's number of threads. It changes the rounding, so it does not follow a process's share of cores."""
-    asked = os.environ.get("OMP_NUM_THREADS", "")
-    return max(1, int(asked)) if asked.isdecimal() else 1
-
-
-@contextlib.contextmanager
-def computing(seed: int) -> Iterator[None]:
-    """Give a block exclusive use of PyTorch, with the same random numbers and threads in every process."""
-    from psgdsim.base.global_rng import seeded
-
-    with seeded(seed):
-        before = torch.get_num_threads()
-        torch.set_num_threads(num_threads())
-        if torch.cuda.is_initialized():
-            torch.cuda.manual_seed(seed)
-        try:
-            yield
-        finally:
-            torch.set_num_threads(before)
-
-
-def to_numpy(tensor: Tensor) -> Any:
-    """Return a tensor as a numpy array, without a copy if it is on the CPU."""
-    import ml_dtypes
-
-    tensor = tensor.detach().cpu()
-    return (
-        tensor.view(torch.int16).numpy().view(ml_dtypes.bfloat16) if tensor.dtype == torch.bfloat16 else tensor.numpy()
-    )
-
-
-def to_tensor(array: Any) -> Tensor:
-    """Return a copy of an array as a tensor; floats that numpy lacks become float32."""
-    array = np.asarray(array)
-    return torch.tensor(array.astype(np.float32) if array.dtype.kind == "V" else array)
 
 
 class Network:
@@ -74,21 +23,26 @@ class Network:
     Args:
         module: any `torch.nn.Module`; it belongs to this object from now on.
         problem: the data that it is for.
+        device: as in `from_torch`.
 
     Attributes:
         parameters: all parameters, adapters included; a tied one has the first of its names.
         state: the buffers that training changes, such as running means, by their names among a model's parameters.
         output_shape: the shape of one sample's outputs.
+        loss_of: `(outputs, targets) -> mean loss`, if PyTorch computes the loss.
         notes: what the user should know, one line each.
+        warnings: the signs that the module is not computed as meant.
     """
 
-    def __init__(self, module: Any, problem: Problem) -> None:
-        self.module, self.problem = module, problem
+    def __init__(self, module: Any, problem: Problem, device: Any = None) -> None:
+        self.device = devices.choose(device, module)
+        self.module, self.problem = module.to(self.device), problem
         self.notes: list[str] = []
+        self.warnings: list[str] = []
+        self.loss_of: Any = None
+        self.output_shape: tuple[int, ...] = ()
         self._dtype = next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)
-        samples = to_tensor(problem.inputs)
-        with torch.no_grad():  # first of all, because lazy modules get their parameters in their first call
-            self.output_shape = tuple(self._outputs(samples, is_training=False).shape[1:])
+        self.examine()  # first of all, because lazy modules get their parameters in their first call
         self.parameters: Tensors = dict(module.named_parameters())
         first = {id(parameter): name for name, parameter in self.parameters.items()}
         self._tied = {name: first[id(each)] for name, each in module.named_parameters(remove_duplicate=False)}
@@ -97,11 +51,29 @@ class Network:
             name: self._owner(name) for name in (*self._tied, *dict(module.named_buffers(remove_duplicate=False)))
         }
         self._saved = [name for name in module.state_dict() if name in self._owners]
-        self.state = [f"{STATE}/{name}" for name in self._changed_buffers(samples)]
+        self.state = [f"{STATE}/{name}" for name in self._changed_buffers()]
         self._adapters: list[tuple[Tensor, Any]] = []
+        self._adapted_matrices: list[tuple[Any, str]] = []
         self.loaded: list[str] = []
 
     # --- what subclasses change -------------------------------------------------------------------------------
+
+    def examine(self) -> None:
+        """Find out what the module returns."""
+        with torch.no_grad():
+            self.output_shape = tuple(self.probe(is_training=False).shape[1:])
+
+    def probe(self, *, is_training: bool) -> Tensor:
+        """Make a forward pass on the problem's samples."""
+        return self.outputs(to_tensor(self.problem.inputs), is_training=is_training)
+
+    def loss(self, inputs: Tensor | None, targets: Tensor | None, ids: Tensor | None) -> Tensor:
+        """Return the mean training loss of a batch; the arguments are as in `Model.train_loss`."""
+        if inputs is None or targets is None:
+            assert self.problem.reader is not None
+            drawn = self.problem.reader.read(to_numpy(ids))
+            inputs, targets = (to_tensor(b) if a is None else a for a, b in zip((inputs, targets), drawn, strict=True))
+        return self.loss_of(self.outputs(inputs, is_training=True), targets.to(self.device))
 
     def forward(self, inputs: Tensor) -> Any:
         """Call the module on a batch in psgdsim's layout."""
@@ -113,18 +85,22 @@ class Network:
         added: Tensors = {}
         for name in dict.fromkeys(map(self._tied.get, matching("lora.targets", lora.targets or ["*"], matrices))):
             weight = self.parameters[str(name)]
-            adapter = _adapter_class()(weight, lora)
+            adapter = _adapter_class()(weight, lora).to(self.device)
             for owner, attribute in {self._owners[each] for each, first in self._tied.items() if first == name}:
                 torch.nn.utils.parametrize.register_parametrization(owner, attribute, adapter)
+                self._adapted_matrices.append((owner, attribute))
             self._adapters.append((weight, adapter))
             added |= dict(adapter.named_parameters(prefix=name))
         return added
 
     def merge_adapters(self) -> None:
-        """Add the adapters to their matrices."""
+        """Add the adapters to their matrices, and remove them."""
         for weight, adapter in self._adapters:
             weight.data = adapter(weight).detach()
             adapter.lora_b.data.zero_()
+        for owner, attribute in self._adapted_matrices:
+            torch.nn.utils.parametrize.remove_parametrizations(owner, attribute, leave_parametrized=False)
+        self._adapters, self._adapted_matrices = [], []
 
     def optional(self) -> list[str]:
         """Return the parameters that a `weights` file need not have."""
@@ -168,7 +144,7 @@ class Network:
         """Replace parameters and buffers for good."""
         for name, array in arrays.items():
             tensor = self.tensor(name)
-            tensor.data = _like(to_tensor(array), tensor)
+            tensor.data = like(to_tensor(array), tensor)
         self.loaded += arrays
 
     @functools.cached_property
@@ -191,12 +167,12 @@ class Network:
         path, _, attribute = name.rpartition(".")
         return self.module.get_submodule(path), attribute
 
-    def _changed_buffers(self, samples: Tensor) -> list[str]:
+    def _changed_buffers(self) -> list[str]:
         """Return the buffers that a training step changes; masks and other constants need not be sent."""
         before = {name: buffer.clone() for name, buffer in self.module.named_buffers()}
         if before:
             with torch.no_grad():
-                self._outputs(samples, is_training=True)
+                self.probe(is_training=True)
         changed = [name for name, old in before.items() if not torch.equal(self.tensor(name), old)]
         changed = [name for name in changed if self.tensor(name).shape == before[name].shape]  # others are caches
         for name in changed:
@@ -205,80 +181,48 @@ class Network:
 
     # --- computing --------------------------------------------------------------------------------------------
 
-    def outputs(self, arrays: Tensors, inputs: Tensor, *, is_training: bool) -> tuple[Tensor, Tensors]:
-        """Return the outputs of a batch, and the state after it."""
-        with torch.no_grad(), self._holding(arrays, inputs.device):
-            parts = [self._outputs(part, is_training=is_training) for part in _split(inputs, is_whole=is_training)]
-            return parts[0] if len(parts) == 1 else torch.cat(parts), self._current_state()
+    def converted(self, tensor: Tensor) -> Tensor:
+        """Return a copy of a batch on the module's device: floats in its precision, integers as int64."""
+        return tensor.to(self.device, self._dtype if tensor.is_floating_point() else torch.int64, copy=True)
 
-    def loss_and_gradient(
-        self, loss_of: Callable[[Tensor, Tensor], Tensor], arrays: Tensors, inputs: Tensor, targets: Tensor
-    ) -> tuple[Tensor, Tensors, Tensors]:
-        """Return the mean training loss of a batch, the state after it, and the gradient."""
-        with torch.enable_grad(), self._holding(arrays, inputs.device):
-            loss = loss_of(self._outputs(inputs, is_training=True), targets)
-            return loss.detach(), self._current_state(), self._gradient(loss)
-
-    def pull_back(self, arrays: Tensors, inputs: Tensor, slopes: Tensor, *, is_training: bool) -> Tensors:
-        """Return the gradient of a function of the outputs, given its gradient in them; repeats the forward pass."""
-        total: Tensors = {}
-        with torch.enable_grad(), self._holding(arrays, inputs.device):
-            for part, slope in zip(*(_split(each, is_whole=is_training) for each in (inputs, slopes)), strict=True):
-                gradient = self._gradient((self._outputs(part, is_training=is_training) * slope).sum())
-                total = {name: total.get(name, 0) + each for name, each in gradient.items()}
-        return total
-
-    def _outputs(self, inputs: Tensor, *, is_training: bool) -> Tensor:
+    def outputs(self, inputs: Tensor, *, is_training: bool) -> Tensor:
+        """Return the outputs for a batch in psgdsim's layout."""
         self.module.train(is_training)
-        found = self.forward(inputs.to(self._dtype if inputs.is_floating_point() else torch.int64, copy=True))
+        found = self.forward(self.converted(inputs))
         outputs = getattr(found, "logits", found)
         if not isinstance(outputs, torch.Tensor) or outputs.shape[:1] != inputs.shape[:1]:
             got = (
                 f"shape {tuple(outputs.shape)}" if isinstance(outputs, torch.Tensor) else f"a {type(outputs).__name__}"
             )
-            raise ValueError(f"expected the module to return one tensor with {len(inputs)} rows; got {got}")
+            raise ValueError(
+                f"expected the module to return one tensor with {len(inputs)} rows; got {got}; other modules need loss="
+            )
         return (outputs[:, None] if outputs.ndim == 1 else outputs).float()
 
-    def _gradient(self, loss: Tensor) -> Tensors:
-        gradients = torch.autograd.grad(loss, list(self.trained.values()), materialize_grads=True)
-        return {name: gradient.to_dense() for name, gradient in zip(self.trained, gradients, strict=True)}
+    def gradient(self, loss: Tensor) -> Tensors:
+        """Return the gradient in the trained parameters; None for those that the loss does not depend on."""
+        gradients = torch.autograd.grad(loss, list(self.trained.values()), allow_unused=True)
+        return dict(zip(self.trained, gradients, strict=True))
 
-    def _current_state(self) -> Tensors:
+    def current_state(self) -> Tensors:
+        """Return the buffers that training changes."""
         return {name: self.tensor(name).detach() for name in self.state}
 
     @contextlib.contextmanager
-    def _holding(self, arrays: Tensors, device: Any) -> Iterator[None]:
-        """Put arrays into the module for a block; state that they lack starts as the module's own.
+    def holding(self, arrays: Tensors) -> Iterator[None]:
+        """Put tensors into the module for a block; what they lack starts as the module's own, and is not changed.
 
         Swapping the memory of a parameter keeps ties, hooks and recomputed activations working.
         """
-        if next(iter(self.trained.values())).device != device:
-            self.module.to(device)
         own = {name: self.tensor(name).data for name in (*self.trained, *self.state)}
         try:
             for name, data in own.items():
-                given = _like(arrays.get(name, data), data)
-                is_shared = name in self.trained and given.nbytes >= SHARED_NBYTES and given.data_ptr() % ALIGNMENT == 0
-                self.tensor(name).data = given if is_shared else given.clone()
+                given = like(arrays.get(name, data), data)
+                self.tensor(name).data = given if name in arrays and name in self.trained else given.clone()
             yield
         finally:
             for name, data in own.items():
                 self.tensor(name).data = data
-
-
-def channels_first(images: Tensor) -> Tensor:
-    """Convert `(samples, height, width)` or `(samples, height, width, channels)` to PyTorch's layout."""
-    return images[:, None] if images.ndim == 3 else images.permute(0, 3, 1, 2).contiguous()
-
-
-def _split(rows: Tensor, *, is_whole: bool) -> Any:
-    return [rows] if is_whole else rows.tensor_split(math.ceil(len(rows) / ROWS))
-
-
-def _like(tensor: Tensor, like: Tensor) -> Tensor:
-    """Convert a tensor; integers are rounded, as a mean of equal counters can fall slightly short."""
-    is_rounded = tensor.is_floating_point() and not like.is_floating_point()
-    return (tensor.round() if is_rounded else tensor).to(like.device, like.dtype)
 
 
 @functools.cache

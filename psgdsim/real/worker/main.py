@@ -15,6 +15,7 @@ from typing import Any, Final
 from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.xla.heap import keep_freed_memory
+from psgdsim.models.host import Host
 from psgdsim.real import fingerprint
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
@@ -80,15 +81,16 @@ async def take_part(
     connection = await wait_for(host, port, secret, Claim(Role.WORKER), timeout=timeout, level=level)
     listener = _listen(connection.local_host, 0 if is_alone else port, port if stays_here(connection) else None)
     channel = Channel(connection, HEARTBEAT_TIMEOUT)
-    start_up = contextlib.ExitStack()
+    start_up, built = contextlib.ExitStack(), list[Experiment]()
 
     def build_in_turns(text: str) -> Experiment:
         start_up.enter_context(compiling_in_turns())
-        return build(text)
+        built.append(build(text))
+        return built[-1]
 
     def describe() -> messages.Ready:
         with start_up:  # once the clock runs, no rank waits for another one's compiler
-            return _describe(is_alone=is_alone)
+            return _describe(built.pop().task.model.host, is_alone=is_alone)
 
     participant = Participant(channel, listener, secret, build_in_turns, describe)
     channel.heartbeat = participant.heartbeat
@@ -109,10 +111,13 @@ def _listen(host: str, port: int, taken: int | None) -> Listener:
     return listen_near(host, port, taken, level=logging.WARNING)
 
 
-def _describe(*, is_alone: bool) -> messages.Ready:
+def _describe(host: Host | None, *, is_alone: bool) -> messages.Ready:
     """Return this rank's device and how it rounds; ranks on the CPU of one machine round alike."""
     backend = fingerprint.backend()
-    devices.check(backend)
+    if host is not None and host.device != "cpu":  # PyTorch has the accelerator, so jax need not
+        return messages.Ready(f"{fingerprint.fingerprint()} {host.device}", host.device)
+    if host is None:
+        devices.check(backend)
     return messages.Ready(backend if is_alone and backend == "cpu" else fingerprint.fingerprint(), fingerprint.device())
 
 

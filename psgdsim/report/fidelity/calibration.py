@@ -13,11 +13,11 @@ from typing import Final
 import numpy as np
 
 from psgdsim import scenario
+from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import messages_to
 from psgdsim.base.units import BANDWIDTH, SIZE, THROUGHPUT, TIME, Dimension
 from psgdsim.core.trace import Outcome
-from psgdsim.real.launchers.cores import num_cores
 from psgdsim.real.launchers.launch import some_template
 from psgdsim.report.fidelity.pairs import Source, folder_for
 from psgdsim.report.fidelity.probe import BURST, Spread, Timings, measure

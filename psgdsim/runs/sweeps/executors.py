@@ -9,9 +9,10 @@ from functools import partial
 from typing import IO, Final, NamedTuple
 
 from psgdsim import scenario
+from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.real.launchers import devices
-from psgdsim.real.launchers.cores import num_cores
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.sweeps.tasks import TaskWorker, connect
 from psgdsim.runs.sweeps.workers import ProcessWorker, Worker
@@ -57,7 +58,8 @@ class _Processes:
         if self._prefix or mode == "real":  # Slurm assigns the GPU, or a real run does so for each rank
             return devices.environments(None, 1)[0]
         flags = devices.kernel_flags(scenario.loads(job.text), is_real=False) if devices.gpus() else []
-        return devices.environments([], self._num, flags)[number]
+        share = os.environ.get(PROCESSES_VARIABLE) or str(max(1, num_cores() // self._num))
+        return devices.environments([], self._num, flags)[number] | {PROCESSES_VARIABLE: share}
 
 
 def _num_local() -> int:

@@ -34,6 +34,7 @@ from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.resuming import Resuming
 from psgdsim.sim.ranks.views import Views
 from psgdsim.sim.values import Digests, Values
+from psgdsim.sim.values.ahead import wait_for
 from psgdsim.topologies.base import Topology
 
 
@@ -385,6 +386,8 @@ class SimNode(Rank):
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:  # noqa: ARG002 - `hold` keeps it
         """End a step, and wait at a barrier if the schedule has one."""
+        if self.rank == self._simulation.experiment.counting_ranks[0]:
+            wait_for(models)  # if they fail, the run saves those of the step before
         self._close(step)
         self.models = models
         goes_on = await self._simulation.checkpoint(self)

@@ -50,8 +50,11 @@ class OneByOne:
     def _call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         known = self._known.get(id(kernel))
         if known is None:
-            known = self._known[id(kernel)] = Known(kernel)
+            known = self._known[id(kernel)] = self._new_known(kernel)
         return known.result(arguments)
+
+    def _new_known(self, kernel: Kernel) -> Known:
+        return Known(kernel)
 
 
 def piecewise(call: Callable[[Kernel, tuple[Any, ...]], Any], kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
@@ -139,7 +142,7 @@ class _Call:
 
     def __init__(self, objects: list[Any], leaves: list[Any], tree: Any) -> None:
         self._objects, self._tree = list(map(weakref.ref, objects)), tree
-        self._leaves = [weakref.ref(leaf) if type(leaf) is Computed else lambda leaf=leaf: leaf for leaf in leaves]
+        self._leaves = [weakref.ref(leaf) if isinstance(leaf, Value) else lambda leaf=leaf: leaf for leaf in leaves]
 
     @property
     def may_come_again(self) -> bool:

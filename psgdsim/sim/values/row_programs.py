@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from psgdsim.base.lazy import jax, jnp
 
 if TYPE_CHECKING:
+    from psgdsim.core.task import Task
     from psgdsim.sim.values.devices import Devices
     from psgdsim.sim.values.tracing import Traced
 
@@ -20,8 +21,19 @@ WORK_NBYTES: Final = 32 << 20
 SMALLEST_CHUNK: Final = 8
 """The minimum number of rows computed at once."""
 
+OPAQUE_CHUNK: Final = 64
+OPAQUE_NBYTES: Final = 1 << 30
+"""That number for a PyTorch model, whose rows each take a core, as far as their gradients fit into this size [byte]."""
+
 Input = Literal["row", "shared", "number"]
 """The kind of an external input: one tensor per row, one tensor for all rows, or a plain number."""
+
+
+def smallest_chunk(task: Task) -> int:
+    """Return the minimum number of rows computed at once; it decides the order of sums, so not by the machine."""
+    if not task.model.is_opaque:
+        return SMALLEST_CHUNK
+    return max(SMALLEST_CHUNK, min(OPAQUE_CHUNK, OPAQUE_NBYTES // sum(task.backward.leaf_nbytes)))
 
 
 class Source(NamedTuple):
@@ -54,14 +66,14 @@ class Plan(NamedTuple):
     chunk: int = 1
     is_one_gradient: bool = False
 
-    def for_rows(self, num: int, chunk_nbytes: int | None = None) -> Plan:
+    def for_rows(self, num: int, chunk_nbytes: int | None = None, least: int = SMALLEST_CHUNK) -> Plan:
         """Return the plan with the method and chunk size for `num` rows per device; see `Devices.chunk_nbytes`."""
         objective = self.calls[0].objective
         if objective is not None and self._sums_gradients:
             fits = (chunk_nbytes or WORK_NBYTES) // max(1, objective.work_nbytes)
             return self._replace(is_one_gradient=True, chunk=_chunk(num, max(1, fits)))
         fits = (chunk_nbytes or CHUNK_NBYTES) // max(1, sum(call.nbytes for call in self.calls))
-        return self._replace(chunk=_chunk(num, max(SMALLEST_CHUNK, fits)))
+        return self._replace(chunk=_chunk(num, max(least, fits)))
 
     @property
     def consts(self) -> list[Sequence[Any]]:

@@ -9,13 +9,13 @@ the bits. With several devices, each rank computes on one of them instead.
 from __future__ import annotations
 
 import math
-import os
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any, Final
 
+from psgdsim.base.cores import num_cores
 from psgdsim.base.lazy import jax
 from psgdsim.base.xla import jaxprs
 from psgdsim.base.xla.jit import device_name
@@ -155,11 +155,6 @@ def _pure_equations(function: Callable[..., Any], arguments: tuple[Any, ...]) ->
         return None
     equations = list(jaxprs.equations(traced.jaxpr))
     return None if any("callback" in each.primitive.name or each.effects for each in equations) else equations
-
-
-def num_cores() -> int:
-    """Return the number of cores that this process may run on."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def _size(leaf: Any) -> int:

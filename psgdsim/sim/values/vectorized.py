@@ -23,7 +23,7 @@ from psgdsim.sim.values import processes
 from psgdsim.sim.values.devices import Devices, on_one
 from psgdsim.sim.values.handles import Computed, Value, numbers, wrap
 from psgdsim.sim.values.one_by_one import OneByOne, piecewise
-from psgdsim.sim.values.row_programs import Input, Plan, Source, compile_plan
+from psgdsim.sim.values.row_programs import SMALLEST_CHUNK, Input, Plan, Source, compile_plan
 from psgdsim.sim.values.rows import Call, Rows
 from psgdsim.sim.values.shapes import Blank, Shapes
 from psgdsim.sim.values.tracing import Traced, trace
@@ -38,8 +38,8 @@ _Held = tuple[tuple[Source, bool], ...]
 class VectorizedValues:
     """The values of vectorized ranks."""
 
-    def __init__(self, num_ranks: int) -> None:
-        self._num = num_ranks
+    def __init__(self, num_ranks: int, smallest_chunk: int = SMALLEST_CHUNK) -> None:
+        self._num, self._smallest_chunk = num_ranks, smallest_chunk
         self._alone: OneByOne | Shapes = OneByOne()
         self._shapes = Shapes()
         self._devices = Devices(num_ranks)
@@ -155,7 +155,8 @@ class VectorizedValues:
     def _compile(self, outline: Plan, held: _Held) -> tuple[Plan, Any]:
         """Return and cache the complete plan and its compiled function; only required gradients are kept."""
         kept = tuple(source for source, is_needed in held if is_needed or not outline.is_gradient(source))
-        plan = outline._replace(kept=kept).for_rows(self._num // self._devices.num, self._devices.chunk_nbytes)
+        rows = self._num // self._devices.num
+        plan = outline._replace(kept=kept).for_rows(rows, self._devices.chunk_nbytes, self._smallest_chunk)
         if plan not in self._programs:
             self._programs[plan] = compile_plan(plan, self._devices)
         found = self._programs[outline, held] = plan, self._programs[plan]

@@ -4,8 +4,9 @@ import jax
 import pytest
 
 from psgdsim import scenario
+from psgdsim.base import cores
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.real.launchers import cores, devices
+from psgdsim.real.launchers import devices
 from psgdsim.real.launchers.devices import SAME_KERNELS, SAME_ORDER, environments
 from psgdsim.runs.sweeps.executors import use_executor
 

@@ -1,0 +1,79 @@
+"""Evaluate a model whose loss and metrics the user's PyTorch code computes from whole batches."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from psgdsim.base.lazy import np
+from psgdsim.base.types import Array, Params
+from psgdsim.base.xla.jit import jit_of
+from psgdsim.core.evaluation import MAX_STREAMED, Evaluator
+from psgdsim.core.metrics.base import Row
+from psgdsim.core.metrics.measures import Predictions
+from psgdsim.models.base import OwnLoss, key_of
+
+
+@dataclass(frozen=True)
+class OwnLossEvaluator(Evaluator):
+    """A value is the mean over batches of the training's size, in the order of the samples, weighted by their sizes."""
+
+    @property
+    def _loss(self) -> OwnLoss:
+        assert self.model.own_loss is not None
+        return self.model.own_loss
+
+    def _means(self, params: Params) -> Row:
+        data, row = self.dataset, dict.fromkeys(["train_loss", "test_loss", "test_accuracy"])
+        splits = ("train", data.train_inputs, data.train_targets), ("test", data.test_inputs, data.test_targets)
+        for split, inputs, targets in splits:
+            for name, values in self._scores(params, inputs, targets, self._ids(inputs)).items():
+                row[f"{split}_{name}"] = float(values.mean()) if len(values) else None
+        return row
+
+    def _scores(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
+        ids = self._usable(ids)
+        return self._loss.scores(params, inputs[ids], targets[ids])
+
+    def _usable(self, ids: np.ndarray) -> np.ndarray:
+        return ids[: len(ids) - len(ids) % self._loss.rows] if self._loss.needs_full_batches else ids
+
+    def _most_rows(self, inputs: Array) -> int:  # noqa: ARG002
+        return self.max_rows or MAX_STREAMED
+
+    def _gradient_batches(self, _params: Params, ids: np.ndarray) -> list[np.ndarray]:
+        ids, rows = self._usable(ids), self._loss.rows
+        batches = [ids[at : at + rows] for at in range(0, len(ids), rows)]
+        return batches[:-1] if len(batches[-1]) == 1 < rows and batches[:-1] else batches  # it cannot be normalised
+
+    def _measure_predictions(self, params: Params, replicas: Any) -> Row:
+        def share(worker: int, own: np.ndarray) -> Any:
+            if replicas and worker not in replicas:
+                return None
+            return self._predict(self.with_state(replicas[worker]) if replicas else params, own)
+
+        if not self.measures.of_workers:
+            return {}
+        return self.measures.score_workers([share(*each) for each in enumerate(self._evaluated_shards)])
+
+    def _predict(self, params: Params, ids: np.ndarray) -> Any:
+        data, ids = self.dataset, self._usable(ids)
+        scores = self._scores(params, data.test_inputs, data.test_targets, ids)
+        return Predictions(ids, {f"test_{name}": each for name, each in scores.items()}) if len(ids) else None
+
+    @property
+    def _state_rows(self) -> int:
+        return self._loss.rows
+
+    def _state_after(self, params: Params, ids: np.ndarray) -> Any:
+        return self._next_state(params, self.dataset.train_inputs[ids], self.dataset.train_targets[ids], ids)
+
+    @cached_property
+    def _next_state(self) -> Any:
+        prepared: Any = self.model.setup.prepared
+
+        def next_state(params: Params, inputs: Array, targets: Array, ids: Array) -> Any:
+            return prepared.mean_loss(params, inputs, targets, ids, key_of(ids))[1]
+
+        return jit_of(self.model, next_state)

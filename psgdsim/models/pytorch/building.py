@@ -1,0 +1,195 @@
+"""Build a PyTorch model for its data: create its network, check it, and give the model its functions."""
+
+from __future__ import annotations
+
+import functools
+import importlib.util
+import math
+import os
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+from psgdsim.base import rng
+from psgdsim.base.errors import PsgdsimError, ScenarioError, place
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.types import Params
+from psgdsim.models.base import STATE, Facts, Model, Prepared, Problem, Setup, StateKept
+from psgdsim.models.host import Host
+from psgdsim.models.modules import Predict, losses_of
+from psgdsim.models.pytorch import calls, devices, losses
+from psgdsim.models.pytorch.bridge import Bridge, shape_of
+from psgdsim.models.pytorch.devices import computing
+from psgdsim.models.pytorch.network import Network
+from psgdsim.models.pytorch.own_loss import WithOwnLoss, own_loss_of
+from psgdsim.models.pytorch.tensors import torch
+from psgdsim.models.tuning import listed
+
+DECAYS: Final = 10
+"""Recomputing a running mean takes this many of its time constants."""
+
+
+def unprepared(prepare: Callable[[Model, Problem], Model], predict: Predict, state: StateKept) -> Model:
+    """Return a model whose functions `prepare` supplies once the data is known."""
+
+    def refuse(*_: Any) -> NoReturn:
+        raise ScenarioError("a PyTorch model is built for its data: register it as it is, and name it in a scenario")
+
+    os.environ.setdefault("XLA_PYTHON_CLIENT_PREALLOCATE", "false")  # or jax takes 75 % of a GPU from PyTorch
+    loss, is_correct = losses_of(predict)
+    facts, setup = Facts(is_language=predict == "token"), Setup(prepare=prepare)
+    return Model(refuse, refuse, loss, is_correct, stateful_apply=refuse, state=state, facts=facts, setup=setup)
+
+
+def prepared(
+    model: Model,
+    problem: Problem,
+    create: Callable[[Problem], Network],
+    fit: Callable[[Model, Network], Model] = lambda model, _: model,
+) -> Model:
+    """Create a model's network, and return the model with its functions; `fit` may choose another loss for it.
+
+    Raises:
+        ValueError: PyTorch is missing, or the module fails or does not fit the data or the model's `tuning`.
+    """
+    if importlib.util.find_spec("torch") is None:
+        raise ValueError('needs PyTorch: pip install -e ".[torch]"')
+    try:
+        with computing(rng.derive(problem.seed, "init", 0) % 2**32, devices.accelerator()):
+            network = create(problem)
+            network.tune(model.setup.tuning)
+            _check_parameters(network)
+            if isinstance(network, WithOwnLoss):
+                network.check_gradient()
+            else:
+                model = fit(model, network)
+                _check_outputs(model, network)
+        host = _host(network)
+    except PsgdsimError:
+        raise
+    except Exception as error:  # user code can raise anything
+        where = place(error)
+        is_ours = isinstance(error, ValueError) and str(Path(__file__).parents[1]) in where
+        raise ValueError(
+            str(error) if is_ours else f"{type(error).__name__}: {error}".splitlines()[0] + where
+        ) from error
+    return _with_functions(model, network, host)
+
+
+def _check_parameters(network: Network) -> None:
+    if not network.trained:
+        raise ValueError("it has no parameters to train")
+    for name, parameter in network.trained.items():
+        if parameter.dtype not in (torch.float32, torch.bfloat16, torch.float16):
+            raise ValueError(f"its parameter {name!r} has {parameter.dtype}: expected float32, bfloat16 or float16")
+
+
+def _check_outputs(model: Model, network: Network) -> None:
+    problem, got = network.problem, network.output_shape
+    if model.facts.is_language != (problem.targets.ndim > 1 and problem.targets.dtype.kind in "iu"):
+        raise ValueError("expected predict='token' for data with one target per token, and for no other; or give loss=")
+    width = 1 if model.loss is losses.binary_loss else problem.num_outputs
+    expected = (*(problem.targets.shape[1:] if model.facts.is_language else ()), width)
+    is_padded = model.facts.is_language and got[:-1] == expected[:-1] and got[-1] > width  # as vocabularies often are
+    if got != expected and not is_padded:
+        raise ValueError(f"expected outputs of shape {expected} for a sample of this data; got {got}; or give loss=")
+    jax.eval_shape(model.loss, shape_of((len(problem.targets), *got)), problem.targets)  # refuses other targets
+    network.loss_of = losses.MEANS.get(model.loss)
+
+
+def _host(network: Network) -> Host:
+    is_on_cpu = network.device.type == "cpu"
+    is_repeatable = not is_on_cpu or _is_repeatable(network)
+    if not is_repeatable:
+        network.warnings.append(
+            "two calls with the same parameters, samples and seed differ, so the run cannot be repeated and uses one "
+            "core. Keep state in buffers, and draw from the global generators of torch, numpy or random"
+        )
+    # Where there is an accelerator, autograd starts threads, and refuses to work in a fork.
+    can_fork = is_repeatable and sys.platform == "linux" and is_on_cpu and devices.accelerator() is None
+    return Host(
+        functools.partial(calls.compute, network), devices.name_of(network.device), devices.num_threads(), can_fork
+    )
+
+
+def _is_repeatable(network: Network) -> bool:
+    """Whether the module, its loss and its data keep nothing between calls that a result depends on."""
+    problem = network.problem
+
+    def results() -> list[Any]:
+        with computing(0), torch.no_grad(), network.holding({}):
+            drawn = problem.reader.read(np.zeros(2, int)) if problem.reader and not problem.has_batches else ()
+            return [network.probe(is_training=True).detach().float().numpy(), *drawn]
+
+    return all(np.array_equal(*pair, equal_nan=True) for pair in zip(results(), results(), strict=True))
+
+
+def _with_functions(model: Model, network: Network, host: Host) -> Model:
+    bridge = Bridge(network, host)
+    start = bridge.trained | (bridge.state if model.has_shared_state else {})
+    facts = _facts(network, host)
+    if isinstance(network, WithOwnLoss):
+        run = _no_outputs
+        facts = replace(facts, mean_loss=bridge.mean_loss, own_loss=own_loss_of(network, host))
+        model = replace(model, is_correct=None)
+    else:
+        run = bridge.run
+        facts = replace(facts, mean_loss=network.loss_of and bridge.mean_loss)
+    warnings = (*model.setup.warnings, *network.warnings, *_warnings(model, network))
+    return replace(
+        model,
+        init=lambda *_: dict(start),
+        apply=lambda params, inputs: run(params, inputs, None)[0],
+        noisy_apply=lambda params, inputs, key: run(params, inputs, key)[0],
+        stateful_apply=run if network.state else None,
+        facts=replace(model.facts, state_batches=_state_batches(network.module, model.facts.state_batches)),
+        setup=replace(model.setup, prepare=None, prepared=facts, warnings=warnings),
+    )
+
+
+def _no_outputs(params: Params, inputs: Any, key: Any) -> tuple[Any, Any]:  # noqa: ARG001
+    raise ScenarioError("a model with loss= or collate_fn has no outputs that psgdsim sees; return metrics from loss=")
+
+
+def _warnings(model: Model, network: Network) -> list[str]:
+    found = []
+    if torch.is_autocast_enabled(network.device.type):
+        found.append("torch.autocast around a run has no effect; use it in the function for loss=")
+    means = ("running_mean", "running_var", "num_batches_tracked")
+    others = [name.removeprefix(f"{STATE}/") for name in network.state if not name.endswith(means)]
+    if others and not model.has_shared_state:
+        found.append(
+            f"every step starts from the initial values of the buffers {listed(others, 3)}, because this strategy or "
+            "codec does not keep them; from_torch(state='shared') does"
+        )
+    return found
+
+
+def _facts(network: Network, host: Host) -> Prepared:
+    def writer(write: Callable[[Path], None]) -> Callable[[Params, Path], None]:
+        def save(params: Params, path: Path) -> None:
+            with computing(0):
+                network.assign(params)
+                write(path)
+
+        return save
+
+    def module(params: Params) -> Any:
+        with computing(0):
+            network.assign(params)
+            network.merge_adapters()
+            return network.module.eval()
+
+    trained, total = (sum(each.numel() for each in some.values()) for some in (network.trained, network.parameters))
+    threads = f", with {host.num_threads} thread(s) per gradient; OMP_NUM_THREADS sets that" * (host.device == "cpu")
+    notes = (*network.notes, f"PyTorch computes on {host.device}{threads}")
+    writers = {name: writer(write) for name, write in network.writers().items()}
+    return Prepared(trained, total - trained, notes, writers, is_opaque=True, module=module, host=host)
+
+
+def _state_batches(module: Any, otherwise: int) -> int:
+    """Return the number of batches after which the initial running means have decayed."""
+    rates = [each.momentum for each in module.modules() if hasattr(each, "running_mean") and hasattr(each, "momentum")]
+    return math.ceil(DECAYS / min(rates)) if rates and all(rates) else otherwise

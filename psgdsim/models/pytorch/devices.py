@@ -1,0 +1,88 @@
+"""Where and how PyTorch computes: its device, its threads, its random numbers. None of it depends on jax's device."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import os
+from collections.abc import Iterator, Mapping, MutableMapping
+from typing import Any
+
+from psgdsim.models.pytorch.tensors import torch
+
+
+def num_threads() -> int:
+    """Return PyTorch's number of threads. It changes the rounding, so it does not follow a process's share of cores."""
+    asked = os.environ.get("OMP_NUM_THREADS", "")
+    return max(1, int(asked)) if asked.isdecimal() else 1
+
+
+def accelerator() -> Any:
+    """Return the accelerator that PyTorch can use, or None."""
+    return torch.accelerator.current_accelerator() if torch.accelerator.is_available() else None
+
+
+def choose(asked: Any, module: Any) -> Any:
+    """Return the device that was asked for, or else the accelerator that a module is on, or else the best one.
+
+    Raises:
+        ValueError: PyTorch cannot use that device.
+    """
+    if asked is None:
+        used = (each.device for each in module.parameters() if each.device.type not in ("cpu", "meta"))
+        return next(used, None) or accelerator() or torch.device("cpu")
+    try:
+        torch.empty(0, device=asked)
+    except Exception as error:  # each backend has its own
+        there = ", ".join(repr(str(each)) for each in ("cpu", accelerator()) if each)
+        reason = str(error).partition("\n")[0].partition(". ")[0]
+        raise ValueError(f"device: PyTorch cannot use {asked!r} ({reason}); it has {there}") from None
+    return torch.device(asked)
+
+
+def name_of(device: Any) -> str:
+    """Return a device's name for the user, such as `cuda (NVIDIA A100)`."""
+    describe = getattr(getattr(torch, device.type, None), "get_device_name", None)
+    return str(device) if describe is None else f"{device} ({describe(device)})"
+
+
+def moved(batch: Any, device: Any) -> Any:
+    """Return a batch with its tensors, and all else that has a method `to`, on a device."""
+    if callable(getattr(batch, "to", None)):
+        return batch.to(device)
+    if isinstance(batch, Mapping):
+        found = copy.copy(batch) if isinstance(batch, MutableMapping) else {}
+        found.update({key: moved(each, device) for key, each in batch.items()})
+        return found
+    if isinstance(batch, list | tuple):
+        return getattr(batch, "_make", type(batch))([moved(each, device) for each in batch])
+    return batch
+
+
+@contextlib.contextmanager
+def computing(seed: int, device: Any = None) -> Iterator[None]:
+    """Give a block exclusive use of PyTorch, with the same random numbers and settings in every thread and process."""
+    from psgdsim.base.global_rng import seeded
+
+    kind = "cpu" if device is None else device.type
+    with seeded(seed), contextlib.ExitStack() as stack:
+        stack.callback(torch.set_num_threads, torch.get_num_threads())
+        torch.set_num_threads(num_threads())
+        if kind != "meta" and torch.is_autocast_enabled(kind):  # it would reach only the thread that started the run
+            stack.enter_context(torch.autocast(kind, enabled=False))
+        torch.clear_autocast_cache()  # it has the parameters of the previous call
+        if kind not in ("cpu", "meta"):
+            _make_repeatable(device, seed, stack)
+        yield
+
+
+def _make_repeatable(device: Any, seed: int, stack: contextlib.ExitStack) -> None:
+    """Seed an accelerator and fix cuDNN's choice of kernels, until the stack is closed."""
+    backend, cudnn = torch.get_device_module(device.type), torch.backends.cudnn
+    if device.index is not None and hasattr(backend, "device"):
+        stack.enter_context(backend.device(device))
+    stack.callback(backend.set_rng_state, backend.get_rng_state(device), device)
+    backend.manual_seed(seed)
+    for name, value in (("deterministic", True), ("benchmark", False)):
+        stack.callback(setattr, cudnn, name, getattr(cudnn, name))
+        setattr(cudnn, name, value)

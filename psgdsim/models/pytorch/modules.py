@@ -1,0 +1,174 @@
+"""Wrap the user's PyTorch module as a model."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import inspect
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from types import FunctionType
+from typing import Any
+
+from psgdsim.models import layers
+from psgdsim.models.base import Model, Problem, StateKept
+from psgdsim.models.modules import Predict
+from psgdsim.models.pytorch import losses
+from psgdsim.models.pytorch.building import prepared, unprepared
+from psgdsim.models.pytorch.devices import computing
+from psgdsim.models.pytorch.network import Network
+from psgdsim.models.pytorch.own_loss import Loss, WithOwnLoss
+from psgdsim.models.pytorch.tensors import to_tensor, torch
+
+
+def from_torch(
+    make: Callable[..., Any],
+    predict: Predict = "class",
+    state: StateKept = "auto",
+    *,
+    loss: Loss | None = None,
+    goals: Mapping[str, str] | None = None,
+    device: Any = None,
+) -> Model:
+    """Wrap a `torch.nn.Module` as a model; PyTorch computes its loss and gradient.
+
+    Parameters with `requires_grad=False` are frozen, and buffers that change in training are its state. Its initial
+    weights and its dropout follow the scenario's seed.
+
+    Args:
+        make: creates the module: `() -> module`, `(num_outputs) -> module`, or `(input_shape, num_outputs) -> module`,
+            where `input_shape` is that of one sample as the module receives it. An existing module is not changed.
+        predict: as in `from_flax`; it chooses the loss if there is no `loss`. The module then receives a batch, images
+            as `(samples, channels, height, width)` and integers as int64, and returns a tensor or an object with
+            `logits`. With a `loss`, `token` adds its perplexity to the summary.
+        state: as in `Model`.
+        loss: `(module, batch) -> loss`, any PyTorch code. The batch is what a `DataLoader` gives, on the module's
+            device. It may return a dict with `loss` and further numbers; an evaluation reports the mean of each over
+            the batches, as `train_NAME` and `test_NAME`.
+        goals: `min` or `max` for such names, if the guess from a name is wrong.
+        device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best that it has.
+    """
+    if hasattr(make, "state_dict") and not isinstance(make, type):
+        raise ValueError("from_torch: expected a function that creates a module, such as lambda: Net(); got a module")
+    _check_loss(loss, goals or {})
+
+    def create(problem: Problem) -> Network:
+        if loss is None and not problem.has_batches:
+            return _with_axes(make, problem, device)
+        module, warnings = _made(make, problem)
+        network = WithOwnLoss(module, problem, device, loss or losses.of_pairs(predict), goals or {})
+        network.warnings += warnings
+        return network
+
+    model = unprepared(lambda model, problem: prepared(model, problem, create, _fitted), predict, state)
+    return model if loss is None else replace(model, is_correct=None, facts=replace(model.facts, has_own_loss=True))
+
+
+def _check_loss(loss: Any, goals: Mapping[str, str]) -> None:
+    is_criterion = (
+        type(loss).__module__.startswith("torch.nn") or getattr(loss, "__module__", "") == "torch.nn.functional"
+    )
+    if loss is not None and (is_criterion or not callable(loss)):
+        raise ValueError(
+            "from_torch: loss: expected a function of the module and a batch, such as lambda net, batch: "
+            f"criterion(net(batch[0]), batch[1]); got {getattr(loss, '__name__', None) or repr(loss)}"
+        )
+    if goals and loss is None:
+        raise ValueError("from_torch: goals: expected loss=, which returns these values")
+    for name, goal in goals.items():
+        if goal not in ("min", "max"):
+            raise ValueError(f"from_torch: goals: {name}: expected 'min' or 'max'; got {goal!r}")
+
+
+def _with_axes(make: Callable[..., Any], problem: Problem, device: Any) -> Network:
+    """Return the network of a module that gets numpy's images as they are, unless it needs their channels moved."""
+
+    def network_of(problem: Problem) -> Network:
+        module, warnings = _made(make, problem)
+        network = Network(module, problem, device)
+        network.warnings += warnings
+        return network
+
+    if problem.reader is None or not problem.reader.keeps_axes:
+        return network_of(problem)
+    first, _, last = problem.inputs.shape[1:]
+    if _num_required(make) == 2 and last <= 4 < first:  # such a module would adapt to the wrong axes
+        network = network_of(problem)
+    else:
+        before = torch.get_rng_state()
+        try:
+            return network_of(problem._replace(has_images=False))
+        except (RuntimeError, ValueError) as error:
+            torch.set_rng_state(before)
+            try:
+                network = network_of(problem)
+            except (RuntimeError, ValueError):
+                raise error from None
+    network.notes.append("guessed that the samples have their channels last; the module gets them first")
+    return network
+
+
+def _num_required(make: Callable[..., Any]) -> int:
+    parameters = inspect.signature(make).parameters.values()
+    return sum(each.default is each.empty and each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters)
+
+
+def _made(make: Callable[..., Any], problem: Problem) -> tuple[Any, list[str]]:
+    """Return a module that nobody else uses, or else a warning with it."""
+    shape, num = problem.inputs.shape[1:], _num_required(make)
+    shape = (*(shape[2:] or (1,)), *shape[:2]) if problem.has_images else shape
+    if num > 2 or (problem.has_batches and num > bool(problem.num_outputs)):
+        raise ValueError(
+            f"from_torch: expected a function without arguments, such as lambda: Net(10); got one that needs {num}"
+        )
+    created: set[int] = set()
+    with torch.nn.modules.module.register_module_parameter_registration_hook(lambda *told: created.add(id(told[2]))):
+        module = make(*(shape, problem.num_outputs)[2 - num :])
+    if not isinstance(module, torch.nn.Module):
+        raise ValueError(f"from_torch: expected a torch.nn.Module from its function; got a {type(module).__name__}")
+    if all(id(each) in created for each in module.parameters()):
+        return module, []
+    with contextlib.suppress(Exception):  # whatever cannot be copied
+        if not _has_closures(module):
+            return _copied(module), []
+    return module, ["the module cannot be copied, so `trainable`, `lora` and exports change it; create a new module"]
+
+
+def _has_closures(module: Any) -> bool:
+    """Whether a module has a function that refers to a layer; in a copy, it would still call the original."""
+    functions = (each for layer in module.modules() for each in vars(layer).values() if isinstance(each, FunctionType))
+    return any(isinstance(cell.cell_contents, torch.nn.Module) for each in functions for cell in each.__closure__ or ())
+
+
+def _copied(module: Any) -> Any:
+    """Return a copy whose parameters share their memory with the original; a network never writes to it."""
+    kind = torch.nn.Parameter
+    known = {id(each): kind(each.data, each.requires_grad) for each in module.parameters() if type(each) is kind}
+    results = (each for layer in module.modules() for each in vars(layer).values() if isinstance(each, torch.Tensor))
+    return copy.deepcopy(module, known | {id(each): each.detach() for each in results if not each.is_leaf})
+
+
+def _fitted(model: Model, network: Network) -> Model:
+    """Return the model with the loss that a module's outputs call for, and warn if its samples affect each other."""
+    problem = network.problem
+    if model.facts.is_language and _mixes_samples(network):
+        network.warnings.append(
+            "the outputs for a sample depend on the other samples of its batch. The first axis is that of the samples: "
+            "set batch_first=True, or transpose the batch in a function for loss="
+        )
+    if model.loss is not layers.cross_entropy:
+        return model
+    if network.output_shape == (1,) and problem.targets[0].size == 1 and problem.is_binary():
+        network.notes.append("its one output is taken for a logit, with the binary cross-entropy as the loss")
+        return replace(model, loss=losses.binary_loss, is_correct=losses.has_right_sign)
+    if problem.targets.dtype.kind == "f":
+        raise ValueError("the targets are floats: expected loss=, or predict='number' for half the squared error")
+    return model
+
+
+def _mixes_samples(network: Network) -> bool:
+    def outputs(ids: list[int]) -> Any:
+        with computing(0, network.device), torch.no_grad():
+            return network.outputs(to_tensor(network.problem.inputs[ids]), is_training=False)[1]
+
+    return not torch.allclose(outputs([0, 1]), outputs([1, 1]), rtol=1e-3, atol=1e-5, equal_nan=True)

@@ -1,0 +1,68 @@
+"""Conversions between arrays and PyTorch's tensors."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, Final
+
+from psgdsim.base.lazy import LazyModule, np
+
+torch: Any = LazyModule("torch")
+
+Tensor = Any
+Tensors = dict[str, Tensor]
+
+SHARED_NBYTES: Final = 4 << 20
+"""From this size, PyTorch reads an array in jax's memory; smaller ones are copied, in case a module changes them."""
+
+ALIGNMENT: Final = 64
+"""That of PyTorch's own tensors [byte]; its kernels may add in another order at other addresses."""
+
+
+def to_numpy(tensor: Tensor) -> Any:
+    """Return a tensor as a numpy array, without a copy if it is on the CPU."""
+    import ml_dtypes
+
+    tensor = tensor.detach().cpu()
+    return (
+        tensor.view(torch.int16).numpy().view(ml_dtypes.bfloat16) if tensor.dtype == torch.bfloat16 else tensor.numpy()
+    )
+
+
+def to_tensor(array: Any) -> Tensor:
+    """Return a copy of an array as a tensor; floats that numpy lacks become float32."""
+    array = np.asarray(array)
+    return torch.tensor(array.astype(np.float32) if array.dtype.kind == "V" else array)
+
+
+def view_of(array: Any) -> Tensor:
+    """Return a tensor in the memory of an array; a tensor is returned as it is."""
+    if not isinstance(array, np.ndarray):
+        return array
+    if array.dtype.kind == "V":
+        return view_of(array.view(np.int16)).view(torch.bfloat16)
+    if not array.flags.writeable:  # PyTorch has no read-only tensors, and warns
+        told = array.__array_interface__
+        array = np.asarray(SimpleNamespace(__array_interface__=told | {"data": (told["data"][0], False)}, base=array))
+    return torch.from_numpy(array)
+
+
+def input_of(array: Any) -> Tensor:
+    """Return an input of a `Call` as a tensor for a module."""
+    tensor = view_of(array)
+    is_ours = isinstance(array, np.ndarray) and array.flags.writeable
+    is_shared = (is_ours or array.nbytes >= SHARED_NBYTES) and tensor.data_ptr() % ALIGNMENT == 0
+    return tensor if is_shared else tensor.clone()
+
+
+def channels_first(images: Tensor) -> Tensor:
+    """Convert `(samples, height, width)` or `(samples, height, width, channels)` to PyTorch's layout."""
+    moved = images[:, None] if images.ndim == 3 else images.permute(0, 3, 1, 2)
+    # With one channel, `contiguous` would keep strides that convolutions take for channels-last.
+    return moved.clone(memory_format=torch.contiguous_format)
+
+
+def like(tensor: Tensor, other: Tensor) -> Tensor:
+    """Convert a tensor; integers are rounded, as a mean of equal counters can fall slightly short."""
+    is_rounded = tensor.is_floating_point() and not other.is_floating_point()
+    return (tensor.round() if is_rounded else tensor).to(other.device, other.dtype)
