@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from psgdsim.base import trees
 from psgdsim.base.lazy import np
-from psgdsim.models import hub
+from psgdsim.models import hub, torch_files
 from psgdsim.models.tuning import dotted, hint, listed
 
 ZEROS: Final = "zeros"
@@ -22,10 +22,13 @@ Shapes = Mapping[str, tuple[int, ...]]
 Translate = Callable[[dict[str, Any], Shapes, Path], dict[str, Any]]
 """`(arrays of a file, the model's shapes, the file's folder) -> arrays`; all names are `dotted`."""
 
-_FORMATS: Final = "a run folder, an .npz or safetensors file"
+_FORMATS: Final = "a run folder, an .npz, safetensors or PyTorch file"
 
 _WRAPPERS: Final = re.compile(r"(?:(?:module|_orig_mod)\.)*")
 """The prefixes that PyTorch's `DistributedDataParallel` and `compile` add to all names of a `state_dict`."""
+
+_ATTRIBUTES: Final = ("model.", "net.")
+"""The usual names of the network inside a training module, such as Lightning's."""
 
 
 def weight_files(weights: str) -> list[Path]:
@@ -65,9 +68,10 @@ def load(
     wanted = {each: shapes[name] for each, name in names.items()}
     try:
         files = weight_files(weights)
-        arrays = {dotted(name): array for file in files for name, array in _read(file).items()}
+        contents = [_read(file) for file in files]
     except ValueError as error:
         raise ValueError(f"weights: {error}") from None
+    arrays = {dotted(name): array for some, _ in contents for name, array in some.items()}
     prefix = _added_prefix(arrays, wanted)
     arrays = {name.removeprefix(prefix): array for name, array in arrays.items()}
     try:
@@ -77,6 +81,7 @@ def load(
         raise ValueError(f"weights: {weights}: {error}") from None
     missing = [name for name in names if name not in arrays]
     notes = [f"{len(arrays)} arrays from {weights}" + (f"; not in it: {listed(missing)}" if missing else "")]
+    notes += [line for _, lines in contents for line in lines]
     notes += [f"their names are read without the prefix {prefix!r}"] if prefix else []
     return {names[name]: array for name, array in arrays.items()}, notes
 
@@ -84,7 +89,12 @@ def load(
 def _added_prefix(saved: Collection[str], own: Collection[str]) -> str:
     """Return the prefix that a wrapper has given to all saved names and the model lacks; usually empty."""
     prefix = min((found[0] for name in saved if (found := _WRAPPERS.match(name))), key=len, default="")
-    return "" if any(name.startswith(prefix) for name in own) else prefix
+    prefix = "" if any(name.startswith(prefix) for name in own) else prefix
+    for longer in (prefix + each for each in _ATTRIBUTES):
+        is_common = all(name.startswith(longer) and name.removeprefix(prefix) not in own for name in saved)
+        if is_common and any(name.removeprefix(longer) in own for name in saved):
+            return longer
+    return prefix
 
 
 def _check(arrays: Mapping[str, Any], shapes: Shapes, optional: Collection[str]) -> None:
@@ -102,13 +112,23 @@ def _check(arrays: Mapping[str, Any], shapes: Shapes, optional: Collection[str])
         )
 
 
-def _read(file: Path) -> dict[str, Any]:
+def _read(file: Path) -> tuple[dict[str, Any], list[str]]:
+    """Return the arrays of a file, and what to tell the user about them."""
+    if file.suffix.lower() not in torch_files.SUFFIXES:
+        return _read_arrays(file), []
+    try:
+        return torch_files.read(file)
+    except ValueError as error:
+        raise ValueError(f"{file}: {error}") from None
+
+
+def _read_arrays(file: Path) -> dict[str, Any]:
     import ml_dtypes  # noqa: F401 - gives numpy bfloat16
     from safetensors import SafetensorError
     from safetensors.numpy import load_file
 
     try:
-        if file.suffix.lower() in (".pt", ".pth", ".bin", ".ckpt", ".pkl"):
+        if file.suffix.lower() == ".pkl":
             raise ValueError("a pickle can hold code; save it with safetensors.torch.save_model")
         if file.suffix.lower() != ".npz":
             return dict(load_file(file))

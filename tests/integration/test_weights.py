@@ -105,7 +105,7 @@ def test_weights_that_do_not_fit_are_refused(change, message, tiny, arrays, tmp_
         ("w.npz", None, "no such file"),
         ("w.npz", b"", "cannot be read"),
         ("w.safetensors", b"version https://git-lfs", "cannot be read"),
-        ("w.pt", b"PK", "a pickle can hold code"),
+        ("w.pkl", b"PK", "a pickle can hold code"),
         ("", None, "expected a folder with safetensors files, or the params.npz"),
     ],
 )

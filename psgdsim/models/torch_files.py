@@ -1,0 +1,107 @@
+"""Read the tensors in a file of `torch.save`, with PyTorch's loader that runs no code from the file."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import importlib.util
+import re
+import warnings
+import zipfile
+from collections.abc import Mapping
+from pathlib import Path, PosixPath
+from typing import Any, Final
+
+from psgdsim.base.errors import listed
+from psgdsim.base.lazy import LazyModule, np
+
+torch: Any = LazyModule("torch")
+
+SUFFIXES: Final = (".pt", ".pth", ".bin", ".ckpt", ".tar")
+"""`.tar` is for `checkpoint.pth.tar`, the name in PyTorch's ImageNet example."""
+
+KEYS: Final = ("state_dict", "model_state_dict", "model", "net")
+"""The usual keys of the weights in a checkpoint."""
+
+SAFE_FROM: Final = "2.6"
+"""Before this version of PyTorch, a file could run code despite `weights_only` (CVE-2025-32434)."""
+
+_ADVICE: Final = "save only the weights, with torch.save(module.state_dict(), path)"
+
+
+def read(file: Path) -> tuple[dict[str, Any], list[str]]:
+    """Return the numpy arrays of a `state_dict`, and a note if it is part of a larger checkpoint.
+
+    Raises:
+        ValueError: PyTorch is missing, or the file is damaged or holds something else.
+    """
+    if importlib.util.find_spec("torch") is None or torch.__version__ < SAFE_FROM:
+        raise ValueError(f'needs PyTorch {SAFE_FROM} or later: pip install -e ".[torch]"')
+    saved = _load(file)
+    key = _key_of_weights(saved)
+    tensors = saved if key is None else saved[key]
+    arrays = {name: _array(name, each) for name, each in tensors.items() if isinstance(each, torch.Tensor)}
+    others = [str(name) for name in saved if (name != key if key else name not in arrays)]
+    ignored = f"; ignored: {listed(others)}" if others else ""
+    return arrays, [f"they are {'its tensors' if key is None else f'its entry {key!r}'}{ignored}"] * bool(key or others)
+
+
+def _load(file: Path) -> Any:
+    with contextlib.suppress(OSError, zipfile.BadZipFile), zipfile.ZipFile(file) as archive:
+        if any(name.endswith("/constants.pkl") for name in archive.namelist()):
+            raise ValueError(f"expected tensors; got a TorchScript program, which is code; {_ADVICE}")
+    try:
+        with file.open("rb") as stream, torch.serialization.safe_globals(_plain_data()), warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # of old formats; a file that cannot be read raises
+            return torch.load(stream, map_location="cpu", weights_only=True)
+    except OSError as error:
+        raise ValueError(f"cannot be read: {error.strerror or error}") from None
+    except Exception as error:  # a damaged file raises nearly anything
+        if found := re.search(r"GLOBAL ([\w.]+)", str(error)):
+            got = f"an object of {found[1]}, such as a whole module, and loading that could run code"
+            raise ValueError(f"expected tensors and plain data; got {got}; {_ADVICE}") from None
+        raise ValueError("cannot be read: expected a whole file of torch.save, in its default protocol") from None
+
+
+def _plain_data() -> list[Any]:
+    """Return what training scripts save beside the weights and is only data: their arguments, and numpy's numbers."""
+    builders: list[Any] = [np.float64(0).__reduce__()[0], np.zeros(0).__reduce__()[0]]
+    of_numpy_1 = [(each, f"numpy.core.multiarray.{each.__name__}") for each in builders]
+    dtypes = {type(np.dtype(code)) for code in "?bBhHiIlLqQefd"}
+    return [argparse.Namespace, PosixPath, np.ndarray, np.dtype, *builders, *of_numpy_1, *dtypes]
+
+
+def _key_of_weights(saved: Any) -> str | None:
+    """Return the key of the `state_dict` in a checkpoint; None if the checkpoint is one itself."""
+    if not isinstance(saved, Mapping):
+        raise ValueError(f"expected a state_dict; got a {type(saved).__name__}; {_ADVICE}")
+    keys = [key for key in KEYS if _has_tensors(saved.get(key))]
+    if len(keys) > 1:
+        raise ValueError(f"expected one state_dict; got one under each of {listed(keys)}; {_ADVICE}")
+    if keys or (_has_tensors(saved) and not any(map(_has_tensors, saved.values()))):
+        return next(iter(keys), None)
+    got = f"the keys {listed([str(key) for key in saved])}" if saved else "an empty dict"
+    raise ValueError(f"expected a state_dict, alone or under one of {listed(KEYS)}; got {got}; {_ADVICE}")
+
+
+def _has_tensors(value: Any) -> bool:
+    is_named = isinstance(value, Mapping) and all(isinstance(name, str) for name in value)
+    return is_named and any(isinstance(each, torch.Tensor) for each in value.values())
+
+
+def _array(name: str, tensor: Any) -> Any:
+    try:
+        return to_numpy(tensor)
+    except (TypeError, RuntimeError):
+        got = f"{tensor.dtype}, {tensor.layout}, on {tensor.device}"
+        raise ValueError(f"{name}: expected a dense tensor of numbers; got {got}") from None
+
+
+def to_numpy(tensor: Any) -> Any:
+    """Return a tensor as a numpy array, without a copy if it is on the CPU."""
+    import ml_dtypes
+
+    tensor = tensor.detach().cpu()
+    return (
+        tensor.view(torch.int16).numpy().view(ml_dtypes.bfloat16) if tensor.dtype == torch.bfloat16 else tensor.numpy()
+    )
