@@ -23,7 +23,9 @@ __all__ = [
     "register_dataset",
     "register_metric",
     "register_model",
+    "register_optimizer",
     "register_partition",
+    "register_schedule",
     "register_strategy",
     "register_topology",
     "replay",
@@ -37,6 +39,8 @@ if TYPE_CHECKING:
     from psgdsim.codecs.base import register_codec as register_codec
     from psgdsim.comparisons import compare as compare
     from psgdsim.core.metrics.base import register_metric as register_metric
+    from psgdsim.core.optimizers import register_optimizer as register_optimizer
+    from psgdsim.core.optimizers import register_schedule as register_schedule
     from psgdsim.data.base import register_dataset as register_dataset
     from psgdsim.data.base import register_partition as register_partition
     from psgdsim.models.base import register_model as register_model
@@ -67,7 +71,9 @@ else:
         "register_dataset": "data.base",
         "register_metric": "core.metrics.base",
         "register_model": "models.base",
+        "register_optimizer": "core.optimizers",
         "register_partition": "data.base",
+        "register_schedule": "core.optimizers",
         "register_strategy": "strategies.base",
         "register_topology": "topologies.base",
         "replay": "runs.replay",
@@ -84,6 +90,7 @@ else:
         "fidelity",
         "metrics",
         "node",
+        "optimizers",
         "per_rank",
         "report",
         "rng",

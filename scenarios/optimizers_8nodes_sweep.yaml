@@ -28,3 +28,6 @@ sweep:
     - {optimizer: {kind: schedule_free, learning_rate: 0.01}}                                    # 30 steps, 44.2 MB
     - {optimizer: {kind: muon}}                                                                  # 70 steps, 103 MB
     - {optimizer: {kind: muon}, strategy: {kind: diloco, period: 10}}                            # 60 steps, 8.83 MB
+    - {optimizer: {kind: rmsprop, learning_rate: 0.003}}                                         # 50 steps, 73.6 MB
+    - {optimizer: {kind: adagrad, learning_rate: 0.03}}                                          # 50 steps, 73.6 MB
+    - {optimizer: {kind: adadelta}}                                                              # 50 steps, 73.6 MB

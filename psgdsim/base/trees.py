@@ -28,6 +28,12 @@ def named_leaves(tree: Any) -> list[tuple[str, Any]]:
     return [("/".join(_part(entry) for entry in path) or "value", leaf) for path, leaf in pairs]
 
 
+def map_named(function: Callable[..., Any], tree: Any, *others: Any) -> Any:
+    """Like `jax.tree.map`, but the function's first argument is the leaf's name from `named_leaves`."""
+    names = iter([name for name, _ in named_leaves(tree)])
+    return jax.tree.map(lambda *leaves: function(next(names), *leaves), tree, *others)
+
+
 def _part(entry: Any) -> str:
     for attribute in ("key", "name", "idx"):
         if hasattr(entry, attribute):

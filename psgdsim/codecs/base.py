@@ -74,6 +74,9 @@ class Codec:
             contains another one passes this on.
         is_ragged: whether `pack` leaves out or hides floats, so that no other codec can encode them. A codec that
             contains another one passes this on.
+        is_oriented: whether the codec takes the last axis of an array for its outputs. Arrays that a model's `Layout`
+            declares otherwise then reach it as matrices `(inputs, outputs)`. A codec that contains another one passes
+            this on.
     """
 
     init: Callable[[PyTree], State]
@@ -86,6 +89,7 @@ class Codec:
     reduction: Reduction | None = None
     is_structured: bool = False
     is_ragged: bool = False
+    is_oriented: bool = False
 
 
 codecs = Family("codec", product=Codec)
@@ -161,6 +165,7 @@ def leafwise(codec: Codec) -> Codec:
         reduction=None if codec.reduction is None else _leafwise_reduction(codec.reduction),
         is_structured=codec.is_structured,
         is_ragged=codec.is_ragged,
+        is_oriented=codec.is_oriented,
     )
 
 

@@ -96,6 +96,7 @@ def _pair(first: Codec, second: Codec) -> Codec:
         unpack=functools.partial(_unpack, first, second) if is_packed else None,
         is_structured=first.is_structured or second.is_structured,
         is_ragged=second.is_ragged,
+        is_oriented=first.is_oriented or second.is_oriented,
     )
 
 

@@ -64,8 +64,17 @@ def layers(layers: Annotated[dict[str, Codec], Field(min_length=1)]) -> Codec:
     packs = {pattern: codec.pack for pattern, codec in patterns.items()}
     unpacks = {pattern: codec.unpack for pattern, codec in patterns.items()}
     pack, unpack = (_each_part(functions, patterns) for functions in (packs, unpacks))
-    is_ragged = any(codec.is_ragged for codec in patterns.values())
-    return Codec(init, encode, decode, is_summable, pack=pack, unpack=unpack, is_structured=True, is_ragged=is_ragged)
+    return Codec(
+        init,
+        encode,
+        decode,
+        is_summable,
+        pack=pack,
+        unpack=unpack,
+        is_structured=True,
+        is_ragged=any(codec.is_ragged for codec in patterns.values()),
+        is_oriented=any(codec.is_oriented for codec in patterns.values()),
+    )
 
 
 def _split(tree: PyTree, patterns: dict[str, Codec]) -> dict[str, list[Any]]:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import math
 from typing import Any, Final
 
+from psgdsim.base.layout import matrix_shape, to_matrix
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.settings import Count
 from psgdsim.base.types import Payload, PyTree
@@ -18,7 +18,7 @@ _SMALL: Final = 1e-5
 def power_sgd(rank: Count = 2) -> Codec:
     """Send each matrix as the product of two thin ones, found by one step of the power method: PowerSGD.
 
-    An array of two or more dimensions is reshaped to an n x m matrix M by merging all dimensions but the last. From the
+    An array of two or more dimensions becomes an n x m matrix M, with a column for each of its m outputs. From the
     previous step's Q (initially random, the same on all ranks): `P = M Q`, orthonormalise P, `Q <- M^T P`; the decoded
     value is P Q^T. One-dimensional arrays, and matrices that would not become smaller, are sent unchanged.
 
@@ -50,7 +50,7 @@ def power_sgd(rank: Count = 2) -> Codec:
     def encode(update: jax.Array, state: Any, _key: jax.Array) -> tuple[Any, Any]:
         if _num_columns(update, rank) == 0:
             return update, state
-        matrix = update.reshape(_matrix_shape(update))
+        matrix = to_matrix(update)
         left = orthonormal(matrix @ orthonormal(state))
         right = matrix.T @ left
         return {"left": left, "right": right}, right
@@ -60,19 +60,14 @@ def power_sgd(rank: Count = 2) -> Codec:
             return payload, state
         return (payload["left"] @ payload["right"].T).reshape(like.shape), state
 
-    return leafwise(Codec(init, encode, decode, reduction=_reduction(rank), is_structured=True))
-
-
-def _matrix_shape(like: PyTree) -> tuple[int, int]:
-    *rows, columns = like.shape
-    return math.prod(rows), columns
+    return leafwise(Codec(init, encode, decode, reduction=_reduction(rank), is_structured=True, is_oriented=True))
 
 
 def _num_columns(like: PyTree, rank: int) -> int:
     """Return the number of columns of an array's factors; 0 if the array is sent unchanged."""
     if len(like.shape) < 2:
         return 0
-    rows, columns = _matrix_shape(like)
+    rows, columns = matrix_shape(like.shape)
     num = min(rank, rows, columns)
     return num if num * (rows + columns) < rows * columns else 0
 
@@ -80,11 +75,11 @@ def _num_columns(like: PyTree, rank: int) -> int:
 def _reduction(rank: int) -> Reduction:
     def first(update: jax.Array, state: Any, _totals: Any, _key: jax.Array) -> Any:
         is_whole = _num_columns(update, rank) == 0
-        return update if is_whole else update.reshape(_matrix_shape(update)) @ orthonormal(state)
+        return update if is_whole else to_matrix(update) @ orthonormal(state)
 
     def second(update: jax.Array, _state: Any, totals: Any, _key: jax.Array) -> Any:
         is_whole = _num_columns(update, rank) == 0
-        return () if is_whole else update.reshape(_matrix_shape(update)).T @ orthonormal(totals[0])
+        return () if is_whole else to_matrix(update).T @ orthonormal(totals[0])
 
     def finish(update: jax.Array, state: Any, totals: Any, world_size: Any) -> tuple[Any, Any]:
         if _num_columns(update, rank) == 0:

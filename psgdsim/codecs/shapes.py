@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -37,6 +38,15 @@ def has_floats_alone(codec: Codec, like: PyTree) -> bool:
     return all(
         jax.numpy.issubdtype(leaf.dtype, jax.numpy.inexact) for leaf in jax.tree.leaves(payload_shapes(codec, like))
     )
+
+
+def size_ratio(codec: Codec, like: PyTree) -> float:
+    """Return the size of a codec's payload before `pack`, over that of an update shaped as `like`."""
+    sent, whole = (
+        sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree))
+        for tree in (payload_shapes(codec, like), like)
+    )
+    return float(sent / whole) if whole else 0.0
 
 
 class Returned(NamedTuple):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
+from psgdsim.base.layout import to_matrix
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.codecs.base import Codec, leafwise, register_codec, stateless
 from psgdsim.codecs.packing import pack_codes, unpack_codes
@@ -57,8 +59,8 @@ def scaled_sign() -> Codec:
 def one_bit() -> Codec:
     """Send one bit per value, and the mean of the positive and of the negative values: 1-bit SGD.
 
-    Each array is coded separately. In a matrix every column (along the last axis) has its own two means; other arrays
-    are one column. 0 counts as positive. Two different values are exact, and the sum of a column is preserved.
+    Each array is coded separately. A matrix has a column with its own two means for each of its outputs; a vector
+    is one column. 0 counts as positive. Two different values are exact, and the sum of a column is preserved.
 
     Wire size: D bits in whole bytes per array, and 64 bits per column.
 
@@ -82,12 +84,12 @@ def one_bit() -> Codec:
         means = payload["means"]
         return jnp.where(is_positive, means[1], means[0]).reshape(like.shape).astype(like.dtype)
 
-    return leafwise(stateless(encode, decode))
+    return leafwise(replace(stateless(encode, decode), is_oriented=True))
 
 
 def _columns(array: jax.Array) -> jax.Array:
-    """Reshape an array to a matrix whose columns lie along the last axis; a vector or scalar becomes one column."""
-    return array.reshape(-1, array.shape[-1]) if array.ndim > 1 else array.reshape(-1, 1)
+    """Return an array as a matrix with a column per output; a vector or scalar becomes one column."""
+    return to_matrix(array) if array.ndim > 1 else array.reshape(-1, 1)
 
 
 def _to_signs(update: jax.Array) -> jax.Array:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.errors import CodecError
-from psgdsim.base.lazy import jax
 from psgdsim.base.types import Key, Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, leafwise, register_codec
-from psgdsim.codecs.shapes import payload_shapes
+from psgdsim.codecs.shapes import size_ratio
 
 
 @register_codec("unless_larger")
@@ -32,7 +30,7 @@ def unless_larger(codec: Codec) -> Codec:
 
         def call(*arguments: Any) -> Any:
             like = arguments[place]
-            chosen: Any = plain if _nbytes(payload_shapes(codec, like)) > _nbytes(like) else coded
+            chosen: Any = plain if size_ratio(codec, like) > 1 else coded
             return chosen(*arguments)
 
         return coded and call
@@ -65,7 +63,3 @@ def _checked(payload: Payload, like: PyTree) -> Any:
     if getattr(payload, "shape", None) != like.shape:
         raise CodecError(f"a payload is truncated or damaged: expected shape {list(like.shape)}; got {payload!r:.60}")
     return payload
-
-
-def _nbytes(tree: PyTree) -> int:
-    return sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree))

@@ -12,12 +12,14 @@ from functools import cached_property, wraps
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from psgdsim.base import rng, trees
+from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Key, Params, PyTree
 from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jaxprs import equations
 from psgdsim.base.xla.jit import Held, jit_of, lazy_jit
 from psgdsim.codecs.base import Codec
+from psgdsim.codecs.oriented import for_layout
 from psgdsim.core.backward import Backward
 from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
 from psgdsim.core.evaluation import Evaluator, Measures
@@ -295,7 +297,7 @@ class Task:
                 params |= _moved(kept, -1.0, changes)
             return TrainState(params, opt_state, state.step + 1, state.learning_rate)
 
-        return Kernel("apply", jit_of(self.optimizer, apply, has_state))
+        return Kernel("apply", jit_of(self.optimizer, apply, has_state, self.model.layout))
 
     @_shared
     def apply_sum(self) -> Kernel:
@@ -312,7 +314,7 @@ class Task:
             # The parameters are not donated, because a run that fails during the step saves them.
             return lambda state, *others: compiled(state._replace(opt_state=None), state.opt_state, *others)
 
-        plain = jit_of(self.optimizer, apply_sum, self.model.has_shared_state)
+        plain = jit_of(self.optimizer, apply_sum, self.model.has_shared_state, self.model.layout)
         return Kernel("apply", of_state(plain), donating=of_state(lazy_jit(apply_sum, donated=("opt_state", "total"))))
 
     async def evaluated(self, node: Node, state: TrainState) -> Any:
@@ -333,15 +335,17 @@ class Task:
 
         return Kernel("average", jit_of(self.optimizer, average))
 
-    def coding(self, codec: Codec, purpose: str) -> Coding:
+    def coding(self, codec: Codec, purpose: str, layout: Layout | None = None) -> Coding:
         """Return the kernels of a codec; repeated calls return the same kernels.
 
         Args:
             codec: the codec.
             purpose: the name of the random stream for its keys.
+            layout: that of the updates, if their arrays lack the model's names.
         """
         hooks = self.postprocessors if purpose.startswith(UPLINK) else ()
-        coding = Coding(codec, self.seed, purpose, self.on_nonfinite, hooks)
+        coding = Coding(for_layout(codec, layout or self.model.layout), self.seed, purpose, self.on_nonfinite, hooks)
+        self._used_codecs.add(codec)
         return self._codings.setdefault(coding, coding)
 
     @cached_property
@@ -349,10 +353,14 @@ class Task:
         """The codings in use, each with its kernels."""
         return {} if self.origin is None else self.origin._codings  # noqa: SLF001 (the same class)
 
+    @cached_property
+    def _used_codecs(self) -> set[Codec]:
+        return set() if self.origin is None else self.origin._used_codecs  # noqa: SLF001 (the same class)
+
     @property
     def has_coded(self) -> bool:
         """Whether any rank in this process has requested the codec's kernels."""
-        return any(coding.codec is self.codec for coding in self._codings)
+        return self.codec in self._used_codecs
 
     @cached_property
     def uplink(self) -> Coding:
@@ -405,7 +413,7 @@ class Task:
 
     @_shared
     def _transform(self) -> Any:
-        return self.optimizer.transform()
+        return self.optimizer.for_layout(self.model.layout)
 
     @property
     def _train_rows(self) -> Any:
@@ -423,7 +431,7 @@ class Task:
         def start(params: Params, rate: Any) -> TrainState:
             return TrainState(params, transform.init(_split(params, has_state=has_state)[0]), jnp.int32(0), rate)
 
-        return jit_of(self.optimizer, start, has_state)
+        return jit_of(self.optimizer, start, has_state, self.model.layout)
 
     @_shared
     def _mean_loss(self) -> Any:

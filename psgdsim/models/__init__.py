@@ -1,5 +1,6 @@
 """Models: pure functions of parameters and a batch of samples. `base` defines the interface."""
 
+from psgdsim.base.layout import Layout as Layout
 from psgdsim.base.types import Params as Params
 from psgdsim.models.base import Facts as Facts
 from psgdsim.models.base import Model as Model

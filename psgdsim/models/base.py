@@ -9,6 +9,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 
 from psgdsim.base.errors import nearest
 from psgdsim.base.flat_names import with_flat_names
+from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.registry import Family
 from psgdsim.base.settings import DataPath
@@ -155,6 +156,7 @@ class Facts:
         translate: `(arrays, shapes, folder) -> arrays`, converts the arrays of a `weights` file that another library
             wrote to the model's names and shapes.
         has_own_loss: whether it will have an `OwnLoss`, whose metrics are known only once it is built for its data.
+        layout: the axis of the outputs in each array, if it is not the last, and which arrays are embeddings.
     """
 
     expected_loss: Callable[[Params], jax.Array] | None = None
@@ -166,6 +168,7 @@ class Facts:
     min_loss: Callable[[Any, Any], float] | None = None
     translate: Translate | None = None
     has_own_loss: bool = False
+    layout: Layout = field(default_factory=Layout)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -181,6 +184,7 @@ class Setup:
         prepared: the result of applying `tuning` or `prepare`.
         notes: the training flags that it has guessed, one line each.
         warnings: the signs that it has missed a training flag, one line each.
+        is_outputs_last: the scenario's `outputs_last`.
     """
 
     augment: Callable[[jax.Array, jax.Array, jax.Array], jax.Array] | None = None
@@ -191,6 +195,7 @@ class Setup:
     prepared: Prepared | None = None
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    is_outputs_last: bool = False
 
 
 _RELEASED: Final = {
@@ -257,6 +262,11 @@ class Model:
     def is_random(self) -> bool:
         """Whether training draws random numbers, for dropout or augmentation."""
         return self.noisy_apply is not None or self.setup.augment is not None or self.setup.redraw is not None
+
+    @property
+    def layout(self) -> Layout:
+        """The layout that codecs, optimizers and adapters use."""
+        return Layout() if self.setup.is_outputs_last else self.facts.layout
 
     @property
     def held(self) -> Held | None:
@@ -379,17 +389,23 @@ def with_tuning(
     weights: DataPath | None = None,
     trainable: Patterns | None = None,
     lora: Lora | None = None,
+    *,
+    outputs_last: bool = False,
 ) -> Model:
     """Note the keys that every model has; they take effect when the model is built for its data.
 
     Args:
         model: the product of a factory.
-        weights: the initial weights: a run folder, an `.npz` or safetensors file, `hf://OWNER/MODEL`, or `zeros`; null
-            for the model's own.
+        weights: the initial weights: a run folder, an `.npz`, safetensors or PyTorch file, `hf://OWNER/MODEL`, or
+            `zeros`; null for the model's own.
         trainable: patterns of the parameters to train, such as `[layers.2, "*.bias"]`; all others are frozen.
         lora: low-rank adapters to train, such as `{rank: 8, alpha: 16, targets: [attention]}`; all parameters that
             `trainable` does not name are then frozen.
+        outputs_last: whether to ignore the model's layout, and take the last axis of each array for its outputs. Runs
+            of psgdsim 0.3 and earlier did, and so they resume with it.
     """
+    if outputs_last:
+        model = replace(model, setup=replace(model.setup, is_outputs_last=True))
     tuning = Tuning(weights, trainable, lora)
     if tuning == Tuning():
         return model

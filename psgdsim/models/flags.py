@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import trees
+from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, Key, Params
 
@@ -35,18 +36,20 @@ class Survey(NamedTuple):
         arguments: the defaults of its call's arguments.
         fields: the values of the fields that psgdsim can set.
         layers: all modules in it.
+        layout: the layout of its arrays.
     """
 
     arguments: Mapping[str, Any]
     fields: Mapping[str, Any]
     layers: Iterable[Any] = ()
+    layout: Layout = Layout()
 
 
 class Reviewed:
-    """The function that calls a module, with the lines to tell the user about it."""
+    """The function that calls a module, with the lines to tell the user about it and the layout of its arrays."""
 
-    def __init__(self, call: Callable[..., Any], notes: Iterable[str], warnings: Iterable[str]) -> None:
-        self._call, self.notes, self.warnings = call, tuple(notes), tuple(warnings)
+    def __init__(self, call: Callable[..., Any], notes: Iterable[str], warnings: Iterable[str], layout: Layout) -> None:
+        self._call, self.notes, self.warnings, self.layout = call, tuple(notes), tuple(warnings), layout
 
     def __call__(self, *arguments: Any) -> Any:
         """Call the module."""
@@ -109,7 +112,7 @@ def review(
         warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
     if any(map(_has_dropout, survey.layers)) and not _is_random(traced):
         warnings.append(f"training never switches dropout on; {_ADVICE}")
-    return Reviewed(call, notes, warnings), outputs
+    return Reviewed(call, notes, warnings, survey.layout), outputs
 
 
 def _unknown_flags(survey: Survey) -> Iterator[str]:

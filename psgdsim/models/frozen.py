@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base import rng, trees
+from psgdsim.base.layout import Layout, from_matrix, matrix_shape
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Key, Params
 from psgdsim.base.xla.jit import Held, lazy_jit
@@ -62,7 +63,9 @@ def tuned(model: Model, problem: Problem) -> Model:
         noisy_apply=of_whole(model.noisy_apply),
         stateful_apply=of_whole(model.stateful_apply),
         stages=(),
-        facts=replace(model.facts, expected_loss=of_whole(model.facts.expected_loss), min_loss=None),
+        facts=replace(
+            model.facts, expected_loss=of_whole(model.facts.expected_loss), min_loss=None, layout=parts.layout()
+        ),
         setup=replace(model.setup, prepared=prepared),
     )
 
@@ -87,15 +90,23 @@ class _Parts:
         return self._model.init(key, self._problem.inputs.shape[1:], self._problem.num_outputs)
 
     def _factors(self, target: str) -> dict[str, Any]:
-        """Return the shapes of a matrix's adapter; the last axis of an array is that of its outputs."""
+        """Return the shapes of a matrix's adapter: A has the outputs if the matrix has them first, else B."""
         like: Any = jax.ShapeDtypeStruct
         lora: Any = self._model.setup.tuning.lora
-        *inputs, outputs = self._own[target].shape
-        shapes = (math.prod(inputs), lora.rank), (lora.rank, outputs)
+        axis = self._model.layout.axis(target)
+        inputs, outputs = matrix_shape(self._own[target].shape, axis)
+        rows, columns = (outputs, inputs) if axis == 0 else (inputs, outputs)
+        shapes = (rows, lora.rank), (lora.rank, columns)
         return {
             f"{target}/{name}": like(shape, self._own[target].dtype)
             for name, shape in zip(FACTORS, shapes, strict=True)
         }
+
+    def layout(self) -> Layout:
+        """Return the model's layout with its adapters."""
+        own = self._model.facts.layout
+        first = [f"{target}/{name}" for target in self._targets if own.axis(target) == 0 for name in FACTORS]
+        return Layout({**own.outputs, **dict.fromkeys(first, 0)}, own.embeddings)
 
     def start(self) -> tuple[dict[str, Any], list[str]]:
         """Return the numpy arrays that `weights` gives, and what to tell the user about them."""
@@ -148,7 +159,8 @@ class _Parts:
         lora: Any = self._model.setup.tuning.lora
         for target in self._targets:
             a, b = (arrays.pop(f"{target}/{name}") for name in FACTORS)
-            arrays[target] = arrays[target] + (lora.scale * a @ b).reshape(arrays[target].shape)
+            change, shape, axis = lora.scale * a @ b, arrays[target].shape, self._model.layout.axis(target)
+            arrays[target] = arrays[target] + (change.reshape(shape) if axis == 0 else from_matrix(change, shape, axis))
         return self.tree(arrays) if self._model.stateful_apply is None else arrays
 
 

@@ -10,7 +10,9 @@ import dataclasses
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal
 
+from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.layout import LAST, Layout
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params
 from psgdsim.models import layers
@@ -135,7 +137,7 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
             outputs, after = jax.vmap(of_row, out_axes=(0, None), axis_name="batch")(inputs, keys)
             return outputs, jax.tree.leaves(after)
 
-        return params, leaves, call, Survey(arguments, own_fields(inner), inner)
+        return params, leaves, call, Survey(arguments, own_fields(inner), inner, _equinox_layout(params, inner))
 
     return _model(start, predict, state)
 
@@ -189,6 +191,19 @@ def _equinox_modules(tree: Any) -> Iterator[Any]:
         if isinstance(node, equinox.Module):
             yield node
             yield from _equinox_modules(list(vars(node).values()))
+
+
+def _equinox_layout(params: Params, modules: list[Any]) -> Layout:
+    """Return the layout of a module's arrays: equinox's layers have their outputs first, a user's own arrays last."""
+    from equinox import nn
+
+    def arrays(*kinds: type) -> set[int]:
+        return {id(each) for module in modules if isinstance(module, kinds) for each in vars(module).values()}
+
+    first, looked_up = arrays(nn.Linear, nn.Conv, nn.ConvTranspose, nn.GRUCell, nn.LSTMCell), arrays(nn.Embedding)
+    names = {name: id(leaf) for name, leaf in trees.named_leaves({"params": params}) if leaf.ndim > 1}
+    outputs = {name: 0 if each in first - looked_up else LAST for name, each in names.items()}
+    return Layout(outputs, [name for name, each in names.items() if each in looked_up])
 
 
 def losses_of(predict: Predict) -> Any:

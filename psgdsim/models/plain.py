@@ -47,6 +47,7 @@ def plain(model: Model, input_shape: tuple[int, ...], num_outputs: int) -> Model
 
     shapes = _traced(start)
     form, *parts = forms
+    model = _with_layout(model, form, shapes)
     if model.stateful_apply is not None:
         return _with_state(model, form, shapes, lambda key: form.arrays(model.init(key, input_shape, num_outputs)))
     if form.is_plain:
@@ -65,6 +66,14 @@ def plain(model: Model, input_shape: tuple[int, ...], num_outputs: int) -> Model
 
     stages = tuple(_stage(stage, form, part) for stage, part in zip(model.stages, parts, strict=True))
     return dataclasses.replace(model, init=init, apply=apply, stages=stages, noisy_apply=noisy and noisy_apply)
+
+
+def _with_layout(model: Model, form: _Form, shapes: Mapping[str, Any]) -> Model:
+    """Return the model with the layout that it declares, or else that of its module."""
+    layouts = model.facts.layout, *(each.layout for each in form.reviewed)
+    if (layout := next((each for each in layouts if each.outputs), None)) is None:
+        return model
+    return dataclasses.replace(model, facts=dataclasses.replace(model.facts, layout=layout.completed(shapes)))
 
 
 def _traced(start: Callable[[Any], Any]) -> Any:
@@ -99,7 +108,6 @@ def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Cal
         outputs, state = train(before, inputs, key)
         return outputs, state_in(form.arrays({**before, STATE: state}))
 
-    reviewed = [each for each in form.constants.values() if isinstance(each, Reviewed)]
     return dataclasses.replace(
         model,
         init=init,
@@ -108,8 +116,8 @@ def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Cal
         noisy_apply=lambda params, inputs, key: stateful_apply(params, inputs, key)[0],
         setup=dataclasses.replace(
             model.setup,
-            notes=tuple(line for each in reviewed for line in each.notes),
-            warnings=tuple(line for each in reviewed for line in each.warnings),
+            notes=tuple(line for each in form.reviewed for line in each.notes),
+            warnings=tuple(line for each in form.reviewed for line in each.warnings),
         ),
     )
 
@@ -124,6 +132,7 @@ class _Form:
 
     Attributes:
         constants: the leaves that are not arrays, by their index.
+        reviewed: those of them that call a library's module.
         is_plain: whether the parameters already consist only of dicts, lists, tuples and arrays.
     """
 
@@ -131,6 +140,7 @@ class _Form:
         pairs = trees.named_leaves(params)
         self._structure = jax.tree.structure(params)
         self.constants = {i: leaf for i, (_, leaf) in enumerate(pairs) if _is_constant(leaf)}
+        self.reviewed = [each for each in self.constants.values() if isinstance(each, Reviewed)]
         names = [name for name, _ in pairs]
         self._names = names if len(set(names)) == len(names) else [f"{i} {name}" for i, name in enumerate(names)]
         self.is_plain = not self.constants and _is_plain(params)

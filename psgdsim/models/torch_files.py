@@ -13,9 +13,8 @@ from pathlib import Path, PosixPath
 from typing import Any, Final
 
 from psgdsim.base.errors import listed
-from psgdsim.base.lazy import LazyModule, np
-
-torch: Any = LazyModule("torch")
+from psgdsim.base.lazy import np
+from psgdsim.models.pytorch.tensors import to_numpy, torch
 
 SUFFIXES: Final = (".pt", ".pth", ".bin", ".ckpt", ".tar")
 """`.tar` is for `checkpoint.pth.tar`, the name in PyTorch's ImageNet example."""
@@ -95,13 +94,3 @@ def _array(name: str, tensor: Any) -> Any:
     except (TypeError, RuntimeError):
         got = f"{tensor.dtype}, {tensor.layout}, on {tensor.device}"
         raise ValueError(f"{name}: expected a dense tensor of numbers; got {got}") from None
-
-
-def to_numpy(tensor: Any) -> Any:
-    """Return a tensor as a numpy array, without a copy if it is on the CPU."""
-    import ml_dtypes
-
-    tensor = tensor.detach().cpu()
-    return (
-        tensor.view(torch.int16).numpy().view(ml_dtypes.bfloat16) if tensor.dtype == torch.bfloat16 else tensor.numpy()
-    )

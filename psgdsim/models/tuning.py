@@ -56,6 +56,12 @@ def dotted(name: str) -> str:
     return name.replace("/", ".")
 
 
+def is_match(pattern: str, name: str) -> bool:
+    """Return whether a pattern matches an array's name (see `matching`)."""
+    pattern, name = dotted(pattern), dotted(name)
+    return fnmatch.fnmatchcase(name, pattern) or f".{pattern}." in f".{name}."
+
+
 def matching(key: str, patterns: Sequence[str], names: Collection[str]) -> list[str]:
     """Return the names that match any of the patterns under a scenario's `key`.
 
@@ -70,11 +76,7 @@ def matching(key: str, patterns: Sequence[str], names: Collection[str]) -> list[
     """
     found = set()
     for pattern in map(dotted, patterns):
-        some = [
-            name
-            for name in names
-            if fnmatch.fnmatchcase(dotted(name), pattern) or f".{pattern}." in f".{dotted(name)}."
-        ]
+        some = [name for name in names if is_match(pattern, name)]
         if not some:
             raise ValueError(f"{key}: nothing matches {pattern!r}; {hint(pattern, names)}")
         found.update(some)

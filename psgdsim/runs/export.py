@@ -17,6 +17,7 @@ from psgdsim.models import weights
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.inputs import content_hash, input_files
+from psgdsim.runs.results.old_layout import layout_overrides
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE
 from psgdsim.runs.tracking.follow import follow
@@ -110,7 +111,7 @@ def _task_of(folder: Path) -> Task:
     began = read_identity(folder)
     if began is not None:
         began.import_plugins()
-    resolved = scenario.read(folder / "scenario.yaml")
+    resolved = scenario.read(folder / "scenario.yaml", layout_overrides(folder))
     for name in model_files(resolved):
         if began is not None and began.inputs.get(name) != content_hash(input_files(resolved)[name]):
             raise ScenarioError(f"{folder}: the input {name} has changed since the run began")

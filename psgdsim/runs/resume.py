@@ -26,6 +26,7 @@ from psgdsim.runs.preflight import Mode, read_hosts, refuse_if_ended
 from psgdsim.runs.results import RunResult, backup, recovery, write_text
 from psgdsim.runs.results.identity import AS_WRITTEN, FIRST_VERSION, Identity, identify, read_identity, settings_of
 from psgdsim.runs.results.inputs import input_files
+from psgdsim.runs.results.old_layout import KEY, layout_overrides
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
@@ -245,7 +246,8 @@ def _continuation(run: RunResult, state: RunState | None, overrides: Sequence[st
     began = read_identity(run.folder)
     if began is not None:
         began.import_plugins()
-    before, now = (scenario.read(run.folder / "scenario.yaml", changes) for changes in ((), overrides))
+    layout = layout_overrides(run.folder)
+    before, now = (scenario.read(run.folder / "scenario.yaml", [*layout, *changes]) for changes in ((), overrides))
     for key in type(now).model_fields:
         if key not in CHANGEABLE and getattr(now, key) != getattr(before, key):
             raise ScenarioError(
@@ -255,6 +257,10 @@ def _continuation(run: RunResult, state: RunState | None, overrides: Sequence[st
         _refuse_if_late(run, state, now)
     identity = identify(now, run.summary["mode"])
     warnings = [*_schedule_warnings(before, now)]
+    if layout:
+        warnings.append(f"model.{KEY}: the run continues as it began, with the last axis of each array as its outputs")
+    if layout and began is not None:
+        began = replace(began, derived={**began.derived, "model": {**began.settings["model"], KEY: True}})
     if began is None:
         warnings += _newer_inputs(run.folder, now)
         identity = replace(identity, version=FIRST_VERSION)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax
@@ -35,7 +35,9 @@ class LargeModel:
     def task(self, small: Task) -> Task:
         """Return a task with this model, and the small one's blocks of samples, optimizer, codec and schedule."""
         model = _sized(self.parameters, self.dtype, self.layers, self.width)
-        return small.derived(model=model, dataset=none(1).load(small.seed), measures=Measures())
+        # Groups name the small model's arrays, and change no time.
+        optimizer = replace(small.optimizer, groups=()) if small.optimizer.groups else small.optimizer
+        return small.derived(model=model, optimizer=optimizer, dataset=none(1).load(small.seed), measures=Measures())
 
 
 def large_model(scenario: Scenario, task: Task) -> LargeModel | None:

@@ -8,10 +8,13 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from psgdsim.base import trees
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import CodecError, ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.base.units import TIME, horizon
+from psgdsim.codecs.oriented import for_layout
+from psgdsim.codecs.shapes import size_ratio
 from psgdsim.core.columns import RECORDED, RENAMED
+from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import warnings
 from psgdsim.scenario.experiment import Experiment
@@ -154,6 +157,31 @@ def _vectors_for_matrices(experiment: Experiment) -> str | None:
     return kind and f"model: its arrays are vectors, of which {kind} sends more than of matrices: set model.width"
 
 
+MOST_SENT: Final = 0.9
+"""A codec for matrices that sends more than this share of a model's bytes compresses next to nothing."""
+
+
+def _next_to_no_compression(experiment: Experiment) -> str | None:
+    """Warn if PowerSGD finds few matrices that are larger than their factors."""
+    scenario = experiment.scenario
+    inner = [(f"strategy.{name}", spec) for name, spec in _inside(scenario.strategy) if spec.part.family == "codec"]
+    for path, spec in [] if _vectors_for_matrices(experiment) else [("codec", scenario.codec), *inner]:
+        kind = min(_CODECS_FOR_MATRICES & {*_kinds(spec)}, default=None)
+        if kind and (share := _share_sent(spec, experiment.task)) > MOST_SENT:
+            return (
+                f"{path}: {kind} sends {100 * share:.3g} % of the model's bytes, as it compresses only matrices with "
+                "many more inputs and outputs than its rank: lower the rank, or check the model's layout"
+            )
+    return None
+
+
+def _share_sent(codec: PartSpec, task: Task) -> float:
+    try:
+        return size_ratio(for_layout(codec.build(), task.model.layout), task.backward.shapes)
+    except CodecError:  # a downlink's; the run reports it
+        return 0.0
+
+
 def _kinds(spec: PartSpec) -> Iterator[str]:
     yield spec.kind
     for _, inner in _inside(spec):
@@ -186,6 +214,7 @@ CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
     compute_of_any_batch,
     _unequal_weights,
     _vectors_for_matrices,
+    _next_to_no_compression,
     _state_not_averaged,
     _batches_of_one,
 )

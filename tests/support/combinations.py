@@ -26,6 +26,7 @@ GIVEN = {
     ("none", "num_samples"): 600,
 }
 LEARNING_RATE = 0.01
+GROUP = {"params": "vectors", "learning_rate": 0.02, "weight_decay": 0.1}
 OPTIONAL = 0.25
 """The probability that an optional parameter is set."""
 
@@ -64,6 +65,8 @@ class Drawer:
                 spec[name] = GIVEN[kind, name]
             elif name == "learning_rate":
                 spec[name] = LEARNING_RATE
+            elif (family, name) == ("optimizer", "groups"):
+                spec[name] = [GROUP] if self.random.random() < OPTIONAL else []
             elif name in schema.get("required", ()) or is_size:
                 spec[name] = self.value(field, depth)
             elif "samples" not in name and name not in OWN_DRAW and self.random.random() < OPTIONAL:

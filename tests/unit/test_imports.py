@@ -93,7 +93,10 @@ def test_what_is_imported_is_declared() -> None:
 
 
 def test_public_names() -> None:
-    parts = {f"register_{family}" for family in ("codec", "dataset", "model", "strategy", "topology")}
+    parts = {
+        f"register_{family}"
+        for family in ("codec", "dataset", "model", "optimizer", "schedule", "strategy", "topology")
+    }
     parts |= {f"register_{family}" for family in ("aggregation", "attack", "client_selection", "metric", "partition")}
     others = {"compare", "errors", "replay", "resume", "run", "sweep", "load_run", "RunResult", "plan", "save_model"}
     assert set(psgdsim.__all__) == parts | others

@@ -24,6 +24,7 @@ REEXPORTING = [
     "fidelity.pairs",
     "fidelity.suite",
     "node",
+    "optimizers",
     "per_rank",
     "real.launch",
     "report.plots",

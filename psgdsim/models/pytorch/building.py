@@ -22,6 +22,7 @@ from psgdsim.models.modules import Predict, losses_of
 from psgdsim.models.pytorch import calls, devices, losses
 from psgdsim.models.pytorch.bridge import Bridge, shape_of
 from psgdsim.models.pytorch.devices import computing
+from psgdsim.models.pytorch.layout import layout_of
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.own_loss import WithOwnLoss, own_loss_of
 from psgdsim.models.pytorch.tensors import torch
@@ -137,6 +138,8 @@ def _with_functions(model: Model, network: Network, host: Host) -> Model:
     else:
         run = bridge.run
         facts = replace(facts, mean_loss=network.loss_of and bridge.mean_loss)
+    layout = model.facts.layout if model.facts.layout.outputs else layout_of(network.module, network.trained)
+    state_batches = _state_batches(network.module, model.facts.state_batches)
     warnings = (*model.setup.warnings, *network.warnings, *_warnings(model, network))
     return replace(
         model,
@@ -144,7 +147,7 @@ def _with_functions(model: Model, network: Network, host: Host) -> Model:
         apply=lambda params, inputs: run(params, inputs, None)[0],
         noisy_apply=lambda params, inputs, key: run(params, inputs, key)[0],
         stateful_apply=run if network.state else None,
-        facts=replace(model.facts, state_batches=_state_batches(network.module, model.facts.state_batches)),
+        facts=replace(model.facts, state_batches=state_batches, layout=layout),
         setup=replace(model.setup, prepare=None, prepared=facts, warnings=warnings),
     )
 

@@ -15,6 +15,7 @@ from psgdsim.report.explain.explanation import Record, Step
 from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
+from psgdsim.runs.results.old_layout import layout_overrides
 from psgdsim.runs.results.progress import scenario_data
 from psgdsim.scenario.experiment import MAX_FULL, build, network
 from psgdsim.scenario.families import FAMILIES
@@ -79,6 +80,7 @@ def simulate(run: RunResult, changes: Sequence[str] = ()) -> Clock:
     from psgdsim.sim.run import run_clock
 
     source = _as_written(run, changes)
+    changes = [*layout_overrides(run.folder), *changes]
     changed = scenario.read(source, changes)
     if changed.trace is None and changed.num_ranks <= MAX_FULL:
         changed = scenario.read(source, [*changes, "trace=full"])

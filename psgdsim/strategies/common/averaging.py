@@ -259,7 +259,7 @@ class _Rounds(Stateful):
         self._node, self._name, self._total, self._state = node, name, total, state
         self._weights = Weights(node, task, rows)
         self._guard = task.uplink.guard
-        self._rounds, self._finish = _reduction_kernels(task.codec, task.seed)
+        self._rounds, self._finish = _reduction_kernels(task.uplink.codec, task.seed)
         self._largest = task.codec.reduction.largest if task.codec.reduction is not None else frozenset()
 
     async def __call__(self, own: PyTree, step: int) -> Any:

@@ -11,6 +11,7 @@ from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import LearningRate, LearningRateSchedule, Optimizer, in_float32, register_optimizer
+from psgdsim.core.optimizers.arrays import Arrays, PerArray
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.ops import MOVE
 from psgdsim.strategies.federated.sharing import Sharing
@@ -83,9 +84,7 @@ def fed_adam(
         tau: adaptivity; smaller values are more adaptive.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    return Optimizer(
-        learning_rate, in_float32(lambda: _adaptive(b1, tau, lambda v, g: b2 * v + (1 - b2) * g * g)), schedule
-    )
+    return Optimizer(learning_rate, _adaptive(b1, tau, lambda v, g: b2 * v + (1 - b2) * g * g), schedule)
 
 
 @register_optimizer("fed_yogi")
@@ -114,10 +113,10 @@ def fed_yogi(
     def follow(v: Any, g: Any) -> Any:
         return v - (1 - b2) * g * g * jnp.sign(v - g * g)
 
-    return Optimizer(learning_rate, in_float32(lambda: _adaptive(b1, tau, follow)), schedule)
+    return Optimizer(learning_rate, _adaptive(b1, tau, follow), schedule)
 
 
-def _adaptive(b1: float, tau: float, follow: Callable[[Any, Any], Any]) -> Any:
+def _adaptive(b1: float, tau: float, follow: Callable[[Any, Any], Any]) -> PerArray:
     """Return the transformation with `v <- follow(v, g)`. optax's Adam and Yogi always apply bias correction."""
 
     def init(params: Params) -> Any:
@@ -128,4 +127,8 @@ def _adaptive(b1: float, tau: float, follow: Callable[[Any, Any], Any]) -> Any:
         squares = jax.tree.map(follow, state[1], updates)
         return jax.tree.map(lambda m, v: -m / (jnp.sqrt(v) + tau), means, squares), (means, squares)
 
-    return optax.GradientTransformation(init, update)
+    def make(arrays: Arrays) -> optax.GradientTransformation:
+        own = optax.GradientTransformation(init, update)
+        return optax.chain(arrays.decay(0.0), own) if arrays.sets("weight_decay") else own
+
+    return in_float32(PerArray(make))

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from psgdsim.base import trees
+from psgdsim.base.layout import Layout, matrix_shape
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.packing import pack_codes, unpack_codes
@@ -30,6 +31,7 @@ class TopOfChunks:
         density: the fraction of each chunk to send, at least one value.
         has_dct: whether the values are the coefficients of the chunk's cosine transform.
         bits: bits per value; None for float32.
+        layout: that of the arrays; chunks are cut from their matrices.
     """
 
     chunk: int
@@ -37,6 +39,7 @@ class TopOfChunks:
     density: float | None = None
     has_dct: bool = False
     bits: int | None = None
+    layout: Layout = field(default_factory=Layout)
 
     def extract(self, residual: Any, update: PyTree, decay: Any, factor: Any) -> tuple[list[Any], Any]:
         """Compress `decay * residual + factor * update`; return the message (a vector per dtype) and the residual."""
@@ -48,12 +51,12 @@ class TopOfChunks:
             payloads.append(payload)
             return array - sent
 
-        left = jax.tree.map(left_of, residual, update)
-        return trees.vectors(payloads), left
+        left = jax.tree.map(left_of, self.layout.oriented(residual), self.layout.oriented(update))
+        return trees.vectors(payloads), self.layout.restored(left, residual)
 
     def merge(self, messages: Sequence[list[Any]], weights: Sequence[Any], like: PyTree) -> Any:
         """Return a pytree in which each value is the weighted mean over the messages that have it, or 0."""
-        leaves, structure = jax.tree.flatten(like)
+        leaves, structure = jax.tree.flatten(self.layout.oriented(like))
         forms = [jax.eval_shape(self._encode, leaf.astype(jnp.float32))[0] if leaf.size else None for leaf in leaves]
 
         def add(sums: list[Any], sent: tuple[list[Any], Any]) -> tuple[list[Any], None]:
@@ -68,7 +71,7 @@ class TopOfChunks:
             self._join(_mean(*total.T), leaf.shape).astype(leaf.dtype) if leaf.size else leaf
             for total, leaf in zip(sums, leaves, strict=True)
         ]
-        return jax.tree.unflatten(structure, means)
+        return self.layout.restored(jax.tree.unflatten(structure, means), like)
 
     def num_sent(self, shape: Sequence[int]) -> int:
         """Return how many values of an array are sent.
@@ -104,8 +107,8 @@ class TopOfChunks:
         return total.at[places].add(weight * jnp.stack([values, jnp.ones_like(values)], axis=1))
 
     def _grid(self, shape: Sequence[int]) -> tuple[int, int, int, int]:
-        """Return the chunk count and size along rows, then along columns. All axes but the last count as rows."""
-        rows, columns = math.prod(shape[:-1]), math.prod(shape[-1:])
+        """Return the chunk count and size along rows, then along columns."""
+        rows, columns = matrix_shape(shape)
         height, width = (next(n for n in range(self.chunk, 0, -1) if side % n == 0) for side in (rows, columns))
         return rows // height, height, columns // width, width
 

@@ -16,6 +16,7 @@ from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.base.units import Duration
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
+from psgdsim.core.codec_kernels import UPLINK
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
@@ -134,13 +135,21 @@ class _Plan:
 
 
 class _Fragmented(Stateful):
-    """A model's `params`, read and written by fragment. There are `num` fragments, at most one per array."""
+    """A model's `params`, read and written by fragment.
+
+    Attributes:
+        num: the number of fragments, at most one per array.
+        layouts: the layout of each.
+        codings: the codec's kernels for each.
+    """
 
     kept = saved_as(params="params")
 
-    def __init__(self, params: Params, num: int) -> None:
+    def __init__(self, task: Task, params: Params, num: int) -> None:
         self._places = deal([leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in jax.tree.leaves(params)], num)
         self.params, self.num = params, len(self._places)
+        self.layouts = [task.model.layout.of_list(params, places) for places in self._places]
+        self.codings = [task.coding(task.codec, UPLINK, layout) for layout in self.layouts]
 
     def __getitem__(self, fragment: int) -> list[Any]:
         leaves = jax.tree.leaves(self.params)
@@ -152,9 +161,9 @@ class _Fragmented(Stateful):
             leaves[place] = array
         self.params = jax.tree.unflatten(structure, leaves)
 
-    async def each(self, node: Node, kernel: Kernel) -> list[Any]:
-        """Apply a kernel to each fragment and return the results."""
-        return [await node.compute(kernel, self[fragment]) for fragment in range(self.num)]
+    async def codec_states(self, node: Node) -> list[Any]:
+        """Return the codec's initial state for each fragment."""
+        return [await node.compute(coding.init, self[fragment]) for fragment, coding in enumerate(self.codings)]
 
 
 class _Learner:
@@ -170,8 +179,8 @@ class _Learner:
         if (welcome := await self._member.join()) is None:
             return
         _, params, step, self._progress = welcome
-        self._own, self._shared = (_Fragmented(params, self._plan.fragments) for _ in range(2))
-        self._encoders = await self._own.each(node, task.init_codec)
+        self._own, self._shared = (_Fragmented(task, params, self._plan.fragments) for _ in range(2))
+        self._encoders = await self._own.codec_states(node)
         self._ages = [0] * self._own.num  # steps since each fragment was received
         trainer = Trainer(node, task, step)
         while await self._listen():
@@ -205,7 +214,7 @@ class _Learner:
             return
         node, number, self._call = self._node, self._call, None
         change = await node.compute(DIFFERENCE, self._own[fragment], self._shared[fragment])
-        encode = self._task.encode, change, self._encoders[fragment], node.rank, number + 1
+        encode = self._own.codings[fragment].encode, change, self._encoders[fragment], node.rank, number + 1
         payload, self._encoders[fragment] = await node.compute(*encode)
         self._member.post(CHANGE, number, payload, self._ages[fragment], self._seconds)
 
@@ -235,9 +244,9 @@ class _Syncer(Stateful):
     async def run(self) -> None:
         """Merge fragments until the run ends."""
         node, task, plan, workers = self._node, self._task, self._plan, self._workers
-        model = self._model = _Fragmented((await node.compute(task.init, 0, None)).params, plan.fragments)
+        model = self._model = _Fragmented(task, (await node.compute(task.init, 0, None)).params, plan.fragments)
         self._momenta = [await plan.outer.start(node, model[fragment]) for fragment in range(model.num)]
-        self._fresh = await model.each(node, task.init_codec)
+        self._fresh = await model.codec_states(node)
         self.snapshot = await node.restore(self.snapshot)
         gap = min(plan.period // model.num, plan.max_lead, task.schedule.last_step)
         while True:
@@ -246,7 +255,7 @@ class _Syncer(Stateful):
             await self._collect(gap)
             fragment = self._number % model.num
             if self._answers:
-                step = model[fragment], self._momenta[fragment], await self._merged()
+                step = model[fragment], self._momenta[fragment], await self._merged(), model.layouts[fragment]
                 model[fragment], self._momenta[fragment] = await plan.outer.apply(node, *step)
             self._number += 1
             values = {"merged": len(self._answers), "dropped": self._dropped}
@@ -293,7 +302,7 @@ class _Syncer(Stateful):
     async def _take(self, worker: int, number: int, payload: Payload, steps: int, seconds: float) -> None:
         """Decode an update, even a late one, because the worker's codec state already counts it as sent."""
         node, fragment, decoders = self._node, number % self._model.num, self._decoders[worker]
-        decode = self._task.decode, payload, decoders[fragment], self._model[fragment]
+        decode = self._model.codings[fragment].decode, payload, decoders[fragment], self._model[fragment]
         change, decoders[fragment] = await node.compute(*decode)
         if number == self._number:
             self._answers[worker] = _Answer(change, steps * self._task.rows(node.world_size)[worker] ** 2, seconds)

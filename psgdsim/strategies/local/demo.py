@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final
 
 from pydantic import Field
@@ -61,8 +61,8 @@ def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | No
 
     Args:
         k: coefficients per chunk.
-        chunk: the longest side of a chunk. Each axis of an array is split by its largest divisor up to this value, so a
-            small divisor gives little compression.
+        chunk: the longest side of a chunk. An array is a matrix of inputs by outputs, and each side is split by its
+            largest divisor up to this value, so a small divisor gives little compression.
         decay: beta.
         bits: bits per coefficient, as in `sparse_loco`; null for float32.
     """
@@ -162,7 +162,7 @@ class _SparseMean(Stateful):
     def __init__(self, node: Node, task: Task, sparse: _Sparse, like: PyTree, name: str) -> None:
         self._node, self._decay, self._name = node, sparse.decay, name
         self._rows = list(task.rows(node.world_size))
-        self._extract, self._merge = _kernels(sparse.top)
+        self._extract, self._merge = _kernels(replace(sparse.top, layout=task.model.layout))
         self._like = like  # the same on all ranks, so that a simulation merges once for all of them
         self._residual: Any = None
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
@@ -133,12 +136,12 @@ class OuterRule:
     """An outer optimizer, for a model or a fragment of one.
 
     Args:
-        kernel: `(model, state, change, *settings) -> (model, state)`.
+        kernel: given the arrays' layout, the kernel `(model, state, change, *settings) -> (model, state)`.
         settings: the kernel's trailing arguments.
         fresh: `(model) -> state`, the initial state; None if the kernel creates it.
     """
 
-    kernel: Kernel
+    kernel: Callable[[Layout], Kernel]
     settings: tuple[float, ...] = ()
     fresh: Kernel | None = None
 
@@ -146,20 +149,28 @@ class OuterRule:
         """Return the initial optimizer state."""
         return None if self.fresh is None else await node.compute(self.fresh, model)
 
-    async def apply(self, node: Node, model: Params, outer_state: Any, change: PyTree) -> Any:
+    async def apply(self, node: Node, model: Params, outer_state: Any, change: PyTree, layout: Layout) -> Any:
         """Apply the workers' mean change; return the model and the optimizer state."""
-        return await node.compute(self.kernel, model, outer_state, change, *self.settings)
+        return await node.compute(self.kernel(layout), model, outer_state, change, *self.settings)
 
-    async def step(self, node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
+    async def step(self, node: Node, task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
         """The outer step for `Rounds`."""
         outer_state = await self.start(node, before.model) if before.outer_state is None else before.outer_state
-        params, outer_state = await self.apply(node, before.model, outer_state, change)
+        params, outer_state = await self.apply(node, before.model, outer_state, change, task.model.layout)
         return Synced(params, params, outer_state)
 
 
 def momentum_rule(rate: float, momentum: float, *, is_nesterov: bool = True) -> OuterRule:
     """Return the outer optimizer of DiLoCo: SGD with momentum."""
-    return OuterRule(NESTEROV if is_nesterov else HEAVY_BALL, (rate, momentum), ZEROS)
+    return OuterRule(_with_nesterov if is_nesterov else _with_heavy_ball, (rate, momentum), ZEROS)
+
+
+def _with_nesterov(_layout: Layout) -> Kernel:
+    return NESTEROV
+
+
+def _with_heavy_ball(_layout: Layout) -> Kernel:
+    return HEAVY_BALL
 
 
 def outer_rule(optimizer: Optimizer | None, momentum: OuterRule, *, default_rate: float) -> OuterRule:
@@ -171,9 +182,12 @@ def outer_rule(optimizer: Optimizer | None, momentum: OuterRule, *, default_rate
             "outer_optimizer: expected no outer_learning_rate or setting of the outer momentum beside it, as it has "
             "its own settings"
         )
+    return OuterRule(functools.cache(functools.partial(_outer_update, optimizer)))
 
+
+def _outer_update(optimizer: Optimizer, layout: Layout) -> Kernel:
     def outer_update(model: Params, outer_state: Any, change: PyTree) -> tuple[Any, Any]:
-        transform, schedule = optimizer.transform(), optimizer.schedule
+        transform, schedule = optimizer.for_layout(layout), optimizer.schedule
         # The state is a flat list of arrays, because a checkpoint cannot restore optax's state classes.
         fresh, structure = jax.tree.flatten((jnp.int32(1), transform.init(model)))
         number, opt_state = jax.tree.unflatten(structure, outer_state or fresh)
@@ -182,7 +196,7 @@ def outer_rule(optimizer: Optimizer | None, momentum: OuterRule, *, default_rate
         model = jax.tree.map(lambda x, d: (x + rate * d).astype(x.dtype), model, direction)
         return model, jax.tree.leaves((number + 1, opt_state))
 
-    return OuterRule(Kernel("outer_update", jit_of(optimizer, outer_update)))
+    return Kernel("outer_update", jit_of(optimizer, outer_update, layout))
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax
 from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
@@ -77,7 +78,7 @@ def streaming_diloco(
         outer_learning_rate: as in `diloco`.
         outer_momentum: as in `diloco`.
         outer_optimizer: as in `diloco`. It treats each fragment as a model with unnamed arrays: `clip_norm` applies per
-            fragment, and `muon` cannot distinguish embeddings from other matrices.
+            fragment, patterns match nothing, and `muon` knows only the embeddings that the model's layout declares.
         algorithm: how changes are summed, as in `all_reduce`.
         group_size: ranks per group, for `hierarchical` and `leaders`.
         segments: segments per half, for `pipelined_tree`; 8 if null.
@@ -156,6 +157,7 @@ class _Fragment(Stateful):
 
     Args:
         places: their leaf indices in the model.
+        layout: their layout.
         channel: averages their changes.
         shared: the arrays that all workers agree on.
         momentum: the outer optimizer's state.
@@ -164,6 +166,7 @@ class _Fragment(Stateful):
     kept = saved_as(channel="channel", shared="shared", momentum="momentum")
 
     places: Sequence[int]
+    layout: Layout
     channel: Channel
     shared: list[Any]
     momentum: Any
@@ -183,13 +186,14 @@ class _Fragments(Stateful):
         node, leaves = self._node, jax.tree.leaves(params)
         sizes = [leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in leaves]
         for i, places in enumerate(deal(sizes, num)):
-            channel, shared = self._channel(f"fragment {i}"), [leaves[place] for place in places]
+            layout = self._task.model.layout.of_list(params, places)
+            channel, shared = self._channel(f"fragment {i}", layout), [leaves[place] for place in places]
             await channel.start(shared)
-            self._parts.append(_Fragment(places, channel, shared, await self._outer.start(node, shared)))
+            self._parts.append(_Fragment(places, layout, channel, shared, await self._outer.start(node, shared)))
 
-    def _channel(self, name: str) -> Channel:
+    def _channel(self, name: str, layout: Layout) -> Channel:
         node, task = self._node, self._task
-        coding, rows = task.coding(task.codec, f"{UPLINK}, {name}"), task.rows(node.world_size)
+        coding, rows = task.coding(task.codec, f"{UPLINK}, {name}", layout), task.rows(node.world_size)
         if self._reducer.algorithm == "broadcast":
             return Channel(node, Gathered(node, task, coding, rows), all_gather, name)
         return Channel(node, SummableCodec(node, task, coding, rows), self._reducer.total, name)
@@ -216,7 +220,7 @@ class _Fragments(Stateful):
     async def _end(self, part: _Fragment, leaves: list[Any]) -> None:
         """Apply the outer step to a fragment, and mix the result into the worker's parameters."""
         node, change = self._node, await part.channel.end()
-        part.shared, part.momentum = await self._outer.apply(node, part.shared, part.momentum, change)
+        part.shared, part.momentum = await self._outer.apply(node, part.shared, part.momentum, change, part.layout)
         own = [leaves[place] for place in part.places]
         for place, leaf in zip(part.places, await node.compute(MIX, own, part.shared, self._mixing), strict=True):
             leaves[place] = leaf

@@ -1,0 +1,114 @@
+"""Settings of an optimizer that differ between the arrays of a model."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final, Literal
+
+from pydantic import BeforeValidator, Field, Strict
+
+from psgdsim.base import trees
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.layout import Layout
+from psgdsim.base.lazy import optax
+from psgdsim.base.settings import NonNegative, Settings
+from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.models.tuning import Patterns, is_match, matching
+
+VECTORS: Final = "vectors"
+"""Stands for all arrays with fewer than two axes."""
+
+Setting = Literal["learning_rate", "weight_decay"]
+
+
+def _as_list(patterns: Any) -> Any:
+    return [patterns] if isinstance(patterns, str) else patterns
+
+
+class Group(Settings):
+    """Arrays with their own learning rate or weight decay."""
+
+    params: Annotated[Patterns, Strict(strict=False), BeforeValidator(_as_list)] = Field(
+        description="patterns of names, as in `trainable`; `vectors` stands for all arrays with fewer than two axes."
+    )
+    learning_rate: NonNegative | None = Field(None, description="their learning rate, before the schedule.")
+    weight_decay: NonNegative | None = Field(None, description="their weight decay.")
+
+    def has(self, name: str, leaf: Array) -> bool:
+        """Return whether an array belongs to the group."""
+        return any(leaf.ndim < 2 if each == VECTORS else is_match(each, name) for each in self.params)
+
+
+@dataclass(frozen=True)
+class Arrays:
+    """What an optimizer knows about the arrays that it trains.
+
+    Args:
+        layout: the model's layout.
+        groups: the optimizer's key `groups`.
+    """
+
+    layout: Layout = field(default_factory=Layout)
+    groups: Sequence[Group] = ()
+
+    def decay(self, weight_decay: float, mask: Callable[[Params], Any] | None = None) -> optax.GradientTransformation:
+        """Return the transformation that adds each array, times its weight decay, to its update.
+
+        Args:
+            weight_decay: that of the arrays for which no group sets one.
+            mask: `(params) -> booleans`, false for arrays without that weight decay.
+        """
+        if not self.sets("weight_decay"):
+            return optax.add_decayed_weights(weight_decay, mask)
+
+        def decayed(name: str, update: Array, leaf: Array, has_default: bool = True) -> Any:  # noqa: FBT001
+            factor = self.value("weight_decay", name, leaf, weight_decay * has_default)
+            return update + factor * leaf if factor else update
+
+        masks = [] if mask is None else [mask]
+        return optax.stateless(
+            lambda updates, params: trees.map_named(decayed, updates, params, *(each(params) for each in masks))
+        )
+
+    def sets(self, setting: Setting) -> bool:
+        """Return whether any group has a setting."""
+        return any(getattr(group, setting) is not None for group in self.groups)
+
+    def value(self, setting: Setting, name: str, leaf: Array, default: float) -> float:
+        """Return an array's setting: that of its first group that has one, or the default."""
+        values = (getattr(group, setting) for group in self.groups if group.has(name, leaf))
+        return next((each for each in values if each is not None), default)
+
+    def at_rates(self, directions: PyTree, learning_rate: float) -> Any:
+        """Scale the directions so that a step at the optimizer's learning rate has the rate of each group."""
+
+        def scaled(name: str, leaf: Array) -> Any:
+            rate = self.value("learning_rate", name, leaf, learning_rate)
+            return leaf if rate == learning_rate else rate / learning_rate * leaf
+
+        return trees.map_named(scaled, directions)
+
+    def check(self, params: Params) -> None:
+        """Raise `ScenarioError` if a pattern matches no array."""
+        names = [name for name, _ in trees.named_leaves(params)]
+        for i, group in enumerate(self.groups):
+            try:
+                matching(f"groups.{i}.params", [each for each in group.params if each != VECTORS], names)
+            except ValueError as error:
+                raise ScenarioError(f"optimizer: {error}") from None
+
+
+@dataclass(frozen=True)
+class PerArray:
+    """An optimizer's `transform` that depends on the model's layout, or on the weight decay of each array.
+
+    Args:
+        make: `(Arrays) -> transformation`, at learning rate 1.
+    """
+
+    make: Callable[[Arrays], optax.GradientTransformation]
+
+    def __call__(self) -> optax.GradientTransformation:
+        """Return the transformation for arrays with their outputs last, and without groups."""
+        return self.make(Arrays())
