@@ -22,10 +22,7 @@ from psgdsim.scenario.schema import Scenario
 
 def load_data(scenario: Scenario) -> Dataset:
     """Return the data; as PyTorch's batches if the model has its own loss, or the data has no other form."""
-    part = scenario.data.build()
-    if part.load_batches is None or not (part.load is part.load_batches or scenario.model.build().facts.has_own_loss):
-        return part.load(scenario.seed)  # type: ignore[no-any-return]
-    return part.load_batches(scenario.seed, needs_labels=scenario.data.partition.build().needs_labels)  # type: ignore[no-any-return]
+    return scenario.data.load(scenario.seed, as_batches=scenario.model.build().facts.has_own_loss)
 
 
 def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
@@ -43,7 +40,7 @@ def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
 
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     """Return the model, with parameters that can be sent in a message."""
-    model: Model = scenario.model.build()
+    model: Model = scenario.model.build(scenario.seed)
     if model.stateful_apply is not None and model.state == "auto":
         model = replace(model, state=fitting_state(scenario))
     if dataset.augment is not None or dataset.reader is not None:

@@ -9,9 +9,11 @@ from __future__ import annotations
 import operator
 import types
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from functools import cache, lru_cache, partial, reduce
+from functools import lru_cache, partial, reduce
 from typing import Annotated, Any, Final, Union, get_args, get_origin
+from weakref import WeakKeyDictionary
 
 from pydantic import (
     BaseModel,
@@ -24,10 +26,11 @@ from pydantic import (
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
 from psgdsim.base.errors import PsgdsimError, closest, nearest
+from psgdsim.base.factory_rng import seeded_if_imported
 from psgdsim.base.registry import REQUIRED, Family, Parameter, Part
 from psgdsim.base.settings import Settings
 from psgdsim.base.xla.jit import keep_jitted
-from psgdsim.data.base import datasets, partitions
+from psgdsim.data.base import Dataset, DatasetPart, datasets, partitions
 from psgdsim.scenario.families import BY_PRODUCT
 from psgdsim.scenario.limits import bounded, refuse_beyond_float32
 from psgdsim.scenario.yaml.document import Path
@@ -37,6 +40,9 @@ PARTITION: Final = "partition"
 
 SHARED: Final = frozenset({"model", "optimizer", "schedule", "codec"})
 """The families whose built-in parts are pure functions of their parameters."""
+
+SEEDED: Final = frozenset({"model", "dataset"})
+"""The families whose user-defined factories may draw from the global random generators, as `random_split` does."""
 
 MAX_SHARED: Final = 64
 """The number of such parts that are cached, together with their compiled functions."""
@@ -68,18 +74,26 @@ class PartSpec:
     def __repr__(self) -> str:
         return f"{self.kind}({', '.join(f'{name}={value!r}' for name, value in self.parameters.items())})"
 
-    def build(self) -> Any:
+    def build(self, seed: int = 0) -> Any:
         """Call the factories of nested specs, then the part's own factory.
 
         Compiled functions belong to a model, an optimizer or a codec (see `jit.jit_of`), so equal specs of
         these return the same object if they are built in. A user-defined factory is called every time.
 
+        Args:
+            seed: determines what a user-defined factory of `SEEDED` draws from the global generators.
+
         Raises:
             ValueError: the factory rejects the combination of parameters.
         """
         if not _is_shared(self):
-            return self.build_anew()
+            with self._seeded(seed):
+                return self.build_anew()
         return _shared(_Recipe(repr(self), tuple(_parts(self)), self))
+
+    def _seeded(self, seed: int) -> AbstractContextManager[None]:
+        is_users = self.part.family in SEEDED and not _is_built_in(self.part)
+        return seeded_if_imported(seed, self.part.family) if is_users else nullcontext()
 
     def build_anew(self) -> Any:
         """Build a new object, bypassing the cache."""
@@ -104,6 +118,19 @@ class DataSpec(PartSpec):
 
     def __repr__(self) -> str:
         return f"{super().__repr__()} dealt out by {self.partition!r}"
+
+    def load(self, seed: int, *, as_batches: bool = False) -> Dataset:
+        """Return the samples for a seed; the factory and its `load` draw from one sequence of random numbers.
+
+        Args:
+            seed: the scenario's seed.
+            as_batches: whether to prefer `DatasetPart.load_batches`.
+        """
+        with self._seeded(seed):
+            part: DatasetPart = self.build_anew()
+            if part.load_batches is None or not (as_batches or part.load is part.load_batches):
+                return part.load(seed)
+            return part.load_batches(seed, needs_labels=self.partition.build().needs_labels)
 
     def document(self) -> dict[str, Any]:
         """Return the spec as plain data, including the partition."""
@@ -136,11 +163,15 @@ def _parts(value: Any) -> Iterator[Part]:
             yield from _parts(each)
 
 
+def _is_built_in(part: Part) -> bool:
+    home: str = getattr(part.factory, "__globals__", {}).get("__name__", "")  # for a wrapper, its own module
+    return home.startswith("psgdsim.")
+
+
 def _is_shared(value: Any) -> bool:
     """Whether everything built from a value, including nested specs, may be cached."""
     if isinstance(value, PartSpec):
-        home = getattr(value.part.factory, "__globals__", {}).get("__name__", "")  # for a wrapper, its own module
-        is_ours = value.part.family in SHARED and home.startswith("psgdsim.")
+        is_ours = value.part.family in SHARED and _is_built_in(value.part)
         return is_ours and all(map(_is_shared, value.parameters.values()))
     if isinstance(value, list | tuple):
         return len(value) <= MAX_SHARED_LENGTH and all(map(_is_shared, value))
@@ -286,13 +317,22 @@ class SpecOf:
         return {FAMILY_KEY: self.family.name}
 
 
-@cache
+_MODELS: Final = WeakKeyDictionary[Part, type[BaseModel]]()
+"""The cache of `parameters_model`, which must not keep a user's model or data alive."""
+
+
 def parameters_model(part: Part) -> type[BaseModel]:
     """Return the pydantic model of a part's parameters, made from its factory's signature.
 
     Raises:
         PsgdsimError: the signature cannot be read as a spec; the message names the parameter.
     """
+    if part not in _MODELS:
+        _MODELS[part] = _parameters_model(part)
+    return _MODELS[part]
+
+
+def _parameters_model(part: Part) -> type[BaseModel]:
     fields: dict[str, Any] = {}
     for parameter in part.parameters:
         _refuse_unreadable(part, parameter)

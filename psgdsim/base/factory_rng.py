@@ -1,0 +1,70 @@
+"""Seed the global random generators for a user's factory, without importing the libraries that they belong to."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable, Iterator
+from importlib.machinery import ModuleSpec
+from operator import attrgetter
+from types import ModuleType
+from typing import Any, Final
+
+from psgdsim.base import rng
+from psgdsim.base.global_rng import LOCK
+
+_GENERATORS: Final = {
+    "random": attrgetter("getstate", "setstate", "seed"),
+    "numpy.random": attrgetter("get_state", "set_state", "seed"),
+    "torch": attrgetter("get_rng_state", "set_rng_state", "default_generator.manual_seed"),
+}
+"""For each module, its functions that read, restore and seed its generator."""
+
+
+@contextlib.contextmanager
+def seeded_if_imported(seed: int, purpose: str) -> Iterator[None]:
+    """Seed the generators of Python, numpy and PyTorch (CPU) for a block, and restore them afterwards.
+
+    A library that the block itself imports is seeded as soon as it is there.
+    """
+    with LOCK, contextlib.ExitStack() as stack:
+
+        def seed_one(name: str, module: ModuleType) -> None:
+            read, restore, set_seed = _GENERATORS[name](module)
+            stack.callback(restore, read())
+            set_seed(rng.derive(seed, f"{purpose} by {name}") % 2**32)
+
+        for name in _GENERATORS:
+            if (module := sys.modules.get(name)) is not None:
+                seed_one(name, module)
+        watch = _ImportWatch(seed_one)
+        sys.meta_path.insert(0, watch)
+        stack.callback(sys.meta_path.remove, watch)
+        yield
+
+
+class _ImportWatch:
+    """An import hook that calls a function after one of `_GENERATORS` has been imported."""
+
+    def __init__(self, on_import: Callable[[str, ModuleType], None]) -> None:
+        self._on_import = on_import
+
+    def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """Return the spec that the other finders give, with a loader that reports its end."""
+        if name not in _GENERATORS:
+            return None
+        later = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        spec = next(filter(None, (finder.find_spec(name, path, target) for finder in later)), None)
+        loader: Any = spec and spec.loader
+        if loader is None:
+            return spec
+        execute = loader.exec_module
+
+        def exec_module(module: ModuleType) -> None:
+            loader.exec_module = execute
+            execute(module)
+            if self in sys.meta_path and module.__name__ == name:
+                self._on_import(name, module)
+
+        loader.exec_module = exec_module
+        return spec
