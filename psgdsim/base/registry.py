@@ -23,6 +23,8 @@ import inspect
 import keyword
 import re
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, TypeVar
@@ -160,6 +162,7 @@ class Family:
         self.product = product
         self._finish = finish
         self._parts: dict[str, Part] = {}
+        self._lent = ContextVar[Part | None](name, default=None)
 
     def register(self, name: str) -> Callable[[Factory], Factory]:
         """Return a decorator that registers a factory under `name`.
@@ -183,15 +186,26 @@ class Family:
 
         return decorate
 
+    @contextmanager
+    def lend(self, name: str, factory: Callable[..., Any]) -> Iterator[None]:
+        """Make a factory known by a name for a block, in this context only; it is not listed."""
+        token = self._lent.set(Part(self.name, name, factory, self.product, self._finish))
+        try:
+            yield
+        finally:
+            self._lent.reset(token)
+
     def __getitem__(self, name: str) -> Part:
         """Return the part called `name`; an unknown name raises a `PsgdsimError` that suggests the closest one."""
+        if (lent := self._lent.get()) is not None and lent.name == name:
+            return lent
         try:
             return self._parts[name]
         except KeyError:
             raise PsgdsimError(f"no {self.name} is called {name!r}; {nearest(name, self._parts)}") from None
 
     def __contains__(self, name: object) -> bool:
-        return name in self._parts
+        return name in self._parts or ((lent := self._lent.get()) is not None and lent.name == name)
 
     def __iter__(self) -> Iterator[Part]:
         return iter(sorted(self._parts.values(), key=lambda part: part.name))

@@ -15,6 +15,7 @@ from psgdsim.cli.scenarios import AsJson, File
 
 if TYPE_CHECKING:
     from psgdsim.report.plots.topology import RouteRow
+    from psgdsim.scenario import Scenario
     from psgdsim.topologies.base import Topology
 
 MAX_ROUTES = 64
@@ -45,10 +46,9 @@ def topology(
     """Draw the network of a scenario, and print its routes."""
     from psgdsim.report.plots.files import save_plot
     from psgdsim.report.plots.topology import plot_topology, routes
-    from psgdsim.scenario import load
     from psgdsim.scenario.experiment import network
 
-    scenario = load(file, overrides or [])
+    scenario = _read(file, overrides or [])
     ranks = scenario.num_ranks
     if src is not None and not 0 <= src < ranks:
         raise ScenarioError(f"--from: expected a rank, 0 to {ranks - 1}; got {src}")
@@ -69,6 +69,19 @@ def topology(
     if total > len(shown):
         typer.echo(f"  ... {total - len(shown)} more; see those from one rank with --from RANK")
     typer.echo(f"plot: {plot_file}")
+
+
+def _read(file: Path, overrides: list[str]) -> Scenario:
+    """Read a scenario; the network does not depend on a model or data that only Python could give."""
+    from psgdsim.data import digits
+    from psgdsim.models import mlp
+    from psgdsim.scenario import read
+    from psgdsim.scenario.objects import MissingObjects, WithObjects, given_objects
+
+    try:
+        return read(file, overrides)
+    except MissingObjects:
+        return read(WithObjects(file, given_objects(mlp(), digits())), overrides)
 
 
 def _document(kind: str, topology: Topology, rows: list[RouteRow], plot_file: Path) -> dict[str, Any]:

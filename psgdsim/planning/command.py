@@ -18,6 +18,7 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.base.log import logger, messages_to
 from psgdsim.core.metrics.base import GOALS, Criterion, metrics
+from psgdsim.models.base import Model
 from psgdsim.planning import text
 from psgdsim.planning.answer import Plan, points_of
 from psgdsim.planning.axis import Axis, read_axis
@@ -28,12 +29,13 @@ from psgdsim.report.compare.plans import ANSWER, is_plan
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.report.units import time_text
 from psgdsim.runs.results import write_text
-from psgdsim.runs.sweeps.executors import use_executor
+from psgdsim.runs.sweeps.executors import fitting, use_executor
 from psgdsim.runs.sweeps.outdated import outdated_runs, reuse_warning
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.objects import Data, WithObjects, given_objects
 from psgdsim.scenario.schema import PLANNED, STOP_RULES
 from psgdsim.scenario.sweep import as_yaml, read_assignments
 from psgdsim.scenario.yaml.reader import parse
@@ -51,6 +53,8 @@ def plan(
     source: Source,
     over: Mapping[str, str | Sequence[Any]] | None = None,
     *,
+    model: Model | None = None,
+    data: Data | None = None,
     target_loss: float | None = None,
     target: float | None = None,
     metric: str | None = None,
@@ -72,6 +76,8 @@ def plan(
     Args:
         source: a scenario, as in `sweep`. No run is longer than its `max_steps` or `epochs`.
         over: one key with its values or a range, such as `{"topology.bandwidth": "10 Mbit/s..10 Gbit/s"}`.
+        model: as in `sweep`.
+        data: likewise.
         target_loss: the test loss to reach.
         target: the value of `metric` to reach. Without a target here or in the scenario, it is what all-reduce reaches
             with the scenario's learning rate, and runs may be twice as long.
@@ -97,11 +103,12 @@ def plan(
     """
     started, limit, axis = time.monotonic(), _seconds(budget), _axis(over or {})
     _check(target_loss, target, metric, minimise, seeds)
+    source = WithObjects(source, given_objects(model, data))
     base = scenario.read(source, overrides)
     if target_loss is not None:
         metric, target = "test_loss", target_loss
     metric, target = _target_of(base, metric, target)
-    notes: list[str] = []
+    notes = list(source.notes)
     common, criterion, steps = _common(source, base, read_assignments(overrides), metric, notes)
     variants = _shortlist(base) if base.sweep is None else of_sweep(base.sweep, axis.key)
     _check_axis(source, merged(common, variants[0].setting), axis)
@@ -109,7 +116,9 @@ def plan(
     with (
         messages_to(announce),
         use_executor(executor) as place,
-        session(folder, "sim", place, jobs, is_quiet=True, recompute_old=recompute_old) as run,
+        session(
+            folder, "sim", fitting(place, source.objects, "sim", jobs), jobs, is_quiet=True, recompute_old=recompute_old
+        ) as run,
     ):
         if not is_plan(folder):
             write_text(folder / ANSWER, "the plan has not ended; repeat its command to continue it\n")

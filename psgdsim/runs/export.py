@@ -8,22 +8,17 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from psgdsim import scenario
-from psgdsim.base import trees
 from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
 from psgdsim.base.log import messages_to
-from psgdsim.core.task import Task
 from psgdsim.models import weights
+from psgdsim.models.base import Model
 from psgdsim.runs.results import load_run
-from psgdsim.runs.results.identity import read_identity
-from psgdsim.runs.results.inputs import content_hash, input_files
-from psgdsim.runs.results.old_layout import layout_overrides
+from psgdsim.runs.results.trained import task_of, with_state
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE
 from psgdsim.runs.tracking.follow import follow
 from psgdsim.runs.tracking.trackers import check
-from psgdsim.scenario.experiment import build
-from psgdsim.scenario.model_building import model_files
+from psgdsim.scenario.objects import Data, given_objects
 
 FORMATS: Final = {
     "safetensors": "",
@@ -62,7 +57,14 @@ def export(
                 raise PsgdsimError(f"{run.folder}: {name}: {error}") from error
 
 
-def save_model(folder: str | os.PathLike[str], out: str | os.PathLike[str], to: str = "safetensors") -> None:
+def save_model(
+    folder: str | os.PathLike[str],
+    out: str | os.PathLike[str],
+    to: str = "safetensors",
+    *,
+    model: Model | None = None,
+    data: Data | None = None,
+) -> None:
     """Save the final model of a run, with its frozen parameters and the running means that it was evaluated with.
 
     The model is built again, so the run's data, plugins and initial weights must be where its scenario says.
@@ -73,6 +75,8 @@ def save_model(folder: str | os.PathLike[str], out: str | os.PathLike[str], to: 
         to: `safetensors` for all arrays of any model by name, a PyTorch module's as in its `state_dict`;
             `hugging_face` for a folder that `transformers` loads; `peft` for the LoRA adapter alone. The first two have
             the adapters merged into their matrices.
+        model: the object that the run was given, if that cannot be imported.
+        data: likewise.
 
     Raises:
         PsgdsimError: the run has no such model, its initial weights have changed, or `out` exists or cannot be written.
@@ -86,33 +90,15 @@ def save_model(folder: str | os.PathLike[str], out: str | os.PathLike[str], to: 
     run, path = load_run(folder), Path(out)
     if path.exists():
         raise ScenarioError(f"{path}: exists; an export never overwrites: choose another --out or remove it")
-    params, task = run.params, _task_of(run.folder)
-    model = task.model
-    writers = (
-        {"safetensors": lambda arrays, file: weights.save(file, arrays)}
-        if model.setup.prepared is None
-        else model.setup.prepared.writers
-    )
+    params, task = run.params, task_of(run.folder, given_objects(model, data))
+    prepared = task.model.setup.prepared
+    writers = {"safetensors": lambda arrays, file: weights.save(file, arrays)} if prepared is None else prepared.writers
     if to not in writers:
         raise ScenarioError(f"{run.folder}: the format {to} needs {FORMATS[to]}; this run has {', '.join(writers)}")
-    if trees.shapes(params) != trees.shapes(task.backward.shapes):
-        raise ScenarioError(f"{run.folder}: expected the arrays of one model of its scenario in {weights.OF_RUN}")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as beside:
-            writers[to](task.evaluator.with_state(params), Path(beside, path.name))
+            writers[to](with_state(run.folder, task, params), Path(beside, path.name))
             Path(beside, path.name).rename(path)
     except (OSError, ValueError) as error:
         raise PsgdsimError(f"{path}: cannot be written: {getattr(error, 'strerror', None) or error}") from None
-
-
-def _task_of(folder: Path) -> Task:
-    """Build a run's task again; its frozen parameters must be those that it was trained with."""
-    began = read_identity(folder)
-    if began is not None:
-        began.import_plugins()
-    resolved = scenario.read(folder / "scenario.yaml", layout_overrides(folder))
-    for name in model_files(resolved):
-        if began is not None and began.inputs.get(name) != content_hash(input_files(resolved)[name]):
-            raise ScenarioError(f"{folder}: the input {name} has changed since the run began")
-    return build(resolved, is_timed=False).task

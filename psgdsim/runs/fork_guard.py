@@ -17,6 +17,7 @@ from psgdsim.base.log import logger
 from psgdsim.base.processes import start_module
 from psgdsim.base.xla.internals import has_started_backend
 from psgdsim.core.trace import Progress
+from psgdsim.runs.folder import Start
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.worker import FOLLOW, MODULE, Reply, Request
 from psgdsim.scenario import Scenario
@@ -36,7 +37,7 @@ def is_needed() -> bool:
 
 def simulate(
     resolved: Scenario,
-    written: str,
+    start: Start,
     folder: Path,
     progress: Progress | None,
     stage: Callable[[str], None] | None,
@@ -51,10 +52,11 @@ def simulate(
     listeners: dict[str, Callable[..., None] | None] = {"progress": progress, "message": logger.info, "stage": stage}
     variables = environments(None, 1, kernel_flags(resolved, is_real=False))[0]
     reply = Reply("the process that was to simulate has died")
+    request = Request(scenario.dump(resolved), start.written, "sim", str(folder), warnings=start.warnings)
     with start_module(MODULE, FOLLOW, variables=variables) as process:
         assert process.stdin is not None
         assert process.stdout is not None
-        process.stdin.write(Request(scenario.dump(resolved), written, "sim", str(folder)).line())
+        process.stdin.write(request.line())
         process.stdin.close()
         for sent in map(json.loads, process.stdout):
             if isinstance(sent, dict):

@@ -19,17 +19,28 @@ from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Progress
+from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard
 from psgdsim.runs.execute import Prepared, execute_prepared, prepare
 from psgdsim.runs.folder import Start
+from psgdsim.runs.importing import require_importable
 from psgdsim.runs.preflight import Mode, read_hosts, refuse_if_ended
 from psgdsim.runs.results import RunResult, backup, recovery, write_text
-from psgdsim.runs.results.identity import AS_WRITTEN, FIRST_VERSION, Identity, identify, read_identity, settings_of
+from psgdsim.runs.results.identity import (
+    AS_WRITTEN,
+    FIRST_VERSION,
+    OBJECT,
+    Identity,
+    identify,
+    read_identity,
+    settings_of,
+)
 from psgdsim.runs.results.inputs import input_files
 from psgdsim.runs.results.old_layout import KEY, layout_overrides
-from psgdsim.runs.results.progress import step_times
+from psgdsim.runs.results.progress import scenario_data, step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
+from psgdsim.scenario.objects import Data, Objects, WithObjects, given_objects, is_of_object, objects_of
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
 from psgdsim.scenario.sweep import as_yaml
 from psgdsim.scenario.yaml.reader import parse
@@ -42,6 +53,8 @@ LOSSES: Final = Path(run_checkpoints.FOLDER, "resumed.json")
 def resume(
     folder: str | os.PathLike[str],
     *,
+    model: Model | None = None,
+    data: Data | None = None,
     overrides: str | Sequence[str] = (),
     hosts: str | os.PathLike[str] | None = None,
     progress: Progress | None = None,
@@ -57,6 +70,8 @@ def resume(
 
     Args:
         folder: the folder of a run that was killed, was stopped or failed, or of a completed run to extend.
+        model: the object that the run was given, if that cannot be imported.
+        data: likewise.
         overrides: changes to the stop rules, such as `"epochs=20"`: one or a list.
         hosts: as in `psgdsim.run`.
         progress: likewise.
@@ -72,13 +87,15 @@ def resume(
         PsgdsimError: the run has completed and is not extended, or has no checkpoint to extend; it is still running;
             its scenario or data has changed; or it failed again.
     """
+    objects, changes = given_objects(model, data), [overrides] if isinstance(overrides, str) else overrides
     with messages_to(announce):
-        result = _resume(Path(folder), [overrides] if isinstance(overrides, str) else overrides, hosts, progress, stage)
+        result = _resume(Path(folder), objects, changes, hosts, progress, stage)
     return checked(result, check=check)
 
 
 def _resume(
     path: Path,
+    objects: Objects,
     overrides: Sequence[str],
     hosts: str | os.PathLike[str] | None,
     progress: Progress | None,
@@ -86,12 +103,14 @@ def _resume(
 ) -> RunResult:
     before = recovery.reopen(path)
     state, reached, damaged = _last_state(before)
-    stored, resolved, start = _continuation(before, state, overrides)
+    stored, resolved, start = _continuation(before, state, objects, overrides)
     mode = before.summary["mode"]
     machines = read_hosts(hosts, mode, resolved)
     if fork_guard.is_needed():
         raise PsgdsimError("resume: jax has computed in the process that this one is a fork of; start a new process")
     occupy_standard_streams()
+    if mode == "real":
+        require_importable(objects_of(resolved), "real mode")
     prepared = prepare(resolved, mode, start, stage)
     if recovery.find(path).summary.get("wall_s") != before.summary.get("wall_s"):  # reading the data may take minutes
         raise PsgdsimError(f"{path}: another process has resumed the run meanwhile")
@@ -101,7 +120,8 @@ def _resume(
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
     losses = (*_earlier_losses(path), _loss(before, state, reached, resolved)) if mode == "real" else ()
     start = start._replace(state=state, spared=spared, losses=losses)
-    return _attempt(path, start, lambda: execute_prepared(prepared, path, start, machines, progress, stage))
+    result = _attempt(path, start, lambda: execute_prepared(prepared, path, start, machines, progress, stage))
+    return replace(result, _objects=objects_of(resolved))
 
 
 def _attempt(path: Path, start: Start, execute: Callable[[], RunResult]) -> RunResult:
@@ -137,7 +157,7 @@ def restart(
             break
         with messages_to(announce):
             logger.info(f"{result.error}\nthe run resumes from its last checkpoint; restarts left: {left - 1}")
-            result = _resume(folder, (), hosts, progress, stage)
+            result = _resume(folder, {}, (), hosts, progress, stage)
     return result
 
 
@@ -237,7 +257,9 @@ def _note_losses(folder: Path, losses: Sequence[Any]) -> None:
             (folder / LOSSES).unlink()
 
 
-def _continuation(run: RunResult, state: RunState | None, overrides: Sequence[str]) -> tuple[Scenario, Scenario, Start]:
+def _continuation(
+    run: RunResult, state: RunState | None, objects: Objects, overrides: Sequence[str]
+) -> tuple[Scenario, Scenario, Start]:
     """Return the stored scenario, that with the new stop rules, and the starting point.
 
     Raises:
@@ -246,8 +268,9 @@ def _continuation(run: RunResult, state: RunState | None, overrides: Sequence[st
     began = read_identity(run.folder)
     if began is not None:
         began.import_plugins()
+    source = WithObjects(run.folder / "scenario.yaml", _as_stored(run.folder, objects))
     layout = layout_overrides(run.folder)
-    before, now = (scenario.read(run.folder / "scenario.yaml", [*layout, *changes]) for changes in ((), overrides))
+    before, now = (scenario.read(source, [*layout, *changes]) for changes in ((), overrides))
     for key in type(now).model_fields:
         if key not in CHANGEABLE and getattr(now, key) != getattr(before, key):
             raise ScenarioError(
@@ -271,6 +294,15 @@ def _continuation(run: RunResult, state: RunState | None, overrides: Sequence[st
     return before, now, Start(_as_written(run.folder, began, now), state, identity, warnings=tuple(warnings))
 
 
+def _as_stored(folder: Path, objects: Objects) -> Objects:
+    """Return objects under the kinds that the run has for them, whatever their names are now."""
+    stored = {key: replace(given, kind=scenario_data(folder)[key]["kind"]) for key, given in objects.items()}
+    for key, given in stored.items():
+        if not is_of_object(given.kind):
+            raise ScenarioError(f"{key}: a resumed run keeps its settings; expected no {key}= for {given.kind!r}")
+    return stored
+
+
 def _refuse_edits(folder: Path, began: Identity, stored: Scenario) -> None:
     """Refuse a `scenario.yaml` that is not the one that the run began with."""
     old, new = {**began.settings, **began.derived}, settings_of(stored)
@@ -281,11 +313,11 @@ def _refuse_edits(folder: Path, began: Identity, stored: Scenario) -> None:
 
 
 def _changed_plugins(folder: Path, began: Identity, now: Identity) -> Iterator[str]:
-    """Refuse data that has changed; warn of a changed plugin, which may be the fix that the run needs."""
+    """Refuse data that has changed; warn of a changed plugin or object, which may be the fix that the run needs."""
     for name, digest in now.inputs.items():
         if began.inputs.get(name, digest).rpartition("+")[2] == digest:
             continue
-        if not name.startswith("plugin "):
+        if not name.startswith(("plugin ", OBJECT)):
             how = "has changed since the run began" if Path(name).exists() else f"is not found from {Path.cwd()}"
             raise ScenarioError(f"{folder}: the input {name} {how}; a run continues only with the same data")
         yield f"{name} has changed since the run began; the results mix both versions"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from psgdsim import scenario
@@ -11,20 +12,25 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import occupy_standard_streams
 from psgdsim.base.log import messages_to
 from psgdsim.core.trace import Progress
+from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard, preflight
 from psgdsim.runs.execute import execute
 from psgdsim.runs.folder import Start
+from psgdsim.runs.importing import require_importable
 from psgdsim.runs.preflight import Mode
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.tracking.beside import tracked
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.objects import Data, WithObjects, given_objects, objects_of
 
 
 def run(
     source: Scenario | Mapping[str, Any] | str | os.PathLike[str],
     *,
+    model: Model | None = None,
+    data: Data | None = None,
     mode: Mode = "sim",
     out: str | os.PathLike[str] | None = None,
     overrides: str | Sequence[str] = (),
@@ -40,6 +46,9 @@ def run(
 
     Args:
         source: a scenario, the path of a scenario file, or a mapping with a file's content.
+        model: takes the place of the scenario's model, whose `weights`, `trainable` and `lora` stay. Real mode needs
+            one that other processes can import: a top-level name of a module, or of a script with a `__main__` guard.
+        data: likewise for the data; its `partition` stays.
         mode: `sim`, simulated; `real`, as processes connected by TCP.
         out: the run folder, new or empty; by default `runs/NAME-MODE-TIMESTAMP`.
         overrides: changes of settings, such as `"strategy.redundancy=3"`: one or a list.
@@ -73,18 +82,20 @@ def run(
         raise PsgdsimError(f"mode: expected 'sim' or 'real'; got {mode!r}")
     given = [overrides] if isinstance(overrides, str) else overrides
     changes = [*given, *([] if seed is None else [f"seed={seed}"])]
-    resolved, written = scenario.read_as_written(source, changes)
+    whole = WithObjects(source, given_objects(model, data))
+    resolved, written = scenario.read_as_written(whole, changes)
     folder, machines = preflight.check(resolved, mode, out, hosts)
     trackers = check_trackers(track)
     occupy_standard_streams()
+    if mode == "real" or fork_guard.is_needed():
+        require_importable(objects_of(resolved), "real mode" if mode == "real" else "a run in a fork that has used jax")
+    start = Start(written, warnings=tuple(whole.notes))
     with messages_to(announce), tracked(folder, trackers):
         if mode == "sim" and fork_guard.is_needed():
-            result = fork_guard.simulate(resolved, written, folder, progress, stage)
+            result = fork_guard.simulate(resolved, start, folder, progress, stage)
         else:
-            result = execute(
-                resolved, mode, folder, Start(written), machines, progress, stage, is_named=out is not None
-            )
-    return checked(result, check=check)
+            result = execute(resolved, mode, folder, start, machines, progress, stage, is_named=out is not None)
+    return checked(replace(result, _objects=objects_of(resolved)), check=check)
 
 
 def checked(result: RunResult, *, check: bool) -> RunResult:

@@ -15,7 +15,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -26,7 +26,9 @@ from psgdsim.base.log import messages_to
 from psgdsim.base.processes import PARENT_VARIABLE, reserve_stdout
 
 if TYPE_CHECKING:
+    from psgdsim.runs.results import RunResult
     from psgdsim.runs.retiming import TaskCache
+    from psgdsim.scenario import Scenario
 
 MODULE: Final = "psgdsim.runs.worker"
 FOLLOW: Final = "--follow"
@@ -36,7 +38,7 @@ PERIOD: Final = 1.0
 
 
 class Request(NamedTuple):
-    """A run: its resolved scenario, that as the user wrote it, its mode, folder, hosts and `Job.source`."""
+    """A run: its resolved scenario, that as the user wrote it, its mode, folder, hosts, `Job.source` and warnings."""
 
     text: str
     written: str
@@ -44,6 +46,7 @@ class Request(NamedTuple):
     out: str
     hosts: Any = None
     source: str | None = None
+    warnings: Sequence[str] = ()
 
     def line(self) -> str:
         """Return it as the process reads it."""
@@ -117,6 +120,25 @@ def _run(
     from psgdsim import scenario
     from psgdsim.base.errors import PsgdsimError
     from psgdsim.real.launchers import devices
+
+    try:
+        resolved = scenario.loads(request.text, request.out)
+        if request.mode == "sim":  # the sweep cannot know the GPUs of a cluster's machines
+            devices.prepare(resolved, is_real=False)
+        failure = carry_out(request, resolved, progress, stage, cache).error
+    except PsgdsimError as error:
+        return Reply(str(error), type(error).__name__)
+    return Reply(None if failure is None else str(failure), type(failure).__name__, has_results=True)
+
+
+def carry_out(
+    request: Request,
+    resolved: Scenario,
+    progress: Callable[..., None] | None = None,
+    stage: Callable[..., None] | None = None,
+    cache: TaskCache | None = None,
+) -> RunResult:
+    """Run the scenario of a request in this process."""
     from psgdsim.runs import preflight
     from psgdsim.runs.execute import continued, execute
     from psgdsim.runs.folder import Start
@@ -124,19 +146,13 @@ def _run(
 
     mode = cast(preflight.Mode, request.mode)
     hosts = Hosts.from_document(request.hosts) if request.hosts else None
-    try:
-        resolved = scenario.loads(request.text, request.out)
-        if mode == "sim":  # the sweep cannot know the GPUs of a cluster's machines
-            devices.prepare(resolved, is_real=False)
-        folder, machines = preflight.check(resolved, mode, request.out, hosts)
-        start = Start(request.written, source=None if request.source is None else Path(request.source), cache=cache)
-        result = None
-        if start.source and resolved.checkpoint:
-            result, start = continued(resolved, folder, start), Start(request.written)
-        failure = (result or execute(resolved, mode, folder, start, machines, progress, stage)).error
-    except PsgdsimError as error:
-        return Reply(str(error), type(error).__name__)
-    return Reply(None if failure is None else str(failure), type(failure).__name__, has_results=True)
+    folder, machines = preflight.check(resolved, mode, request.out, hosts)
+    source = None if request.source is None else Path(request.source)
+    start = Start(request.written, warnings=tuple(request.warnings), source=source, cache=cache)
+    result = None
+    if start.source and resolved.checkpoint:
+        result, start = continued(resolved, folder, start), Start(request.written)
+    return result or execute(resolved, mode, folder, start, machines, progress, stage)
 
 
 if __name__ == "__main__":

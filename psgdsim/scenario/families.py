@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import importlib.util
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
 from functools import cache
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.registry import Family
 from psgdsim.codecs.base import codecs
 from psgdsim.core.compute_times import compute_times
@@ -52,25 +55,61 @@ BY_PRODUCT: Final[dict[type, Family]] = {family.product: family for family in FA
 
 ENTRY_POINT_GROUP: Final = "psgdsim.plugins"
 
+_importing: Final = ContextVar("importing", default="")
+"""The module that is being imported for its objects."""
 
-def import_plugin(module: str, folder: Path | None = None) -> None:
+
+def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool = False) -> None:
     """Import a module that registers parts.
 
     Args:
         module: the module's name.
         folder: a folder to search if the module is not installed; the working directory is also searched.
+        has_objects: whether it is imported for a model or data in it. It may then be a script: it sees no command-line
+            arguments, and must not start runs.
 
     Raises:
         PsgdsimError: it cannot be imported; the message names the reason.
     """
     try:
-        _find(module, (folder, Path()))
-        importlib.import_module(module)
+        if not (has_objects and module == script_name()):
+            _find(module, (folder, Path()))
+            with _as_library(module) if has_objects else nullcontext():
+                importlib.import_module(module)
     except PsgdsimError:
         raise
     except (Exception, SystemExit) as error:
         advice = "; is it installed, or beside the scenario?" if isinstance(error, ModuleNotFoundError) else ""
         raise PsgdsimError(f"cannot import {module!r}: {type(error).__name__}: {error}{advice}") from error
+
+
+@contextmanager
+def _as_library(module: str) -> Iterator[None]:
+    token, arguments, sys.argv = _importing.set(module), sys.argv, [module]
+    try:
+        yield
+    finally:
+        sys.argv = arguments
+        _importing.reset(token)
+
+
+def refuse_during_import() -> None:
+    """Raise `ScenarioError` if a script starts a run while it is imported for its objects; that might never end."""
+    if module := _importing.get():
+        raise ScenarioError(f'{module} starts a run when it is imported; move that under if __name__ == "__main__":')
+
+
+def script_name() -> str | None:
+    """Return the name by which another process imports the running script; None in a notebook, for example."""
+    main = vars(sys.modules["__main__"])
+    file = Path(main.get("__file__") or "")
+    name = getattr(main.get("__spec__"), "name", file.stem)
+    return name if file.suffix == ".py" and all(map(str.isidentifier, name.split("."))) and name != "__main__" else None
+
+
+def plugin_module(module: str) -> ModuleType | None:
+    """Return a plugin that has been imported; the running script stands for itself."""
+    return sys.modules.get("__main__" if module == script_name() else module)
 
 
 def _find(module: str, folders: Iterable[Path | None]) -> None:

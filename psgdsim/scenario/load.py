@@ -19,6 +19,7 @@ from psgdsim.scenario.checks import broken_rules
 from psgdsim.scenario.diagnostics import Problem, problems_of, scenario_error
 from psgdsim.scenario.examples import examples
 from psgdsim.scenario.families import import_installed_plugins, import_plugin
+from psgdsim.scenario.objects import WithObjects, homes, known
 from psgdsim.scenario.overrides import apply_overrides
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.yaml.document import Document
@@ -32,6 +33,8 @@ INCLUDE: Final = "include"
 
 MAX_INCLUDED: Final = 64
 """The maximum total number of included files; this also stops circular includes."""
+
+Source = Scenario | Mapping[str, Any] | str | os.PathLike[str]
 
 
 def load(path: str | Path, overrides: Iterable[str] = ()) -> Scenario:
@@ -93,32 +96,35 @@ def from_dict(mapping: Mapping[str, Any], overrides: Iterable[str] = ()) -> Scen
     return _resolve(_document_of(mapping), overrides)
 
 
-def read(source: Scenario | Mapping[str, Any] | str | os.PathLike[str], overrides: Sequence[str] = ()) -> Scenario:
+def read(source: Source | WithObjects, overrides: Sequence[str] = ()) -> Scenario:
     """Return the scenario in an object, a mapping or a file; overrides and errors are those of `load`."""
+    if isinstance(source, WithObjects):
+        return read_as_written(source, overrides)[0]
     if isinstance(source, Scenario):
-        return loads(dump(source), overrides=overrides) if overrides else source
+        return read_as_written(source, overrides)[0] if overrides else source
     if isinstance(source, Mapping):
         return from_dict(source, overrides=overrides)
     return load(Path(source), overrides=overrides)
 
 
-def read_as_written(
-    source: Scenario | Mapping[str, Any] | str | os.PathLike[str], overrides: Sequence[str] = ()
-) -> tuple[Scenario, str]:
+def read_as_written(source: Source | WithObjects, overrides: Sequence[str] = ()) -> tuple[Scenario, str]:
     """Return a scenario as `read` does, and its YAML with includes and overrides applied but no default filled in.
 
     A file that has neither comes back as it is, with its comments.
     """
+    given = source if isinstance(source, WithObjects) else WithObjects(source, {})
+    source = given.source
     if isinstance(source, Scenario):
-        found = read(source, overrides)
+        is_same = not (overrides or given.objects)
+        found = source if is_same else _resolve(parse(dump(source), "<string>"), overrides, given=given)
         return found, dump(found)
     if isinstance(source, Mapping):
         document, folder = _document_of(source), None
     else:
         path = _example(Path(source)) or Path(source)
         document, folder = parse(read_text(path), str(path)), path.parent
-    is_whole = folder is not None and not overrides and INCLUDE not in document.data
-    found = _resolve(document, overrides, folder)
+    is_whole = folder is not None and not overrides and not given.objects and INCLUDE not in document.data
+    found = _resolve(document, overrides, folder, given)
     return found, document.text if is_whole else _text_of(document.data, found)
 
 
@@ -180,7 +186,9 @@ def _neighbours(file: Path) -> str:
     return f"; {nearest(file.name, near)}" if names else ""
 
 
-def _resolve(document: Document, overrides: Iterable[str], folder: Path | None = None) -> Scenario:
+def _resolve(
+    document: Document, overrides: Iterable[str], folder: Path | None = None, given: WithObjects | None = None
+) -> Scenario:
     """Return the scenario in a document, or raise all its problems at once; its plugins may lie in its folder."""
     import_installed_plugins()
     changes = list(overrides)
@@ -192,8 +200,19 @@ def _resolve(document: Document, overrides: Iterable[str], folder: Path | None =
     # Which modules are plugins comes first: the other overrides are judged by the parts that these bring.
     of_plugins = [change for change in changes if change.partition("=")[0].strip().split(".")[0] == "plugins"]
     apply_overrides(document, of_plugins)
+    given = given or WithObjects(None, {})
+    given.put_into(document.data)
     problems = _import_plugins(document.data, folder)
-    apply_overrides(document, [change for change in changes if change not in of_plugins])
+    if problems and homes(document.data):  # that its kinds are unknown would only distract
+        raise scenario_error(problems, document)
+    with known(document.data, given.objects):
+        apply_overrides(document, [change for change in changes if change not in of_plugins])
+    given.complete(document.data)
+    with known(document.data, given.objects):  # an override may have named another object
+        return _validated(document, problems)
+
+
+def _validated(document: Document, problems: list[Problem]) -> Scenario:
     _keep_labels(document)
     try:
         scenario = Scenario.model_validate(document.data)
@@ -252,7 +271,7 @@ def _import_plugins(data: Mapping[str, Any], folder: Path | None) -> list[Proble
     for index, module in enumerate(named if isinstance(named, list | tuple) else ()):
         if isinstance(module, str) and all(part.isidentifier() for part in module.split(".")):
             try:
-                import_plugin(module, folder)
+                import_plugin(module, folder, has_objects=module in homes(data))
             except PsgdsimError as error:
                 problems.append(Problem(("plugins", index), str(error)))
     return problems

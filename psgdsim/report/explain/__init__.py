@@ -6,11 +6,13 @@ import os
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from psgdsim.models.base import Model
 from psgdsim.report.explain.explanation import Bound as Bound
 from psgdsim.report.explain.explanation import Explanation as Explanation
 from psgdsim.report.explain.explanation import explain as explain_record
 from psgdsim.report.explain.records import Clock, record_of, simulate
 from psgdsim.runs.results import load_run
+from psgdsim.scenario.objects import Data, given_objects
 
 
 class WhatIf(NamedTuple):
@@ -48,20 +50,28 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
     return explain_record(record_of(load_run(folder)))
 
 
-def what_if(folder: str | os.PathLike[str], changes: str | Sequence[str]) -> WhatIf:
+def what_if(
+    folder: str | os.PathLike[str],
+    changes: str | Sequence[str],
+    *,
+    model: Model | None = None,
+    data: Data | None = None,
+) -> WhatIf:
     """Simulate a run again with other settings, skipping the training when timing does not depend on it.
 
     Args:
         folder: the run folder, of a simulated or a real run.
         changes: such as `"topology.bandwidth=1 Gbit/s"`: one or a list.
+        model: the object that the run was given, if that cannot be imported.
+        data: likewise.
 
     Raises:
         ScenarioError: a change is not valid.
         PsgdsimError: there is no run, or the simulation failed.
     """
-    run = load_run(folder)
-    now = simulate(run, [changes] if isinstance(changes, str) else changes)
+    run, objects = load_run(folder), given_objects(model, data)
+    now = simulate(run, objects, [changes] if isinstance(changes, str) else changes)
     is_known = run.summary["mode"] == "sim" and run.summary["status"] == "completed"
-    before = Clock(run.summary["time_s"], run.summary["steps"], None) if is_known else simulate(run)
+    before = Clock(run.summary["time_s"], run.summary["steps"], None) if is_known else simulate(run, objects)
     explanation = None if now.record is None else explain_record(now.record)
     return WhatIf(now.seconds, now.steps, before.seconds, before.steps, explanation)

@@ -20,6 +20,7 @@ from psgdsim.runs.results.progress import scenario_data
 from psgdsim.scenario.experiment import MAX_FULL, build, network
 from psgdsim.scenario.families import FAMILIES
 from psgdsim.scenario.load import read_text
+from psgdsim.scenario.objects import Objects, WithObjects
 from psgdsim.scenario.schema import BATCH_TIME_KEYS
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.yaml.reader import parse
@@ -70,7 +71,7 @@ def _recoveries(membership: Mapping[str, Any] | None) -> list[tuple[float, float
     return [(view["time"] - lost, view["time"]) for view in views if (lost := view["detect_s"] + view["recover_s"]) > 0]
 
 
-def simulate(run: RunResult, changes: Sequence[str] = ()) -> Clock:
+def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> Clock:
     """Simulate the time of a simulated or real run, with changes such as `"topology.bandwidth=1 Gbit/s"`.
 
     Raises:
@@ -79,7 +80,7 @@ def simulate(run: RunResult, changes: Sequence[str] = ()) -> Clock:
     """
     from psgdsim.sim.run import run_clock
 
-    source = _as_written(run, changes)
+    source = WithObjects(_as_written(run, changes), objects)
     changes = [*layout_overrides(run.folder), *changes]
     changed = scenario.read(source, changes)
     if changed.trace is None and changed.num_ranks <= MAX_FULL:

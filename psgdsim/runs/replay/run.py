@@ -24,6 +24,7 @@ from psgdsim.runs.replay.post import Post
 from psgdsim.runs.replay.unfused import as_recorded
 from psgdsim.runs.replay.views import Process, view
 from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.old_layout import layout_overrides
 from psgdsim.runs.results.summary import versions
 from psgdsim.scenario.experiment import Experiment, build
@@ -114,6 +115,8 @@ def _experiment(run: RunResult) -> Experiment:
     if not files:
         raise ScenarioError(f"{run.folder}: no record; expected a run of `psgdsim run FILE --mode real --record`")
     use_cache_on_disk()
+    if (identity := read_identity(run.folder)) is not None:
+        identity.import_plugins()
     experiment = build(scenario.read(run.folder / "scenario.yaml", layout_overrides(run.folder)), is_timed=False)
     first = experiment.counting_ranks[0]
     begin = next(record_format.read(files[first, 1]), None) if (first, 1) in files else None

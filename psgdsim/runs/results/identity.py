@@ -20,6 +20,7 @@ from psgdsim.base.io.atomic import write_whole
 from psgdsim.runs.results.inputs import content_hash, input_files, plugin_folders
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.families import import_plugin
+from psgdsim.scenario.objects import homes, objects_of
 from psgdsim.scenario.schema import NO_EFFECT
 from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
 
@@ -27,6 +28,9 @@ FILE: Final = "fingerprint.json"
 
 AS_WRITTEN: Final = "as_written.yaml"
 """The scenario with its overrides and includes, but without any default filled in."""
+
+OBJECT: Final = "the object given as "
+"""With `model` or `data`, the name of such an object among the inputs."""
 
 FIRST_VERSION: Final = "0.1.0"
 """The version of all run folders that do not record the version that began them."""
@@ -38,7 +42,7 @@ class Identity:
 
     Attributes:
         settings: the scenario without its defaults.
-        inputs: a hash of each file, folder and plugin, by its name in the scenario.
+        inputs: a hash of each file, folder, plugin and object, by its name in the scenario.
         mode: `sim` or `real`.
         device: the kinds of device that computed; empty while unknown.
         derived: settings that were replaced when the run began, such as a measured `compute`; not in the fingerprint.
@@ -72,12 +76,13 @@ class Identity:
     def import_plugins(self) -> None:
         """Import the run's plugins, including those that were next to its scenario file."""
         for module in self.settings.get("plugins", ()):
-            import_plugin(module, Path(self.plugin_folders.get(module, "")))
+            import_plugin(module, Path(self.plugin_folders.get(module, "")), has_objects=module in homes(self.settings))
 
 
 def identify(scenario: Scenario, mode: str) -> Identity:
     """Return the identity of a run that is about to start; this reads all its inputs."""
     inputs = {name: content_hash(files) for name, files in input_files(scenario).items()}
+    inputs |= {f"{OBJECT}{key}": given.digest for key, given in objects_of(scenario).items()}
     return Identity(settings_of(scenario), inputs, mode, plugin_folders=plugin_folders(scenario))
 
 

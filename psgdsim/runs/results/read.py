@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -21,6 +21,9 @@ from psgdsim.runs.results.liveness import is_alive
 
 if TYPE_CHECKING:
     import pandas as pd
+
+    from psgdsim.models.base import Model
+    from psgdsim.scenario.objects import Data, Objects
 
 TABLES: Final = ("steps", "evals", "worker_evals", "links", "link_series")
 
@@ -59,6 +62,11 @@ class RunResult:
     folder: Path
     summary: dict[str, Any]
     error: Exception | None = None
+    _objects: Objects = field(default_factory=dict, compare=False)
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave out the model and the data, which a process pool could not send back."""
+        return vars(self) | {"_objects": {}}
 
     def __repr__(self) -> str:
         """Return a one-line description of the run."""
@@ -114,6 +122,29 @@ class RunResult:
         if not (self.folder / best.FILE).exists():
             raise MissingFile(f"{self.folder / best.FILE}: no such file; expected a run with evaluate.keep_best")
         return dict(checkpoint.read(self.folder / best.FILE).tree)
+
+    def module(self, *, model: Model | None = None, data: Data | None = None) -> Any:
+        """Return the trained PyTorch module, in eval mode; each call builds a new one.
+
+        It has its frozen parameters, and the running means that it was evaluated with. As for `save_model`, the run's
+        data, plugins and initial weights must be where its scenario says.
+
+        Args:
+            model: the object that the run was given, if it cannot be imported and this result is from `load_run`.
+            data: likewise.
+
+        Raises:
+            PsgdsimError: the model is not a PyTorch module or cannot be built, or the run has no single final model.
+
+        Example:
+            >>> import psgdsim
+            >>> net = psgdsim.load_run("runs/net").module()  # doctest: +SKIP
+        """
+        from psgdsim.runs.results.trained import module_of
+        from psgdsim.scenario.objects import given_objects
+
+        held = {key: replace(given) for key, given in self._objects.items()}  # they may have changed: hash them again
+        return module_of(self.folder, self.params, held | given_objects(model, data))
 
     def to_pandas(self) -> dict[str, pd.DataFrame]:
         """Return the available tables as data frames, by name: `steps`, `evals`, `links` and so on.

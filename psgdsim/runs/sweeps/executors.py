@@ -8,14 +8,17 @@ from contextlib import contextmanager
 from functools import partial
 from typing import IO, Final, NamedTuple
 
-from psgdsim import scenario
 from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.log import logger
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.real.launchers import devices
+from psgdsim.runs import fork_guard
+from psgdsim.runs.importing import require_importable, why_not_importable
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.sweeps.tasks import TaskWorker, connect
-from psgdsim.runs.sweeps.workers import ProcessWorker, Worker
+from psgdsim.runs.sweeps.workers import InlineWorker, ProcessWorker, Worker
+from psgdsim.scenario.objects import Objects
 
 DASK: Final = "dask"
 
@@ -57,7 +60,7 @@ class _Processes:
     def _variables(self, number: int, job: Job, mode: str) -> dict[str, str]:
         if self._prefix or mode == "real":  # Slurm assigns the GPU, or a real run does so for each rank
             return devices.environments(None, 1)[0]
-        flags = devices.kernel_flags(scenario.loads(job.text), is_real=False) if devices.gpus() else []
+        flags = devices.kernel_flags(job.resolved, is_real=False) if devices.gpus() else []
         share = os.environ.get(PROCESSES_VARIABLE) or str(max(1, num_cores() // self._num))
         return devices.environments([], self._num, flags)[number] | {PROCESSES_VARIABLE: share}
 
@@ -86,3 +89,23 @@ def use_executor(name: str) -> Iterator[Executor]:
         )
     else:
         raise PsgdsimError(f"no executor is called {name!r}; {nearest(name, [*PREFIXES, DASK])}")
+
+
+def fitting(place: Executor, objects: Objects, mode: str, jobs: int | None) -> Executor:
+    """Return an executor, or else one for this process if no other can import the objects and none was asked for.
+
+    Raises:
+        ScenarioError: other processes are needed, and cannot import the objects.
+    """
+    needs = {
+        "real mode": mode == "real",
+        "this executor": not place.is_here,
+        f"jobs={jobs}": (jobs or 1) > 1,
+        "a sweep in a fork that has used jax": fork_guard.is_needed(),
+    }
+    if need := next((name for name, is_needed in needs.items() if is_needed), None):
+        require_importable(objects, need)
+    elif problem := why_not_importable(objects):
+        logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
+        return Executor(1, lambda _: InlineWorker(), is_here=True)
+    return place

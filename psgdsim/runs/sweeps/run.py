@@ -12,7 +12,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
 from statistics import fmean
@@ -22,13 +22,14 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger, messages_to
 from psgdsim.base.signals import signals_to
+from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.results import RunResult, liveness, load_run, write_text
 from psgdsim.runs.results.frames import read_frame
 from psgdsim.runs.results.pid import this_process
 from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.sweeps import outdated
-from psgdsim.runs.sweeps.executors import Executor, use_executor
+from psgdsim.runs.sweeps.executors import Executor, fitting, use_executor
 from psgdsim.runs.sweeps.groups import next_job, num_at_once
 from psgdsim.runs.sweeps.plan import Job, Refused, Source, plan
 from psgdsim.runs.sweeps.reuse import find
@@ -37,6 +38,7 @@ from psgdsim.runs.sweeps.table import PLAN, TABLE, Record, Table, read_columns, 
 from psgdsim.runs.sweeps.tasks import RUNNING
 from psgdsim.runs.sweeps.workers import Worker, run_all
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.objects import Data, Objects, WithObjects, given_objects
 from psgdsim.scenario.sweep import as_yaml, split_values
 from psgdsim.scenario.yaml.writer import without_numpy
 
@@ -60,6 +62,11 @@ class SweepResult:
 
     folder: Path
     refused: tuple[Refused, ...] = ()
+    _objects: Objects = field(default_factory=dict, repr=False, compare=False)
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave out the model and the data, which a process pool could not send back."""
+        return vars(self) | {"_objects": {}}
 
     @cached_property
     def table(self) -> dict[str, np.ndarray]:
@@ -74,7 +81,8 @@ class SweepResult:
     def runs(self) -> list[RunResult]:
         """The runs that completed, in the order of the table."""
         rows = zip(self.table["folder"].tolist(), self.table["status"].tolist(), strict=True)
-        return [load_run(self.folder / folder) for folder, status in rows if status == "completed"]
+        runs = (load_run(self.folder / folder) for folder, status in rows if status == "completed")
+        return [replace(run, _objects=self._objects) for run in runs]
 
 
 def load_sweep(folder: str | os.PathLike[str]) -> SweepResult:
@@ -92,6 +100,8 @@ def sweep(
     source: Source,
     settings: Mapping[str, str | Sequence[Any]] | None = None,
     *,
+    model: Model | None = None,
+    data: Data | None = None,
     seeds: int | None = None,
     mode: Literal["sim", "real"] = "sim",
     out: str | os.PathLike[str] | None = None,
@@ -103,13 +113,15 @@ def sweep(
 ) -> SweepResult:
     """Run a scenario with every combination of some settings.
 
-    Finished runs in the sweep's folder are reused if their fingerprint is unchanged: scenario, inputs, plugins, mode
-    and kind of device. So the same call continues an interrupted sweep, and further settings extend it. No finished run
-    is ever removed. Runs from before a corrected result are reused with a warning.
+    Finished runs in the sweep's folder are reused if their fingerprint is unchanged: scenario, inputs, plugins,
+    objects, mode and kind of device. So the same call continues an interrupted sweep, and further settings
+    extend it. No finished run is ever removed. Runs from before a corrected result are reused with a warning.
 
     Args:
         source: a scenario, its file or name, or a mapping with a file's content; its `sweep` section counts, too.
         settings: key -> its values, as a list or as on the command line (`"1,2,4"`, `"2..9"`).
+        model: as in `run`. If other processes cannot import it, the runs are computed in this one.
+        data: likewise.
         seeds: number of seeds per combination, counted from the scenario's seed.
         mode: as in `run`.
         out: the folder of the sweep; by default `runs/NAME-sweep`.
@@ -128,16 +140,20 @@ def sweep(
         >>> done = psgdsim.sweep("ring_8nodes", {"world_size": [1, 2, 4]}, seeds=3)  # doctest: +SKIP
         >>> done.table["test_accuracy"]  # doctest: +SKIP
     """
+    whole = WithObjects(source, given_objects(model, data))
     machines = None if hosts is None else _read_hosts(hosts, mode, executor)
     with messages_to(announce), use_executor(executor) as place:
         axes = {key: _texts(key, values) for key, values in (settings or {}).items()}
-        planned, refused = plan(source, axes, seeds, mode, machines)
+        planned, refused = plan(whole, axes, seeds, mode, machines)
         folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
         for setting, why in refused:
             logger.info(f"left out: {', '.join(f'{key}={value}' for key, value in setting.items())}: {why}")
-        with session(folder, mode, place, jobs, machines, recompute_old=recompute_old) as run:
+        for note in whole.notes:
+            logger.info(note)
+        chosen = fitting(place, whole.objects, mode, jobs)
+        with session(folder, mode, chosen, jobs, machines, recompute_old=recompute_old) as run:
             run(planned)
-    return SweepResult(folder, tuple(refused))
+    return SweepResult(folder, tuple(refused), whole.objects)
 
 
 @contextmanager

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
+from contextvars import Context
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import IO, Final, Protocol
 
+from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.processes import start_module
+from psgdsim.runs.retiming import TaskCache
 from psgdsim.runs.sweeps.plan import Job
-from psgdsim.runs.worker import MODULE, Reply, Request
+from psgdsim.runs.worker import MODULE, Reply, Request, carry_out
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
 
@@ -87,12 +91,36 @@ class ProcessWorker:
             process.communicate(timeout=10)
 
 
+class InlineWorker:
+    """Runs jobs in this process, for a model or data that no other process can import."""
+
+    def __init__(self) -> None:
+        self._cache = TaskCache()
+
+    def run(self, job: Job, mode: str, out: Path) -> str | None:
+        """Run a job and return its error, or None."""
+        try:  # in an empty context, the run's messages go only to its own log
+            error = Context().run(carry_out, _request(job, mode, out), job.resolved, cache=self._cache).error
+        except PsgdsimError as refusal:
+            error = refusal
+        if isinstance(error, Interrupted):  # the run has taken a signal that is meant for the whole sweep
+            signal.raise_signal(error.signum)
+        return None if error is None else str(error)
+
+    def stop(self) -> None:
+        """Do nothing: a job has ended before its caller can ask."""
+
+
 def request(job: Job, mode: str, out: Path) -> str:
     """Return the request that tells a worker process to run a job."""
+    return _request(job, mode, out).line()
+
+
+def _request(job: Job, mode: str, out: Path) -> Request:
     hosts = None if job.hosts is None else job.hosts.document()
     written = write({**parse(job.written, "").data, "seed": job.resolved.seed})
     source = None if job.source is None else str(job.source.resolve())
-    return Request(job.text, written, mode, str(out.resolve()), hosts, source).line()
+    return Request(job.text, written, mode, str(out.resolve()), hosts, source)
 
 
 def run_all(
@@ -134,8 +162,11 @@ def run_all(
                 while free and (job := choose(waiting.values(), running.values())):
                     del waiting[job.name]
                     running[job.name] = job
-                    # The most recently used worker already has a process.
-                    calls[job.name] = threads.submit(run, free.pop(), job)
+                    worker = free.pop()  # the most recently used one already has a process
+                    if isinstance(worker, InlineWorker):  # only this thread gets Ctrl-C
+                        run(worker, job)
+                    else:
+                        calls[job.name] = threads.submit(run, worker, job)
                 worker, job, error, seconds = next_ended()
                 free.append(worker)
                 done(running.pop(job.name), error, seconds)

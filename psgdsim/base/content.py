@@ -1,0 +1,149 @@
+"""A hash of a Python object's code and values, which is the same in every process that makes an equal object."""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import math
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, Final
+
+from psgdsim.base.lazy import np
+
+MAX_NBYTES: Final = 2**30
+"""Of a larger array, evenly spaced rows of about this size are hashed."""
+
+_ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
+_OF_THE_PROCESS: Final = frozenset({"Random", "RandomState", "Logger"})
+"""Classes whose objects differ between processes: the generator behind `random.randint`, and a script's logger."""
+
+
+def content_digest(root: object) -> str:
+    """Return a hash of all that an object refers to: attributes, arrays, and the user's code with its globals.
+
+    Functions and classes of installed libraries count by name. Files that the object reads do not count.
+
+    Example:
+        >>> def scale(factor):
+        ...     return lambda x: factor * x
+        >>> [content_digest(scale(factor)) == content_digest(scale(2)) for factor in (2, 3)]
+        [True, False]
+    """
+    found, todo = hashlib.sha256(), [root]
+    seen: dict[int, tuple[int, object]] = {}  # it holds each object, so that no other gets its id
+    while todo:
+        value = todo.pop()
+        if type(value) in _ATOMS:
+            found.update(f"{value:x},".encode() if type(value) is int else f"{value!a},".encode())
+        elif id(value) in seen:
+            found.update(f"@{seen[id(value)][0]},".encode())
+        else:
+            if type(value) not in (tuple, frozenset):  # whether equal constants are one object is up to Python
+                seen[id(value)] = len(seen), value
+            parts = _parts(value)
+            found.update(f"{type(value).__qualname__}({len(parts)}".encode())
+            todo += parts
+    return found.hexdigest()
+
+
+def _parts(value: Any) -> list[Any]:
+    """Return the values that determine an object; for one that does not reveal its state, its attributes."""
+    with suppress(Exception):  # the object's own code may raise anything
+        return _of_code(value) or _of_array(value) or _of_values(value)
+    with suppress(Exception):
+        return [type(value), dict(vars(value))]
+    return []
+
+
+def _of_code(value: Any) -> list[Any]:
+    """Return the parts of a module, class or function, without the user's file names and lines; else nothing."""
+    if isinstance(value, ModuleType | BuiltinFunctionType):
+        return [value.__name__]
+    if isinstance(value, CodeType):
+        return [value.co_code, value.co_consts, value.co_names]
+    if isinstance(value, type):
+        return _of_class(value)
+    if isinstance(value, FunctionType):
+        return _of_function(value)
+    if isinstance(value, property):
+        return [value.fget]
+    is_wrapper = isinstance(value, classmethod) or (callable(value) and not isinstance(value, MethodType))
+    return [value.__wrapped__] if is_wrapper and hasattr(value, "__wrapped__") else []  # `jax.jit` without its cache
+
+
+def _of_class(kind: type) -> list[Any]:
+    if _is_library(kind.__module__):
+        return [kind.__module__, kind.__qualname__]
+    own = [(name, each) for name, each in vars(kind).items() if isinstance(each, FunctionType) or name[:2] != "__"]
+    return [kind.__qualname__, kind.__bases__, *own]
+
+
+def _of_function(function: FunctionType) -> list[Any]:
+    parts: list[Any] = [function.__qualname__]
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # not assigned yet
+            parts.append(cell.cell_contents)
+    if _is_library(function.__globals__.get("__name__", "")):
+        return parts
+    names = [name for name in dict.fromkeys(_names(function.__code__)) if name[:2] != "__"]
+    spaces = [function.__globals__]
+    for space in spaces:  # it grows by the user's modules, for `nets.UNet`
+        for value in (space[name] for name in names if name in space):
+            parts.append(value)
+            is_own = isinstance(value, ModuleType) and not _is_library(value.__name__)
+            if is_own and all(vars(value) is not each for each in spaces):
+                spaces.append(vars(value))
+    return [*parts, function.__code__, function.__defaults__, function.__kwdefaults__]
+
+
+def _names(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _names(constant)
+
+
+def _of_array(value: Any) -> list[Any]:
+    """Return the parts of an array or a tensor; else nothing."""
+    if isinstance(value, np.generic):
+        return [value.tobytes()]
+    if isinstance(value, np.ndarray) and value.dtype.hasobject:
+        return [value.tolist()]
+    if isinstance(value, np.ndarray):
+        rows = np.ascontiguousarray(_rows(value)).reshape(-1).view(np.uint8)
+        return [str(value.dtype), value.shape, hashlib.sha256(rows.data).digest()]
+    if (torch := sys.modules.get("torch")) is not None and isinstance(value, torch.Tensor):
+        flat = _rows(value.detach()).cpu().contiguous().reshape(-1).view(torch.uint8)
+        return [str(value.dtype), tuple(value.shape), value.requires_grad, hashlib.sha256(flat.numpy()).digest()]
+    return []
+
+
+def _of_values(value: Any) -> list[Any]:
+    kind = type(value)
+    if kind in (list, tuple, dict):
+        return list(value.items() if kind is dict else value)
+    if isinstance(value, set | frozenset):  # the order of texts differs between processes
+        return sorted(repr(each) for each in value if type(each) in (*_ATOMS, tuple))
+    if dataclasses.is_dataclass(kind) and _is_library(kind.__module__):  # without what it has cached
+        return [kind, *(getattr(value, each.name) for each in dataclasses.fields(kind))]
+    return [] if kind.__name__ in _OF_THE_PROCESS else _state(value)
+
+
+def _rows(array: Any) -> Any:
+    return array if array.nbytes <= MAX_NBYTES else array[:: math.ceil(array.nbytes / MAX_NBYTES)]
+
+
+def _state(value: Any) -> list[Any]:
+    """Return what `copy.copy` would make a copy from."""
+    state = value.__reduce_ex__(4)
+    return [state] if isinstance(state, str) else [list(each) if isinstance(each, Iterator) else each for each in state]
+
+
+def _is_library(module: str) -> bool:
+    if module.partition(".")[0] in ("psgdsim", *sys.stdlib_module_names):
+        return True
+    found = None if module == "__main__" else sys.modules.get(module) or sys.modules.get(module.partition(".")[0])
+    return found is not None and "-packages" in (vars(found).get("__file__") or "-packages")

@@ -1,0 +1,53 @@
+"""Build the model of a run again, for its final parameters."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from psgdsim import scenario
+from psgdsim.base import trees
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.log import logger
+from psgdsim.base.types import Params
+from psgdsim.core.task import Task
+from psgdsim.models import weights
+from psgdsim.runs.results.identity import OBJECT, read_identity
+from psgdsim.runs.results.inputs import content_hash, input_files
+from psgdsim.runs.results.old_layout import layout_overrides
+from psgdsim.scenario.experiment import build
+from psgdsim.scenario.model_building import model_files
+from psgdsim.scenario.objects import Objects, WithObjects, objects_of
+
+
+def task_of(folder: Path, objects: Objects) -> Task:
+    """Build a run's task again; its frozen parameters must be those that it was trained with."""
+    began = read_identity(folder)
+    if began is not None:
+        began.import_plugins()
+    resolved = scenario.read(WithObjects(folder / "scenario.yaml", objects), layout_overrides(folder))
+    for name in model_files(resolved):
+        if began is not None and began.inputs.get(name) != content_hash(input_files(resolved)[name]):
+            raise ScenarioError(f"{folder}: the input {name} has changed since the run began")
+    for key, given in objects_of(resolved).items():
+        if began is not None and not began.inputs.get(f"{OBJECT}{key}", given.digest).endswith(given.digest):
+            logger.warning(f"{folder}: {OBJECT}{key} has changed since the run began")
+    return build(resolved, is_timed=False).task
+
+
+def with_state(folder: Path, task: Task, params: Params) -> Params:
+    """Return the final parameters of a run with the running means that they were evaluated with."""
+    if trees.shapes(params) != trees.shapes(task.backward.shapes):
+        raise ScenarioError(f"{folder}: expected the arrays of one model of its scenario in {weights.OF_RUN}")
+    return task.evaluator.with_state(params)
+
+
+def module_of(folder: Path, params: Params, objects: Objects) -> Any:
+    """Return a new PyTorch module with the final parameters of a run."""
+    task = task_of(folder, objects)
+    prepared = task.model.setup.prepared
+    if prepared is None or prepared.module is None:
+        raise ScenarioError(
+            f"{folder}: expected a run of a PyTorch model; got one that jax computes, whose arrays are in `params`"
+        )
+    return prepared.module(with_state(folder, task, params))
