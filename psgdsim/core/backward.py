@@ -16,10 +16,11 @@ from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.base.xla.jaxprs import multiplications
 from psgdsim.base.xla.jit import jit_of
 from psgdsim.core.node import Kernel
 from psgdsim.data.base import Dataset
-from psgdsim.models.base import Model, Stage
+from psgdsim.models.base import STATE, Model, Stage
 
 FORWARD_SHARE: Final = 1 / 3
 """The forward pass's share of a gradient's time: per layer, one matrix product forward and two backward."""
@@ -37,21 +38,22 @@ class Backward:
     dataset: Dataset
     train_rows: Callable[[], tuple[Any, Any]]
 
+    @property
+    def has_stages(self) -> bool:
+        """Whether the gradient can be computed stage by stage; each stage would draw its random numbers again."""
+        return not (self.model.is_random or self.model.is_opaque or self.model.stateful_apply)
+
     @cached_property
     def stages(self) -> tuple[Stage, ...]:
         """The parts of the model, from inputs to outputs; at least one.
 
         Raises:
-            ScenarioError: the model uses random numbers, which each part would draw again.
+            ScenarioError: there are none (see `has_stages`).
         """
-        if self.model.noisy_apply is not None:
+        if not self.has_stages:
             raise ScenarioError(
-                "gradients of a library's module, or of a model with state or dropout cannot be sent in parts: "
-                "leave out bucket_size"
-            )
-        if self.model.setup.augment is not None:
-            raise ScenarioError(
-                "gradients of data with random augmentation cannot be sent in parts: leave out bucket_size"
+                "the gradient of a library's module, or of a model with state, dropout or augmentation cannot be "
+                "computed in stages"
             )
         return self.model.stages or (Stage((), self.model.apply),)
 
@@ -160,6 +162,51 @@ class Backward:
         numbers = self.whole(range(len(self.leaf_nbytes)))
         return tuple(tuple(jax.tree.leaves(stage.own(numbers))) for stage in self.stages)
 
+    # --- whole, with the times of a backward pass -----------------------------------------------------------------
+
+    @cached_property
+    def leaf_work(self) -> dict[int, int]:
+        """The multiplications of each leaf by its index, from the last one used to the first; state comes last."""
+        names, prepared = self.leaf_names, self.model.setup.prepared
+        if prepared is not None and prepared.work is not None:
+            places = {name: i for i, name in enumerate(names)}
+            used = {places[name]: work for name, work in prepared.work().items()}
+        else:
+            used = self._traced_work()
+        state = {i for i, name in enumerate(names) if self.model.has_shared_state and name.split("/")[0] == STATE}
+        work = {i: max(1, used[i]) for i in reversed(used) if i not in state}
+        return work | {i: 0 for i in range(len(names)) if i not in work}
+
+    def _traced_work(self) -> dict[int, int]:
+        like: Any = jax.ShapeDtypeStruct
+        data = self.dataset.train_inputs, self.dataset.train_targets, np.zeros(1, np.int32)
+        batch = [like((2, *rows.shape[1:]), rows.dtype) for rows in data]
+        traced = jax.make_jaxpr(self.model.train_loss)(self.shapes, *batch)
+        return multiplications(traced.jaxpr, [leaf.size for leaf in jax.tree.leaves(self.shapes)])
+
+    def ready(self, leaves: tuple[int, ...]) -> Kernel:
+        """Return `(gradient) -> (gradient,)`, which takes these leaves' share of the time of the backward pass."""
+        if leaves not in self._ready:
+            work = self.leaf_work
+            share = (1 - FORWARD_SHARE) * (sum(work[i] for i in leaves) / (sum(work.values()) or 1))
+            self._ready[leaves] = Kernel(
+                f"back {len(self._ready)}",
+                lambda gradient: (gradient,),
+                "gradient",
+                rows=lambda _: 0,
+                share=lambda _: share,
+                continues=True,
+                forwards=(0,),
+                on_host=lambda gradient: (gradient,),
+            )
+        return self._ready[leaves]
+
+    @cached_property
+    def _ready(self) -> dict[tuple[int, ...], Kernel]:
+        return {}
+
+    # --- leaves ---------------------------------------------------------------------------------------------------
+
     @cached_property
     def leaf_names(self) -> tuple[str, ...]:
         """The name of each leaf of the model's parameters, as in `trees.named_leaves`."""
@@ -173,8 +220,6 @@ class Backward:
     def whole(self, leaves: Sequence[Any]) -> Any:
         """Unflatten leaves into a pytree with the structure of the model's parameters."""
         return jax.tree.unflatten(jax.tree.structure(self.shapes), leaves)
-
-    # --------------------------------------------------------------------------------------------------------------
 
     @cached_property
     def shapes(self) -> Any:

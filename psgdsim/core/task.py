@@ -20,7 +20,8 @@ from psgdsim.base.xla.jaxprs import equations
 from psgdsim.base.xla.jit import Held, jit_of, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.oriented import for_layout
-from psgdsim.core.backward import Backward
+from psgdsim.core.accumulation import accumulating
+from psgdsim.core.backward import FORWARD_SHARE, Backward
 from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
 from psgdsim.core.evaluation import Evaluator, Measures
 from psgdsim.core.node import Kernel, Node
@@ -88,6 +89,7 @@ class Task:
         measures: the values that an evaluation reports besides loss and accuracy.
         postprocessors: applied in this order to each update that `encode` is given.
         origin: the task that this one is `derived` from.
+        accumulation: the number of micro-batches in which `gradients` and `training_kernel` compute a batch.
     """
 
     model: Model
@@ -104,6 +106,7 @@ class Task:
     measures: Measures = field(default_factory=Measures)
     postprocessors: tuple[Postprocessor, ...] = ()
     origin: Task | None = field(default=None, repr=False, compare=False)
+    accumulation: int = 1
 
     def derived(self, **changes: Any) -> Task:
         """Return a changed task with the same blocks of samples; it shares all kernels that do not change."""
@@ -211,8 +214,14 @@ class Task:
             return [self._mean_loss(params, *self._train_rows, *batch) for params, *batch in each]
 
         # A callback yields each block's gradient anyway, so the gradient of a sum would keep all of them in memory.
-        objective = None if self.model.is_opaque else losses
+        # Likewise, it would keep the activations of all micro-batches.
+        objective = None if self.model.is_opaque or self.accumulation > 1 else losses
         return Kernel("gradients", gradients, "gradient", rows, is_mapped=True, objective=objective)
+
+    @_shared
+    def early_gradients(self) -> Kernel:
+        """`gradients` in the simulated time of the forward pass; the kernels of `Backward.ready` take the rest."""
+        return replace(self.gradients, share=lambda *_: FORWARD_SHARE)
 
     def training_kernel(
         self,
@@ -237,7 +246,7 @@ class Task:
             def train(data: tuple[Any, Any], *arguments: Any) -> Any:
                 return function(lambda params, *batch: gradient(params, *data, *batch), apply, *facts, *arguments)
 
-            compiled = jit_of(self.model, train, self.optimizer, *key)
+            compiled = jit_of(self.model, train, self.optimizer, self.accumulation, *key)
             kernel = Kernel("gradients", lambda *arguments: compiled(self._train_rows, *arguments), "gradient", rows)
             self._training_kernels[key] = wrap(kernel)
         return self._training_kernels[key]
@@ -449,7 +458,9 @@ class Task:
         def gradient(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> tuple[Any, Any]:
             return jax.value_and_grad(mean_loss)(params, inputs, targets, ids, *draw)
 
-        return jit_of(self.model, gradient)
+        if self.accumulation == 1 or not self.model.facts.has_values:
+            return jit_of(self.model, gradient)
+        return accumulating(self.model, gradient, self.accumulation, is_loop=not self.has_convolutions)
 
 
 def _split(params: Params, *, has_state: bool) -> tuple[Any, Any]:

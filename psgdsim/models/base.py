@@ -124,6 +124,8 @@ class Prepared:
         module: `(params) -> module`, the PyTorch module with these parameters; the model cannot be trained afterwards.
         own_loss: the user's loss; the model then has no outputs.
         host: what computes the model outside jax.
+        work: `() -> multiplications` of each trained parameter by name, in the order of the forward pass, if jax cannot
+            count them.
     """
 
     num_trained: int
@@ -136,6 +138,7 @@ class Prepared:
     module: Callable[[Params], Any] | None = None
     own_loss: OwnLoss | None = None
     host: Host | None = None
+    work: Callable[[], Mapping[str, int]] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -112,8 +112,7 @@ def _misfits_of_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     if strategy.needs.stages and (model.noisy_apply or model.stateful_apply):
         yield (
             ("strategy",),
-            "gradients of a library's module, or of a model with state or dropout cannot be sent in parts: leave out "
-            "bucket_size",
+            "the gradient of a library's module, or of a model with state or dropout cannot be computed in stages",
         )
     if model.has_shared_state:
         for reason in _against_sharing(scenario):

@@ -19,6 +19,7 @@ from psgdsim.core.stop_rules import Schedule, Target
 from psgdsim.core.task import Task
 from psgdsim.core.trace import MAX_EVENTS, Level, RankLog, RankReport
 from psgdsim.models.base import Model
+from psgdsim.scenario.batches import check_batches
 from psgdsim.scenario.calibration import Clock, resolve_compute
 from psgdsim.scenario.changes import Change
 from psgdsim.scenario.checks import goals_of, measures_of
@@ -156,6 +157,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         schedule=_schedule(scenario, model, rows),
         on_nonfinite=scenario.on_nonfinite,
         evaluated_rows=scenario.evaluate.max_rows,
+        accumulation=strategy.steps.accumulation,
     )
     _check_shapes(scenario, task)
     try:
@@ -278,6 +280,7 @@ def _check_task(scenario: Scenario, strategy: Strategy, task: Task) -> None:
     try:
         if strategy.check_task is not None:
             strategy.check_task(task, scenario.world_size)
+        check_batches(strategy, task, scenario.world_size)
     except ValueError as error:
         raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
 

@@ -104,5 +104,4 @@ def has_batches_of_one(experiment: Experiment) -> bool:
     task, strategy = experiment.task, experiment.strategy
     if task.model.stateful_apply is None:
         return False
-    micro_batches = experiment.scenario.strategy.parameters.get("accumulation", 1)
-    return bool(min(task.rows(strategy.steps.num_blocks(experiment.world_size))) < 2 * micro_batches)
+    return bool(min(task.rows(strategy.steps.num_blocks(experiment.world_size))) < 2 * task.accumulation)

@@ -75,7 +75,7 @@ def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
 def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
     ids = np.arange(2) % len(data.train_inputs)
     if model.facts.has_own_loss or data.has_batches:
-        parts = scenario.world_size * scenario.strategy.parameters.get("accumulation", 1)
+        parts = scenario.world_size * scenario.strategy.build().steps.accumulation
         ids = fixed_permutation(len(data.train_inputs))[: math.ceil(scenario.global_rows / parts)]
 
     def is_binary() -> bool:

@@ -37,7 +37,8 @@ class LargeModel:
         model = _sized(self.parameters, self.dtype, self.layers, self.width)
         # Groups name the small model's arrays, and change no time.
         optimizer = replace(small.optimizer, groups=()) if small.optimizer.groups else small.optimizer
-        return small.derived(model=model, optimizer=optimizer, dataset=none(1).load(small.seed), measures=Measures())
+        dataset = replace(none(1).load(small.seed), drop_last=small.dataset.drop_last)
+        return small.derived(model=model, optimizer=optimizer, dataset=dataset, measures=Measures())
 
 
 def large_model(scenario: Scenario, task: Task) -> LargeModel | None:

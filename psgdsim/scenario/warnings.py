@@ -17,10 +17,13 @@ from psgdsim.core.columns import RECORDED, RENAMED
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import warnings
+from psgdsim.models import tuning
+from psgdsim.models.base import split_state
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.learning import has_batches_of_one, has_not_learnt
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.sweep import count_settings
+from psgdsim.strategies.federated.sharing import Sharing
 
 MAX_LISTED: Final = 3
 """The maximum number of items listed in one warning."""
@@ -206,6 +209,43 @@ def _batches_of_one(experiment: Experiment) -> str | None:
     )
 
 
+def _clients_without_a_batch(experiment: Experiment) -> str | None:
+    sizes = experiment.strategy.steps.batches(experiment.task, experiment.world_size)
+    num = sum(not own for own in sizes)
+    if not num:
+        return None
+    return (
+        f"drop_last: {num} of {len(sizes)} clients have fewer samples than one batch, and never train; lower "
+        "batch_size to include them"
+    )
+
+
+def _buckets_without_stages(experiment: Experiment) -> str | None:
+    strategy, task = experiment.scenario.strategy, experiment.task
+    has_buckets = experiment.strategy.updates.is_in_pieces and strategy.parameters.get("bucket_size") is not None
+    if not has_buckets or task.backward.has_stages or experiment.large is not None:
+        return None
+    return (
+        "strategy.bucket_size: this model computes its gradient in one call; a simulation assumes that its arrays are "
+        "ready from the last to the first, by their multiplications, and real mode sends them without overlap"
+    )
+
+
+def _numbered_state_is_averaged(experiment: Experiment) -> str | None:
+    """Warn that the patterns of local layers miss state that is only numbered, as in `resnet` and equinox."""
+    local, task = experiment.scenario.strategy.parameters.get("local_parameters"), experiment.task
+    if not (local and task.model.has_shared_state and experiment.scenario.strategy.kind == "fedavg"):
+        return None
+    state = split_state(task.backward.shapes)[1]
+    are_numbered = all(name.partition("/")[2].partition("/")[0].isdecimal() for name in state)
+    if not are_numbered or state.keys() - Sharing(local).shared(task.backward.shapes):
+        return None
+    return (
+        f"strategy.local_parameters: the model's state is not named after its layers ({tuning.listed(state, 2)}), "
+        "so all of it is averaged; add the pattern 'state' to keep it on the clients, as in FedBN"
+    )
+
+
 CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
     _names_almost_alike,
     _is_one_of_many,
@@ -217,6 +257,9 @@ CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
     _next_to_no_compression,
     _state_not_averaged,
     _batches_of_one,
+    _clients_without_a_batch,
+    _buckets_without_stages,
+    _numbered_state_is_averaged,
 )
 """Checks before a run. Each returns a warning that names the key and the fix, or None."""
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, Final
 
 from psgdsim.base.errors import StrategyError, shown
 from psgdsim.base.flat_names import with_flat_names
 from psgdsim.base.registry import Family
+from psgdsim.base.settings import Count
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
@@ -158,5 +159,35 @@ class Strategy:
         return {**summary, "histogram": {str(value): count for value, count in sorted(counts.items())}}
 
 
-strategies = Family("strategy", product=Strategy)
+def with_accumulation(strategy: Strategy, accumulation: Count = 1) -> Strategy:
+    """Apply the key that every strategy has.
+
+    Args:
+        strategy: the product of a factory.
+        accumulation: number of micro-batches that each batch is computed in, one after the other. Needs less memory
+            for activations, and takes the same simulated time. `batch_size` counts the samples of all micro-batches.
+    """
+    return in_micro_batches(strategy, accumulation, "accumulation")
+
+
+def in_micro_batches(strategy: Strategy, num: int, key: str) -> Strategy:
+    """Return a strategy whose task computes each batch in `num` micro-batches; errors name the strategy's `key`."""
+    if num == 1:
+        return strategy
+
+    def check_task(task: Task, world_size: int) -> None:
+        if strategy.check_task is not None:
+            strategy.check_task(task, world_size)
+        largest = [max(sizes, default=0) for sizes in strategy.steps.batches(task, world_size)]
+        rows = (max if strategy.steps.has_epochs else min)(largest)  # epochs have short batches anyway
+        if 0 < rows < num:
+            raise ValueError(
+                f"strategy.{key}: expected at most as many micro-batches as rank {largest.index(rows)} has samples "
+                f"per step, {rows}; got {num}"
+            )
+
+    return replace(strategy, check_task=check_task, steps=replace(strategy.steps, accumulation=num))
+
+
+strategies = Family("strategy", product=Strategy, finish=with_accumulation)
 register_strategy = strategies.register

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.strategies.async_updates import AsyncUpdates
 
@@ -20,16 +21,27 @@ class Steps:
             batch_size may then exceed the number of samples.
         depends_on_time: whether times can change the values in a run without faults, as through the order of arrivals
             or a timeout. If not, a sweep trains once for all networks and compute times.
+        accumulation: the number of micro-batches per batch; the scenario's key of that name sets it.
+        batch_sizes: `(task, world_size)` -> for each worker, the sizes that its batches can have; none if it never
+            trains. None if they are those of `Task.rows`.
     """
 
     period: int = 1
     num_blocks: Callable[[int], int] = lambda world_size: world_size
     has_epochs: bool = False
     depends_on_time: bool = True
+    accumulation: int = 1
+    batch_sizes: Callable[[Task, int], Sequence[Sequence[int]]] | None = None
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):
             raise ValueError(f"period: expected a whole number of at least 1; got {self.period!r}")
+
+    def batches(self, task: Task, world_size: int) -> Sequence[Sequence[int]]:
+        """Return for each block of samples the sizes that its batches can have."""
+        if self.batch_sizes is not None:
+            return self.batch_sizes(task, world_size)
+        return [(rows,) for rows in task.rows(self.num_blocks(world_size))]
 
 
 @dataclass(frozen=True, kw_only=True)

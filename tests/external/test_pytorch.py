@@ -228,8 +228,6 @@ def test_what_a_module_cannot_do_is_refused(torch, cnn):
         in_precision(from_torch(torch.nn.Identity), "mixed")
     with pytest.raises(ScenarioError, match="cannot count the operations"):
         task_of(cnn | {"compute": {"kind": "flops", "rate": "1 GFLOP/s"}})
-    with pytest.raises(ScenarioError, match="leave out bucket_size"):
-        task_of(cnn | {"strategy": {"kind": "all_reduce", "bucket_size": "1 KiB"}})
 
 
 def test_an_error_in_training_is_one_line(torch, modules, cnn, monkeypatch, tmp_path):

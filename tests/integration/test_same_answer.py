@@ -169,10 +169,7 @@ def test_decoding_takes_as_long_with_error_feedback(tiny):
 
 
 REFUSED = {
-    "leave out bucket_size": {
-        "model": {"kind": "mlp", "dropout": 0.1},
-        "strategy": {"kind": "all_reduce", "bucket_size": "1 MiB"},
-    },
+    "with drop_last, expected at most": {"batch_size": 1000, "strategy": {"kind": "fedbuff", "drop_last": True}},
     "'lag' reads them": SIZED | {"strategy": {"kind": "lag"}},
     "'laq' reads them": SIZED | {"strategy": {"kind": "laq"}},
     "a model that classifies": SIZED | {"target_accuracy": 0.9},

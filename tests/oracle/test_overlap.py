@@ -66,7 +66,7 @@ TASKS = {}
 def with_kernels(experiment):
     """Return the experiment with a task that has been used before, if one is the same: its kernels are compiled."""
     spec = experiment.scenario
-    key = (spec.world_size, spec.global_rows, spec.codec.kind)
+    key = (spec.world_size, spec.global_rows, spec.codec.kind, experiment.task.accumulation)
     return dataclasses.replace(experiment, task=TASKS.setdefault(key, experiment.task))
 
 

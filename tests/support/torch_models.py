@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
+
 import torch
 from torch import nn
 
@@ -17,6 +19,29 @@ def cnn(outputs, dropout):
 def torch_cnn(dropout: float = 0.25):
     """Classify digits with batch normalisation and dropout."""
     return from_torch(lambda outputs: cnn(outputs, dropout))
+
+
+def dense(outputs):
+    layers = {"flat": nn.Flatten(), "first": nn.Linear(64, 8, bias=False), "norm": nn.BatchNorm1d(8), "act": nn.Tanh()}
+    return nn.Sequential(OrderedDict(layers, head=nn.Linear(8, outputs)))
+
+
+@register_model("torch_dense")
+def torch_dense():
+    """Classify digits with a normalised dense layer, which cannot take a batch of one."""
+    return from_torch(dense)
+
+
+def deep(outputs):
+    """Return layers whose names do not sort in the order of registration."""
+    hidden = [layer for _ in range(5) for layer in (nn.Linear(32, 32), nn.Tanh())]
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 32), *hidden, nn.Dropout(0.1), nn.Linear(32, outputs))
+
+
+@register_model("torch_deep")
+def torch_deep():
+    """Classify digits with seven dense layers and dropout."""
+    return from_torch(deep)
 
 
 class Odd(nn.Module):

@@ -99,6 +99,7 @@ VARIANTS: Final[tuple[Variant, ...]] = (
     Variant("local_sgd", {"period": 2}, alone=SGD_ALONE, is_symmetric=True),
     Variant("local_sgd", {"period": 2, "post_local": 1, "buffers": "average"}, is_symmetric=True),
     _rounds("slow_mo"),
+    _rounds("diloco", accumulation=2),
     _rounds("bmuf"),
     _rounds("diloco"),
     _rounds("streaming_diloco", fragments=2),

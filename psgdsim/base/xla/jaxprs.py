@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Any
 
@@ -16,3 +17,42 @@ def equations(jaxpr: Any) -> Iterator[Any]:
             yield equation
         for inner in nested:
             yield from equations(inner)
+
+
+def multiplications(jaxpr: Any, sizes: list[int]) -> dict[int, int]:
+    """Return the multiplications in which a function's first arguments meet the others, in the order of first use.
+
+    Operations on those arguments alone, such as casts, are not counted. Several that meet the others in one operation
+    share its multiplications by size.
+
+    Args:
+        jaxpr: the traced function, such as a loss of parameters and a batch.
+        sizes: the number of values in each of the first arguments.
+
+    Returns:
+        The number for each of these arguments that is used, by its index.
+    """
+    made_of = {id(variable): {i} for i, variable in enumerate(jaxpr.invars[: len(sizes)])}
+    of_others = {id(variable) for variable in jaxpr.invars[len(sizes) :]}
+    work: dict[int, int] = {}
+    for equation in jaxpr.eqns:
+        used = set[int]().union(*(made_of.get(id(variable), ()) for variable in equation.invars))
+        if of_others.isdisjoint(map(id, equation.invars)):
+            made_of |= {id(variable): used for variable in equation.outvars}
+            continue
+        of_others.update(map(id, equation.outvars))
+        total = sum(map(_multiplications, equations(jaxpr.replace(eqns=[equation])))) if used else 0
+        for i in sorted(used):
+            work[i] = work.get(i, 0) + total * sizes[i] // max(1, sum(sizes[each] for each in used))
+    return work
+
+
+def _multiplications(equation: Any) -> int:
+    """Return those of a product or a convolution; any other operation counts one per result."""
+    results = sum(math.prod(getattr(variable.aval, "shape", ())) for variable in equation.outvars)
+    axes = equation.params.get("dimension_numbers")
+    if equation.primitive.name == "dot_general":
+        return results * math.prod(equation.invars[0].aval.shape[axis] for axis in axes[0][0])
+    if equation.primitive.name == "conv_general_dilated":
+        return results * math.prod(equation.invars[1].aval.shape[axis] for axis in axes.rhs_spec[1:])
+    return results

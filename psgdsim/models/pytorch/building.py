@@ -26,6 +26,7 @@ from psgdsim.models.pytorch.layout import layout_of
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.own_loss import WithOwnLoss, own_loss_of
 from psgdsim.models.pytorch.tensors import torch
+from psgdsim.models.pytorch.work import multiplications
 from psgdsim.models.tuning import listed
 
 DECAYS: Final = 10
@@ -185,11 +186,15 @@ def _facts(network: Network, host: Host) -> Prepared:
             network.merge_adapters()
             return network.module.eval()
 
+    def work() -> dict[str, int]:
+        with computing(0, network.device), network.holding({}):
+            return multiplications(network.module, network.trained, lambda: network.probe(is_training=False))
+
     trained, total = (sum(each.numel() for each in some.values()) for some in (network.trained, network.parameters))
     threads = f", with {host.num_threads} thread(s) per gradient; OMP_NUM_THREADS sets that" * (host.device == "cpu")
     notes = (*network.notes, f"PyTorch computes on {host.device}{threads}")
     writers = {name: writer(write) for name, write in network.writers().items()}
-    return Prepared(trained, total - trained, notes, writers, is_opaque=True, module=module, host=host)
+    return Prepared(trained, total - trained, notes, writers, is_opaque=True, module=module, host=host, work=work)
 
 
 def _state_batches(module: Any, otherwise: int) -> int:

@@ -19,7 +19,6 @@ from psgdsim.base.lazy import np
 from psgdsim.base.types import Params
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task, TrainState
-from psgdsim.data.order import split_rows
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, ZEROS
 from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.common.workers import LEAVE, PUSH
@@ -68,6 +67,7 @@ class Clients:
         stragglers: the probability that a client does only a part of these epochs or steps.
         sharing: the parameters that are exchanged with the server.
         sends_loss: whether a reply ends with the client's training loss.
+        drop_last: whether an epoch leaves out a last batch that is not full; the data set can ask for that too.
     """
 
     fraction: float
@@ -80,6 +80,7 @@ class Clients:
     stragglers: float = 0.0
     sharing: Sharing = field(default_factory=Sharing)
     sends_loss: bool = False
+    drop_last: bool = False
 
     @property
     def full_work(self) -> int:
@@ -106,6 +107,23 @@ class Clients:
         """Return the number of clients that train at a time."""
         return max(1, round(self.fraction * world_size))
 
+    def epoch(self, task: Task, world_size: int, client: int) -> tuple[int, int]:
+        """Return a client's batch size, and the number of samples that it uses per epoch; with 0 it is never called."""
+        samples = len(task.blocks(world_size).shard(client))
+        each, extra = divmod(task.global_rows, world_size)
+        batch = samples if self.is_full_batch else each + (client < extra)
+        return batch, samples - samples % batch if self.drop_last or task.dataset.drop_last else samples
+
+    def batch_sizes(self, task: Task, world_size: int) -> list[list[int]]:
+        """Return for each client the sizes that its batches can have."""
+
+        def sizes(batch: int, samples: int) -> list[int]:
+            num_full, rest = divmod(samples, batch)
+            reaches_rest = rest > 0 and (self.local_steps is None or self.local_steps > num_full)
+            return [batch] * (num_full > 0) + [rest] * reaches_rest
+
+        return [sizes(*self.epoch(task, world_size, client)) for client in range(world_size)]
+
     async def work(self, node: Node, task: Task) -> None:
         """Run one client."""
         with contextlib.suppress(*self.tolerated):  # a worker exits when the server is lost
@@ -125,8 +143,7 @@ class _Client:
         self._node, self._task, self._clients = node, task, clients
         [self._server] = node.servers
         self._shard = task.blocks(node.world_size).shard(node.rank)
-        rows = split_rows(task.global_rows, node.world_size)[node.rank]
-        self._batch = len(self._shard) if clients.is_full_batch else rows
+        self._batch, self._epoch_rows = clients.epoch(task, node.world_size, node.rank)
         self._counts = itertools.count(1)
         self._is_sending = False
         self._control: Any = None
@@ -209,7 +226,7 @@ class _Client:
         node, task, clients = self._node, self._task, self._clients
         state = self._fresh._replace(params=clients.sharing.joined(call.params, self._fresh.params))
         work = clients.work_done(task.seed, node.rank, call.serial)
-        num_steps = work if clients.local_steps else work * -(-len(self._shard) // self._batch)
+        num_steps = work if clients.local_steps else work * -(-self._epoch_rows // self._batch)
         batches = list(itertools.islice(self._batches(call.serial), num_steps))
         settings = Settings(
             step=None if task.optimizer.schedule is None else call.number - 1,
@@ -226,5 +243,5 @@ class _Client:
         epochs = self._clients.full_work
         for epoch in range((serial - 1) * epochs, serial * epochs):
             order = rng.stream(self._task.seed, "local epoch", self._node.rank, epoch).permutation(self._shard)
-            for start in range(0, len(order), self._batch):
+            for start in range(0, self._epoch_rows, self._batch):
                 yield epoch, order[start : start + self._batch]

@@ -48,6 +48,7 @@ def fedavg(
     drop_stragglers: bool = False,
     selection: ClientSelection | None = None,
     local_parameters: tuple[str, ...] = (),
+    drop_last: bool = False,
 ) -> Strategy:
     """Train a random subset of the clients on their local data, and average their models: FedAvg.
 
@@ -110,7 +111,10 @@ def fedavg(
         stragglers: probability that a client does only a part of its epochs or steps in a round.
         drop_stragglers: whether the server discards the updates of stragglers, which take their time and bytes anyway.
         selection: the rule that chooses the clients of a round; null to sample them uniformly.
-        local_parameters: patterns of the names of parameters that stay on the clients, such as `layers/2/*`.
+        local_parameters: patterns of the names of parameters that stay on the clients, such as `layers/2/*`. The
+            pattern of a layer, such as `norm.*`, also takes its running means.
+        drop_last: whether each epoch leaves out a last batch that is not full, as in PyTorch's `DataLoader`. A client
+            with fewer samples than one batch is then never drawn.
     """
     _check_work(local_epochs, local_steps, stragglers)
     _check_settings(on_peer_loss, timeout, quorum)
@@ -123,11 +127,17 @@ def fedavg(
     sharing, sends_loss = Sharing(local_parameters), selection is not None and selection.needs_losses
     clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", timeout is not None)
     clients = replace(clients, local_steps=local_steps, stragglers=stragglers, sharing=sharing, sends_loss=sends_loss)
+    clients = replace(clients, drop_last=drop_last)
     rounds = Rounds(quorum or 1.0, timeout, aggregation, server_optimizer, control_variates, selection, drop_stragglers)
 
     def check(world_size: int, _codec: Codec) -> None:
         if aggregation is not None:
             aggregation.check(rounds.num_needed(clients.num_active(world_size)))
+
+    def check_task(task: Task, world_size: int) -> None:
+        sharing.check(task, world_size)
+        if aggregation is not None and (num := sum(map(bool, clients.batch_sizes(task, world_size)))):
+            aggregation.check(rounds.num_needed(min(num, clients.num_active(world_size))))
 
     async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
         await RoundServer(node, task, clients, rounds, attackers).run()
@@ -135,11 +145,11 @@ def fedavg(
     return replace(
         federated(clients, server),
         check=check,
-        check_task=sharing.check if local_parameters else None,
+        check_task=check_task if local_parameters or aggregation is not None else None,
         models=Models(averages_state=not (proximal or control_variates)),
         needs=Needs(values=sends_loss),
         updates=Updates(is_attackable=True, sends_state=control_variates),
-        steps=Steps(depends_on_time=quorum is not None, has_epochs=True),
+        steps=Steps(depends_on_time=quorum is not None, has_epochs=True, batch_sizes=clients.batch_sizes),
     )
 
 
@@ -151,7 +161,7 @@ def federated(clients: Clients, server: Program) -> Strategy:
         num_servers=1,
         is_lock_step=False,
         recovery=Recovery(survives_loss=clients.may_be_lost),
-        steps=Steps(has_epochs=True),
+        steps=Steps(has_epochs=True, batch_sizes=clients.batch_sizes),
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
 from pydantic import Field
@@ -36,6 +36,7 @@ def fedbuff(
     proximal: NonNegative = 0.0,
     full_batch: bool = False,
     on_peer_loss: FailOrDrop = "fail",
+    drop_last: bool = False,
 ) -> Strategy:
     """Keep some clients training at all times, and apply their changes whenever a buffer is full: FedBuff.
 
@@ -65,8 +66,10 @@ def fedbuff(
         proximal: as in `fedavg`.
         full_batch: as in `fedavg`.
         on_peer_loss: `fail`, losing a client ends the run; `drop`, another one takes its place.
+        drop_last: as in `fedavg`.
     """
     clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
+    clients = replace(clients, drop_last=drop_last)
     buffer = _Buffer(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
     return federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
 
@@ -83,6 +86,7 @@ def fedasync(
     proximal: NonNegative = 0.0,
     full_batch: bool = False,
     on_peer_loss: FailOrDrop = "fail",
+    drop_last: bool = False,
 ) -> Strategy:
     """Keep some clients training at all times, and mix each model into the server's on arrival: FedAsync.
 
@@ -107,6 +111,7 @@ def fedasync(
         proximal: as in `fedavg`; the `rho` of the authors' code is this times the learning rate.
         full_batch: as in `fedavg`.
         on_peer_loss: as in `fedbuff`.
+        drop_last: as in `fedavg`.
     """
 
     def weight(tau: int) -> float:
@@ -115,6 +120,7 @@ def fedasync(
         return mixing / (1 + staleness_decay * max(0, tau - hinge))
 
     clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
+    clients = replace(clients, drop_last=drop_last)
     buffer = _Buffer(1, weight, max_staleness, has_models=True)
     return federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
 

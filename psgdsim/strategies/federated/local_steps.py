@@ -102,7 +102,8 @@ async def train(
 ) -> Carry:
     """Make the steps of round `number`, one per batch, which is given by its epoch and its sample ids."""
     num_rows = sum(len(ids) for _, ids in batches)
-    if can_fuse(node, task):
+    # Micro-batches of convolutions save memory only as separate calls.
+    if can_fuse(node, task) and not (task.accumulation > 1 and task.has_convolutions):
         total = None if settings.controls is None else await node.compute(ZEROS, settings.controls[0])
         carry, kernel = Carry(state, np.float32(0), total), task.training_kernel(_steps, _rows, sharing)
         for num, padded in _stacked(task, batches, num_rows):

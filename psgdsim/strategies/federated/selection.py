@@ -18,7 +18,7 @@ class Candidates(NamedTuple):
 
     Attributes:
         round: the round; the first is 1.
-        ranks: the clients that are not known to be lost, ascending.
+        ranks: the clients that have a batch and are not known to be lost, ascending.
         num_samples: the number of training samples of every client, by rank.
         losses: the mean training loss of each client's last round, by rank; empty unless the rule `needs_losses`.
     """

@@ -34,6 +34,7 @@ class FederatedServer(ABC):
         self._aggregator = Aggregator(node, task, None, ())
         self._workers = Workers(node, task, clients.tolerated, lambda error: self._forget(error.peer))
         self._dropped = 0
+        self._without_batch = {i for i, sizes in enumerate(clients.batch_sizes(task, node.world_size)) if not sizes}
 
     async def run(self) -> None:
         """Update the model until the run ends, then stop the clients."""
@@ -62,9 +63,11 @@ class FederatedServer(ABC):
             await self._workers.drain(lambda client: self._node.spawn(self._call(client, None, number)))
 
     def _present(self) -> list[int]:
-        """Return the clients that are not known to be lost; raise the last loss if there are none."""
-        self._workers.require_any()
-        return self._workers.present
+        """Return the clients that have a batch and are not known to be lost; raise the last loss if there are none."""
+        present = [client for client in self._workers.present if client not in self._without_batch]
+        if not present and self._workers.last_loss is not None:
+            raise self._workers.last_loss
+        return present
 
     def _draw(self, clients: Sequence[int], num: int, *stream: int) -> list[int]:
         """Sample `num` of these clients, or all if there are fewer, in ascending order."""
@@ -201,7 +204,7 @@ class RoundServer(FederatedServer):
         """Apply pending changes to the control variate and return it. Rank order makes it independent of timing."""
         if self._control is None:
             self._control = await self._node.compute(ZEROS, self._model.params)
-        all_rows = sum(self._rows)
+        all_rows = sum(self._rows) - sum(self._rows[client] for client in self._without_batch)
         for client, sign, change in sorted(self._control_changes, key=lambda each: each[0]):
             weights = [1.0, sign * self._rows[client] / all_rows]
             self._control = await self._node.compute(self._task.weighted_sum, weights, [self._control, change])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any
 
@@ -9,6 +10,7 @@ from psgdsim.base import trees
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
+from psgdsim.models.base import STATE
 from psgdsim.models.tuning import matching
 
 
@@ -17,7 +19,7 @@ class Sharing:
     """Separates the shared parameters of a model from the local ones; it only rearranges values.
 
     Args:
-        local: patterns of the names of the parameters that stay on the clients.
+        local: patterns of the names of the parameters that stay on the clients; those of a layer also match its state.
     """
 
     local: tuple[str, ...] = ()
@@ -27,7 +29,8 @@ class Sharing:
         if not self.local:
             return params
         named = dict(trees.named_leaves(params))
-        local = set(matching("strategy.local_parameters", self.local, named))
+        spellings = {name: name for name in named} | _beside_their_layers(named)
+        local = {spellings[each] for each in matching("strategy.local_parameters", self.local, spellings)}
         return {name: leaf for name, leaf in named.items() if name not in local}
 
     def joined(self, shared: Any, params: Params) -> Any:
@@ -39,7 +42,22 @@ class Sharing:
 
     def check(self, task: Task, _world_size: int) -> None:
         """Raise `ValueError` if a pattern matches no parameter, or none is left to share."""
-        if not self.shared(task.backward.shapes):
+        if self.local and not self.shared(task.backward.shapes):
             raise ValueError(
                 f"strategy.local_parameters: expected some parameters to be shared; {list(self.local)} matches all"
             )
+
+
+def _beside_their_layers(names: Collection[str]) -> dict[str, str]:
+    """Return the names of the state by the names that they would have among their layers' parameters.
+
+    Example:
+        >>> _beside_their_layers(["norm.weight", "state/norm.running_mean"])
+        {'norm.running_mean': 'state/norm.running_mean'}
+        >>> _beside_their_layers(["params/norm/scale", "state/batch_stats/norm/mean"])
+        {'params/norm/mean': 'state/batch_stats/norm/mean'}
+    """
+    state = [name for name in names if name.startswith(f"{STATE}/")]
+    root = "params/" if all(name.startswith(("params/", f"{STATE}/")) for name in names) else ""
+    moved = {root + name.removeprefix(f"{STATE}/").removeprefix("batch_stats/"): name for name in state}
+    return {new: name for new, name in moved.items() if new not in names}

@@ -14,7 +14,7 @@ from psgdsim.base.types import Params, PyTree
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.base import Strategy, in_micro_batches, register_strategy
 from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.async_protocol import CHANGE, DOWN, MODEL, Member, Trainer
 from psgdsim.strategies.common.ops import DIFFERENCE
@@ -43,6 +43,7 @@ def halos(
     global_momentum_delay: Count = 2,
     dynamic_period: bool = True,
     max_lead: Annotated[int, Field(ge=0)] = 256,
+    micro_batches: Count = 1,
 ) -> Strategy:
     """Train asynchronously around a server in each region, and join the regions by a global server: HALoS.
 
@@ -74,6 +75,7 @@ def halos(
         global_momentum_delay: n of the global server.
         dynamic_period: as in `async_diloco`, but rounded up.
         max_lead: a region blocks on the global server's reply after this many further updates.
+        micro_batches: micro-batches per batch, which other strategies call `accumulation`.
     """
     plan = _Plan(accumulation, merge_weight, max_lead, dynamic_period)
     local = local_learning_rate * local_momentum_delay, local_momentum, local_momentum_delay
@@ -98,7 +100,8 @@ def halos(
         pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=False)
         await AsyncServer(node, task, regions, DelayedNesterov(*central), pace, None).run()
 
-    return driven_by_server(worker, server, check, steps=Steps(period=period), updates=Updates(is_encoded=False))
+    strategy = driven_by_server(worker, server, check, steps=Steps(period=period), updates=Updates(is_encoded=False))
+    return in_micro_batches(strategy, micro_batches, "micro_batches")
 
 
 async def _round(node: Node, trainer: Trainer, params: Params, *order: int) -> tuple[Any, float]:

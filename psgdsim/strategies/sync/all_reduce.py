@@ -14,7 +14,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.data.assignment import AssignmentName, assign
-from psgdsim.strategies.base import Strategy, register_strategy
+from psgdsim.strategies.base import Strategy, register_strategy, with_accumulation
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic, refuse_beside
@@ -65,7 +65,9 @@ def all_reduce(
 
     Note:
         With `bucket_size`, the backward pass of a stage computes the stage's activations again from its inputs, but no
-        matrix product twice.
+        matrix product twice. A PyTorch module, and any model with dropout, state or augmentation, computes its gradient
+        in one call. The simulated clock then releases its arrays in reverse order of use, or of registration as in
+        PyTorch's DDP; real mode sends the same buckets after that call, without overlap.
 
     Args:
         algorithm: `auto`, `ring` if the codec's payloads can be summed and `broadcast` otherwise; the run's
@@ -110,13 +112,13 @@ def all_reduce(
     strategy = reducer.strategy(
         plan.work,
         check=plan.check,
-        check_task=plan.check_task if accumulation > 1 else None,
         steps=Steps(num_blocks=plan.num_blocks),
         updates=Updates(is_in_pieces=bucket_size is not None),
-        needs=Needs(stages=bucket_size is not None, plain_ring=chunk is not None),
+        needs=Needs(plain_ring=chunk is not None),
         engines=Engines(vectorized=reducer.is_vectorizable and is_plain),
         models=Models(evaluates_average=True, averages_state=not double_buffer),
     )
+    strategy = with_accumulation(strategy, accumulation)
     return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET))
 
 
@@ -156,15 +158,6 @@ class _Plan:
             raise ValueError(
                 "bucket_size: expected null with a codec that looks at single arrays of the model, such as layers, as "
                 f"a bucket has only some of them; got {self.bucket_size:g} bytes"
-            )
-
-    def check_task(self, task: Task, world_size: int) -> None:
-        """Raise `ValueError` if a rank has fewer samples per step than micro-batches."""
-        rows = task.rows(world_size)
-        if self.accumulation > min(rows):
-            raise ValueError(
-                f"strategy.accumulation: expected at most as many micro-batches as rank {rows.index(min(rows))} "
-                f"has samples per step, {min(rows)}; got {self.accumulation}"
             )
 
     def _check_sums(self, name: str, codec: Codec) -> None:

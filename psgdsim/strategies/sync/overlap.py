@@ -114,7 +114,8 @@ class DoubleBuffer(Stateful):
 class Buckets(Stateful):
     """Averages the gradient in buckets of layers. Later layers are in flight while earlier ones are computed.
 
-    Buckets are added up one after the other, in the order in which backpropagation fills them.
+    Buckets are added up one after the other, in the order in which backpropagation fills them. A model without stages
+    computes its gradient in one call; only a simulated or emulated clock then spreads the buckets over its time.
     """
 
     kept = saved_as(channels="_channels")
@@ -123,7 +124,8 @@ class Buckets(Stateful):
         self._node, self._task = node, task
         self._blocks = task.blocks(node.world_size)
         backward = task.backward
-        order = [leaf for stage in reversed(backward.leaves) for leaf in stage]
+        self._is_staged = backward.has_stages and task.accumulation == 1
+        order = [*itertools.chain(*reversed(backward.leaves))] if self._is_staged else [*backward.leaf_work]
         self._buckets = fill(order, backward.leaf_nbytes, bucket_size)
         rows = task.rows(node.world_size)
         names = [f"bucket {i}" for i in range(len(self._buckets))]
@@ -138,8 +140,23 @@ class Buckets(Stateful):
 
     async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
         """Return this rank's loss and the mean gradient of all ranks."""
+        compute = self._by_stages if self._is_staged else self._at_once
+        loss = await compute(params, self._blocks.ids(step, self._node.rank), step)
+        return loss, await self._end_all()
+
+    async def _at_once(self, params: Params, ids: Array, step: int) -> Any:
+        """Compute the whole gradient, start each sum after its share of the time, and return the loss."""
+        node, task = self._node, self._task
+        [loss], [gradient] = await node.compute(task.early_gradients, [params], [ids], *task.draws(step))
+        leaves = dict(enumerate(jax.tree.leaves(gradient)))
+        for i, bucket in enumerate(self._buckets):
+            await node.compute(task.backward.ready(tuple(bucket)), leaves[bucket[0]])
+            await self._begin(i, leaves, step)
+        return loss
+
+    async def _by_stages(self, params: Params, ids: Array, step: int) -> Any:
+        """Compute the gradient stage by stage, start each sum when its bucket is full, and return the loss."""
         node, backward = self._node, self._task.backward
-        ids = self._blocks.ids(step, node.rank)
         loss, inputs, slope = await node.compute(backward.forward, params, ids)
         gradients: dict[int, Any] = {}
         num_begun = 0
@@ -148,16 +165,18 @@ class Buckets(Stateful):
             gradient, slope = await node.compute(backward.back[place], own, inputs.pop(), slope)
             gradients.update(zip(backward.leaves[place], jax.tree.leaves(gradient), strict=True))
             num_begun += await self._begin_full(gradients, num_begun, step)
-        return loss, await self._end_all()
+        return loss
 
     async def _begin_full(self, gradients: dict[int, Any], first: int, step: int) -> int:
         """Start the sums of all buckets that are now full, and return their number."""
         full = list(itertools.takewhile(lambda bucket: gradients.keys() >= set(bucket), self._buckets[first:]))
-        for i, bucket in enumerate(full, start=first):
-            await self._channels[i].begin(
-                self._named(gradients, bucket), step, self._channels[i - 1].job if i else None
-            )
+        for i in range(first, first + len(full)):
+            await self._begin(i, gradients, step)
         return len(full)
+
+    async def _begin(self, i: int, gradients: Mapping[int, Any], step: int) -> None:
+        before = self._channels[i - 1].job if i else None
+        await self._channels[i].begin(self._named(gradients, self._buckets[i]), step, before)
 
     def _named(self, leaves: Mapping[int, Any], bucket: Sequence[int]) -> dict[str, Any]:
         """Return the leaves of a bucket by name."""
