@@ -6,6 +6,7 @@ import contextlib
 import json
 import math
 import os
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -36,7 +37,7 @@ from psgdsim.runs.results.identity import (
     settings_of,
 )
 from psgdsim.runs.results.inputs import input_files
-from psgdsim.runs.results.old_layout import KEY, layout_overrides
+from psgdsim.runs.results.old_settings import MEANINGS, old_overrides
 from psgdsim.runs.results.progress import scenario_data, step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
@@ -269,8 +270,8 @@ def _continuation(
     if began is not None:
         began.import_plugins()
     source = WithObjects(run.folder / "scenario.yaml", _as_stored(run.folder, objects))
-    layout = layout_overrides(run.folder)
-    before, now = (scenario.read(source, [*layout, *changes]) for changes in ((), overrides))
+    old = old_overrides(run.folder)
+    before, now = (scenario.read(source, [*old, *changes]) for changes in ((), overrides))
     for key in type(now).model_fields:
         if key not in CHANGEABLE and getattr(now, key) != getattr(before, key):
             raise ScenarioError(
@@ -280,10 +281,11 @@ def _continuation(
         _refuse_if_late(run, state, now)
     identity = identify(now, run.summary["mode"])
     warnings = [*_schedule_warnings(before, now)]
-    if layout:
-        warnings.append(f"model.{KEY}: the run continues as it began, with the last axis of each array as its outputs")
-    if layout and began is not None:
-        began = replace(began, derived={**began.derived, "model": {**began.settings["model"], KEY: True}})
+    warnings += [f"{each.partition('=')[0]}: the run continues as it began, {MEANINGS[each]}" for each in old]
+    for override in old if began is not None else ():
+        section, key, value = re.split("[.=]", override)
+        assert began is not None
+        began = replace(began, derived={**began.derived, section: {**began.settings[section], key: value == "true"}})
     if began is None:
         warnings += _newer_inputs(run.folder, now)
         identity = replace(identity, version=FIRST_VERSION)

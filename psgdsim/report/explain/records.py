@@ -15,7 +15,7 @@ from psgdsim.report.explain.explanation import Record, Step
 from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
-from psgdsim.runs.results.old_layout import layout_overrides
+from psgdsim.runs.results.old_settings import old_overrides
 from psgdsim.runs.results.progress import scenario_data
 from psgdsim.scenario.experiment import MAX_FULL, build, network
 from psgdsim.scenario.families import FAMILIES
@@ -81,7 +81,7 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
     from psgdsim.sim.run import run_clock
 
     source = WithObjects(_as_written(run, changes), objects)
-    changes = [*layout_overrides(run.folder), *changes]
+    changes = [*old_overrides(run.folder), *changes]
     changed = scenario.read(source, changes)
     if changed.trace is None and changed.num_ranks <= MAX_FULL:
         changed = scenario.read(source, [*changes, "trace=full"])

@@ -25,7 +25,7 @@ from psgdsim.runs.replay.unfused import as_recorded
 from psgdsim.runs.replay.views import Process, view
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.identity import read_identity
-from psgdsim.runs.results.old_layout import layout_overrides
+from psgdsim.runs.results.old_settings import old_overrides
 from psgdsim.runs.results.summary import versions
 from psgdsim.scenario.experiment import Experiment, build
 
@@ -117,7 +117,7 @@ def _experiment(run: RunResult) -> Experiment:
     use_cache_on_disk()
     if (identity := read_identity(run.folder)) is not None:
         identity.import_plugins()
-    experiment = build(scenario.read(run.folder / "scenario.yaml", layout_overrides(run.folder)), is_timed=False)
+    experiment = build(scenario.read(run.folder / "scenario.yaml", old_overrides(run.folder)), is_timed=False)
     first = experiment.counting_ranks[0]
     begin = next(record_format.read(files[first, 1]), None) if (first, 1) in files else None
     if begin is None:

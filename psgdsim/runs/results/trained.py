@@ -14,7 +14,7 @@ from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.runs.results.identity import OBJECT, read_identity
 from psgdsim.runs.results.inputs import content_hash, input_files
-from psgdsim.runs.results.old_layout import layout_overrides
+from psgdsim.runs.results.old_settings import old_overrides
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.model_building import model_files
 from psgdsim.scenario.objects import Objects, WithObjects, objects_of
@@ -25,7 +25,7 @@ def task_of(folder: Path, objects: Objects) -> Task:
     began = read_identity(folder)
     if began is not None:
         began.import_plugins()
-    resolved = scenario.read(WithObjects(folder / "scenario.yaml", objects), layout_overrides(folder))
+    resolved = scenario.read(WithObjects(folder / "scenario.yaml", objects), old_overrides(folder))
     for name in model_files(resolved):
         if began is not None and began.inputs.get(name) != content_hash(input_files(resolved)[name]):
             raise ScenarioError(f"{folder}: the input {name} has changed since the run began")

@@ -16,6 +16,7 @@ from typing import IO, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.processes import module_command, python_path
+from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.sweeps.workers import request
 from psgdsim.runs.worker import MODULE, Reply
@@ -74,6 +75,7 @@ class TaskWorker:
         """Run a job and return its error, or None."""
         written = self._lock.parent / RUNNING / f"{out.name}-{secrets.token_hex(4)}"
         variables = [f"{name}={os.environ[name]}" for name in _VARIABLES if name in os.environ]
+        variables.append(f"{PROCESSES_VARIABLE}={os.environ.get(PROCESSES_VARIABLE) or 1}")  # a task has one core
         command = ["env", f"PYTHONPATH={python_path()}", *variables, *module_command(MODULE, self._lock)]
         self._task = self._client.submit(
             subprocess.run,

@@ -49,6 +49,7 @@ def fedavg(
     selection: ClientSelection | None = None,
     local_parameters: tuple[str, ...] = (),
     drop_last: bool = False,
+    local_state: bool = True,
 ) -> Strategy:
     """Train a random subset of the clients on their local data, and average their models: FedAvg.
 
@@ -111,10 +112,10 @@ def fedavg(
         stragglers: probability that a client does only a part of its epochs or steps in a round.
         drop_stragglers: whether the server discards the updates of stragglers, which take their time and bytes anyway.
         selection: the rule that chooses the clients of a round; null to sample them uniformly.
-        local_parameters: patterns of the names of parameters that stay on the clients, such as `layers/2/*`. The
-            pattern of a layer, such as `norm.*`, also takes its running means.
+        local_parameters: patterns of the names of parameters that stay on the clients, such as `layers/2/*`.
         drop_last: whether each epoch leaves out a last batch that is not full, as in PyTorch's `DataLoader`. A client
             with fewer samples than one batch is then never drawn.
+        local_state: whether the pattern of a layer, such as `norm.*`, also takes its running means, as in FedBN.
     """
     _check_work(local_epochs, local_steps, stragglers)
     _check_settings(on_peer_loss, timeout, quorum)
@@ -124,7 +125,7 @@ def fedavg(
         )
     if control_variates and local_parameters:
         raise ValueError("local_parameters: expected none with control_variates, which correct the whole gradient")
-    sharing, sends_loss = Sharing(local_parameters), selection is not None and selection.needs_losses
+    sharing, sends_loss = Sharing(local_parameters, local_state), selection is not None and selection.needs_losses
     clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", timeout is not None)
     clients = replace(clients, local_steps=local_steps, stragglers=stragglers, sharing=sharing, sends_loss=sends_loss)
     clients = replace(clients, drop_last=drop_last)

@@ -19,17 +19,19 @@ class Sharing:
     """Separates the shared parameters of a model from the local ones; it only rearranges values.
 
     Args:
-        local: patterns of the names of the parameters that stay on the clients; those of a layer also match its state.
+        local: patterns of the names of the parameters that stay on the clients.
+        has_state: whether the pattern of a layer also matches its state.
     """
 
     local: tuple[str, ...] = ()
+    has_state: bool = True
 
     def shared(self, params: Params) -> Any:
         """Return the shared parameters by name, or the model itself if none is local."""
         if not self.local:
             return params
         named = dict(trees.named_leaves(params))
-        spellings = {name: name for name in named} | _beside_their_layers(named)
+        spellings = {name: name for name in named} | _beside_their_layers(named if self.has_state else ())
         local = {spellings[each] for each in matching("strategy.local_parameters", self.local, spellings)}
         return {name: leaf for name, leaf in named.items() if name not in local}
 
