@@ -120,6 +120,8 @@ def _is_repeatable(network: Network) -> bool:
     """Whether the module, its loss and its data keep nothing between calls that a result depends on."""
     problem = network.problem
 
+    network.set_mode(is_training=False)  # a loss may depend on whether the mode has just been set
+
     def results() -> list[Any]:
         with computing(0), torch.no_grad(), network.holding({}):
             drawn = problem.reader.read(np.zeros(2, int)) if problem.reader and not problem.has_batches else ()

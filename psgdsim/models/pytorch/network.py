@@ -40,6 +40,7 @@ class Network:
         self.notes: list[str] = []
         self.warnings: list[str] = []
         self.loss_of: Any = None
+        self._mode: bool | None = None
         self.output_shape: tuple[int, ...] = ()
         self._dtype = next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)
         self.examine()  # first of all, because lazy modules get their parameters in their first call
@@ -181,13 +182,19 @@ class Network:
 
     # --- computing --------------------------------------------------------------------------------------------
 
+    def set_mode(self, *, is_training: bool) -> None:
+        """Call `train` or `eval` when the mode changes, as a training loop does."""
+        if not self._mode == self.module.training == is_training:
+            self._mode = is_training
+            self.module.train(is_training)
+
     def converted(self, tensor: Tensor) -> Tensor:
         """Return a copy of a batch on the module's device: floats in its precision, integers as int64."""
         return tensor.to(self.device, self._dtype if tensor.is_floating_point() else torch.int64, copy=True)
 
     def outputs(self, inputs: Tensor, *, is_training: bool) -> Tensor:
         """Return the outputs for a batch in psgdsim's layout."""
-        self.module.train(is_training)
+        self.set_mode(is_training=is_training)
         found = self.forward(self.converted(inputs))
         outputs = getattr(found, "logits", found)
         if not isinstance(outputs, torch.Tensor) or outputs.shape[:1] != inputs.shape[:1]:

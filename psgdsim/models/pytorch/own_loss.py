@@ -101,7 +101,7 @@ class WithOwnLoss(Network):
             return self._values(inputs, targets, is_training=False)
 
     def _values(self, inputs: Tensor, targets: Tensor, *, is_training: bool) -> Tensors:
-        self.module.train(is_training)
+        self.set_mode(is_training=is_training)
         found = self._loss(self.module, self._batch(inputs, targets))
         if not isinstance(found, Mapping | torch.Tensor) or (isinstance(found, Mapping) and "loss" not in found):
             got = f"the keys {[*found]}" if isinstance(found, Mapping) else f"a {type(found).__name__}"

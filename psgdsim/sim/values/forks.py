@@ -156,7 +156,7 @@ class _Fork:
     def make(self, call: Call) -> int:
         """Make a call, and return the most memory that the fork has added so far [byte]."""
         layout = call.function, tuple(tuple((name, a.shape, a.dtype) for name, a in some.items()) for some in call[1:])
-        request, shared = _request(layout), self._shared.call(_request(layout))
+        shared = self._shared.call(request := _request(layout))
         for name, array in call.inputs.items():
             np.copyto(shared.inputs[name], array)
         try:
