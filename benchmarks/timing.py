@@ -27,7 +27,7 @@ def simulate(scenario: dict[str, Any], overrides: Sequence[str] = ()) -> Timed:
     at: dict[str, tuple[float, float]] = {}
 
     def note(stage: str) -> None:
-        at[stage] = time.perf_counter(), time.process_time()
+        at[stage] = time.perf_counter(), time.process_time() + sum(os.times()[2:4])  # with that of forks
 
     with tempfile.TemporaryDirectory() as folder:
         summary = psgdsim.run(scenario, out=folder, overrides=overrides, stage=note).summary

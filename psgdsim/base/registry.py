@@ -162,10 +162,15 @@ class Family:
         self.product = product
         self._finish = finish
         self._parts: dict[str, Part] = {}
+        self._giving_way: set[str] = set()
         self._lent = ContextVar[Part | None](name, default=None)
 
-    def register(self, name: str) -> Callable[[Factory], Factory]:
+    def register(self, name: str, *, gives_way: bool = False) -> Callable[[Factory], Factory]:
         """Return a decorator that registers a factory under `name`.
+
+        Args:
+            name: the part's kind in scenarios.
+            gives_way: whether a later part may take the name; users' plugins may be older than a built-in part.
 
         Raises:
             PsgdsimError: the name is taken by a factory of another module or function.
@@ -174,7 +179,7 @@ class Family:
             raise PsgdsimError(f"{self.name} name {name!r}: expected snake_case, such as 'my_{self.name}'")
 
         def decorate(factory: Factory) -> Factory:
-            taken = self._parts.get(name)
+            taken = None if name in self._giving_way else self._parts.get(name)
             source = (factory.__module__, factory.__qualname__)
             if taken is not None and (taken.module, taken.factory.__qualname__) != source:
                 raise PsgdsimError(
@@ -182,6 +187,7 @@ class Family:
                     f"and by {'.'.join(source)}; rename one"
                 )
             self._parts[name] = Part(self.name, name, factory, self.product, self._finish)
+            self._giving_way = self._giving_way | {name} if gives_way else self._giving_way - {name}
             return factory
 
         return decorate

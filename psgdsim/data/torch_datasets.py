@@ -79,7 +79,7 @@ def _collated(samples: Samples, collate_fn: Callable[[list[Any]], Any] | None) -
 
     def read(places: np.ndarray) -> Any:
         found = samples.read(places.tolist())
-        with blamed("collate_fn" if collate_fn else "PyTorch's default collate_fn"):
+        with blamed("collate_fn" if collate_fn else "samples that cannot be stacked need collate_fn="):
             return (collate_fn or default_collate)(found)
 
     return read

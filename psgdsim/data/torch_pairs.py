@@ -14,7 +14,7 @@ from psgdsim.data.base import Dataset
 from psgdsim.data.preprocessing import scale_pixels
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import Drawn
-from psgdsim.data.torch_samples import Samples, blamed
+from psgdsim.data.torch_samples import Misfit, Samples, blamed
 
 NUM_PROBED: Final = 16
 """The number of samples on which a list of targets is compared with the samples' own."""
@@ -121,7 +121,7 @@ class _Pairs:
     def _stacked(self, places: Sequence[int], values: Sequence[Any], shape: tuple[int, ...], what: str) -> np.ndarray:
         def checked(value: Any) -> np.ndarray:
             if (array := _array(value)).shape != shape:
-                raise ValueError(f"expected {what} of shape {shape}; got {array.shape}; give collate_fn to pad them")
+                raise Misfit(f"expected {what} of shape {shape}; got {array.shape}; give collate_fn to pad them")
             return array
 
         return np.stack(self._each(places, values, checked)) if values else np.zeros((0, *shape), np.int32)
@@ -138,7 +138,7 @@ class _Pairs:
 
 def _pair(sample: Any) -> Any:
     if not isinstance(sample, tuple | list) or len(sample) != 2:
-        raise ValueError(f"expected a pair (input, target); got {shown(sample)}{_OTHER_SAMPLES}")
+        raise Misfit(f"expected a pair (input, target); got {shown(sample)}{_OTHER_SAMPLES}")
     return sample
 
 
@@ -148,7 +148,7 @@ def _array(value: Any) -> np.ndarray:
         value = (value.float() if value.is_floating_point() else value).numpy(force=True)
     array = np.asarray(value)
     if array.dtype.kind not in "biuf":
-        raise TypeError(f"expected numbers; got {shown(value)}{_OTHER_SAMPLES}")
+        raise Misfit(f"expected numbers; got {shown(value)}{_OTHER_SAMPLES}")
     return array
 
 

@@ -19,6 +19,10 @@ LABEL_KEYS: Final = ("label", "labels", "target", "y")
 """The keys under which a sample that is a dict is expected to have its class."""
 
 
+class Misfit(ValueError):
+    """A sample is not of the form that psgdsim needs."""
+
+
 @contextmanager
 def blamed(where: str) -> Iterator[None]:
     """Report any error in a block as one of the data."""
@@ -26,6 +30,8 @@ def blamed(where: str) -> Iterator[None]:
         yield
     except DatasetError:
         raise
+    except Misfit as error:
+        raise DatasetError(f"data: {where}: {error}") from None
     except Exception as error:  # user code can raise anything
         raise DatasetError(f"data: {where}: {type(error).__name__}: {error}{place(error)}") from error
 
@@ -130,7 +136,7 @@ class Samples:
     def _label(self, sample: Any) -> Any:
         keys = [key for key in LABEL_KEYS if key in sample] if isinstance(sample, Mapping) else []
         if not keys and not (isinstance(sample, tuple | list) and len(sample) == 2):
-            raise ValueError(_NO_LABEL + f"; got {shown(sample)}")
+            raise Misfit(_NO_LABEL + f"; got {shown(sample)}")
         guess = f"the partition's classes are item {keys[0] if keys else 1!r} of a sample; targets= gives others"
         self.source.guesses += [guess] * (guess not in self.source.guesses)
         return sample[keys[0] if keys else 1]
@@ -144,7 +150,7 @@ _NO_LABEL: Final = (
 def _one(label: Any) -> Any:
     array = np.asarray(label)
     if array.size != 1:
-        raise ValueError(_NO_LABEL + f"; got shape {array.shape}")
+        raise Misfit(_NO_LABEL + f"; got shape {array.shape}")
     return array.item()
 
 

@@ -25,7 +25,7 @@ def require_importable(objects: Objects, need: str) -> None:
         keys = [key for key, given in objects.items() if given.kind == ANONYMOUS] or list(objects)
         decorators = " and ".join(f"psgdsim.{_DECORATORS[key]}" for key in keys)
         raise ScenarioError(
-            f"{need} needs other processes, but {problem}; create it at the top level of a module, or of a script "
+            f"{need} needs other processes, but {problem}; create it at the top level of a .py module, or of a script "
             f'with its runs under if __name__ == "__main__":, or use {decorators} in a module of `plugins`'
         )
 

@@ -135,6 +135,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
     dataset = load_data(scenario)
     rows = len(dataset.train_inputs)
     strategy: Strategy = scenario.strategy.build()
+    partition = partition_of(scenario, dataset)
     if scenario.global_rows > rows and not strategy.steps.has_epochs:
         raise ScenarioError(
             f"scenario {scenario.name!r}: one step takes {scenario.global_rows} samples, but data "
@@ -149,7 +150,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
     task = Task(
         model=model,
         dataset=dataset,
-        partition=partition_of(scenario, dataset),
+        partition=partition,
         optimizer=scenario.optimizer.build(),
         codec=scenario.codec.build(),
         seed=scenario.seed,

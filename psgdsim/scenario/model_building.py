@@ -35,7 +35,9 @@ def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
             f"scenario {scenario.name!r}: data.partition: expected none, or by_group, with one Dataset per worker; got "
             f"{spec.kind!r}. To divide the samples anew, pool them with ConcatDataset"
         )
-    return per_worker()
+    partition, groups = per_worker(), np.asarray(dataset.train_groups)
+    partition.split(groups, scenario.world_size, np.random.default_rng(0))  # refuses another number of workers
+    return partition
 
 
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:

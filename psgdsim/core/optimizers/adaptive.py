@@ -173,7 +173,7 @@ def adafactor(
     return Optimizer(learning_rate, in_float32(chained(direction, clip_norm)), schedule, is_structured=True)
 
 
-@register_optimizer("rmsprop")
+@register_optimizer("rmsprop", gives_way=True)
 def rmsprop(
     *,
     learning_rate: LearningRate = 1e-2,
@@ -209,7 +209,7 @@ def rmsprop(
     return Optimizer(learning_rate, in_float32(chained(direction, clip_norm, weight_decay)), schedule)
 
 
-@register_optimizer("adagrad")
+@register_optimizer("adagrad", gives_way=True)
 def adagrad(
     *,
     learning_rate: LearningRate = 1e-2,
@@ -247,7 +247,7 @@ def adagrad(
     return Optimizer(learning_rate, in_float32(transform), schedule)
 
 
-@register_optimizer("adadelta")
+@register_optimizer("adadelta", gives_way=True)
 def adadelta(
     *,
     learning_rate: LearningRate = 1.0,

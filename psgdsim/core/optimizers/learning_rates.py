@@ -61,7 +61,7 @@ def cosine(
     return _after_warmup(falling, total_steps, warmup_steps)
 
 
-@register_schedule("linear_decay")
+@register_schedule("linear_decay", gives_way=True)
 def linear_decay(
     total_steps: Count,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,

@@ -16,7 +16,7 @@ from psgdsim.base import rng
 from psgdsim.base.errors import PsgdsimError, ScenarioError, place
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Params
-from psgdsim.models.base import STATE, Facts, Model, Prepared, Problem, Setup, StateKept
+from psgdsim.models.base import Facts, Model, Prepared, Problem, Setup, StateKept
 from psgdsim.models.host import Host
 from psgdsim.models.modules import Predict, losses_of
 from psgdsim.models.pytorch import calls, devices, losses
@@ -163,8 +163,7 @@ def _warnings(model: Model, network: Network) -> list[str]:
     found = []
     if torch.is_autocast_enabled(network.device.type):
         found.append("torch.autocast around a run has no effect; use it in the function for loss=")
-    means = ("running_mean", "running_var", "num_batches_tracked")
-    others = [name.removeprefix(f"{STATE}/") for name in network.state if not name.endswith(means)]
+    others = network.learnt_buffers()
     if others and not model.has_shared_state:
         found.append(
             f"every step starts from the initial values of the buffers {listed(others, 3)}, because this strategy or "

@@ -7,6 +7,7 @@ import copy
 import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from types import FunctionType
 from typing import Any
 
@@ -19,6 +20,7 @@ from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.own_loss import Loss, WithOwnLoss
 from psgdsim.models.pytorch.tensors import to_tensor, torch
+from psgdsim.models.tuning import listed
 
 
 def from_torch(
@@ -37,7 +39,7 @@ def from_torch(
 
     Args:
         make: creates the module: `() -> module`, `(num_outputs) -> module`, or `(input_shape, num_outputs) -> module`,
-            where `input_shape` is that of one sample as the module receives it. An existing module is not changed.
+            where `input_shape` is that of one sample as the module receives it. `lambda: net` leaves `net` as it is.
         predict: as in `from_flax`; it chooses the loss if there is no `loss`. The module then receives a batch, images
             as `(samples, channels, height, width)` and integers as int64, and returns a tensor or an object with
             `logits`. With a `loss`, `token` adds its perplexity to the summary.
@@ -52,15 +54,20 @@ def from_torch(
         raise ValueError("from_torch: expected a function that creates a module, such as lambda: Net(); got a module")
     _check_loss(loss, goals or {})
 
-    def create(problem: Problem) -> Network:
+    def create(model: Model, problem: Problem) -> Network:
         if loss is None and not problem.has_batches:
             return _with_axes(make, problem, device)
         module, warnings = _made(make, problem)
         network = WithOwnLoss(module, problem, device, loss or losses.of_pairs(predict), goals or {})
         network.warnings += warnings
+        if state == "auto" and not model.has_shared_state and (buffers := network.learnt_buffers()):
+            raise ValueError(
+                f"training changes the buffers {listed(buffers, 3)}, which this strategy or codec does not keep: give "
+                "from_torch state='shared' to send them anyway, or state='recomputed' if training does not read them"
+            )
         return network
 
-    model = unprepared(lambda model, problem: prepared(model, problem, create, _fitted), predict, state)
+    model = unprepared(lambda model, problem: prepared(model, problem, partial(create, model), _fitted), predict, state)
     return model if loss is None else replace(model, is_correct=None, facts=replace(model.facts, has_own_loss=True))
 
 
@@ -119,7 +126,7 @@ def _made(make: Callable[..., Any], problem: Problem) -> tuple[Any, list[str]]:
     shape = (*(shape[2:] or (1,)), *shape[:2]) if problem.has_images else shape
     if num > 2 or (problem.has_batches and num > bool(problem.num_outputs)):
         raise ValueError(
-            f"from_torch: expected a function without arguments, such as lambda: Net(10); got one that needs {num}"
+            f"from_torch: its function needs {num} argument(s) that this data does not give; use lambda: Net(10)"
         )
     created: set[int] = set()
     with torch.nn.modules.module.register_module_parameter_registration_hook(lambda *told: created.add(id(told[2]))):

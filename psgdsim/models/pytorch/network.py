@@ -162,7 +162,7 @@ class Network:
 
     def _save_state_dict(self, path: Path) -> None:
         self.merge_adapters()
-        weights.save(path, {name: to_numpy(self.tensor(name)) for name in self._saved})
+        weights.save(path, {name: to_numpy(self.tensor(name).to_dense()) for name in self._saved})
 
     def _owner(self, name: str) -> tuple[Any, str]:
         path, _, attribute = name.rpartition(".")
@@ -170,7 +170,9 @@ class Network:
 
     def _changed_buffers(self) -> list[str]:
         """Return the buffers that a training step changes; masks and other constants need not be sent."""
-        before = {name: buffer.clone() for name, buffer in self.module.named_buffers()}
+        before = {
+            name: buffer.clone() for name, buffer in self.module.named_buffers() if buffer.layout == torch.strided
+        }
         if before:
             with torch.no_grad():
                 self.probe(is_training=True)
@@ -210,6 +212,11 @@ class Network:
         """Return the gradient in the trained parameters; None for those that the loss does not depend on."""
         gradients = torch.autograd.grad(loss, list(self.trained.values()), allow_unused=True)
         return dict(zip(self.trained, gradients, strict=True))
+
+    def learnt_buffers(self) -> list[str]:
+        """Return the state that training itself may read: all but the running means of a normalisation."""
+        means = ("running_mean", "running_var", "num_batches_tracked")
+        return [name.removeprefix(f"{STATE}/") for name in self.state if not name.endswith(means)]
 
     def current_state(self) -> Tensors:
         """Return the buffers that training changes."""

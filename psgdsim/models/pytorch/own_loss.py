@@ -20,10 +20,12 @@ from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, to_n
 Loss = Callable[[Any, Any], Any]
 """`(module, batch) -> loss`, or a mapping with `loss` and further numbers."""
 
-_SMALLER_IS_BETTER: Final = re.compile(
-    r"loss|error|entropy|perplexity|penalty|distance|divergence|recon"
-    r"|(^|_)(err|r?mse|mae|mape|l1|l2|b?ce|nll|kld?|ppl|bpc|[wc]er|reg)(_|$)"
+_LARGER_IS_BETTER: Final = re.compile(
+    r"^(?!.*(loss|err))"
+    r".*(acc|dice|iou|jaccard|f1|auc|auroc|precision|recall|score|psnr|ssim|bleu|rouge|ndcg|mrr|hit|reward|correct"
+    r"|top_?\d|(^|_)(m?ap|r2|elbo)(_|\d|$))"
 )
+"""Any other name is taken for a term of the loss, or an error."""
 
 
 class WithOwnLoss(Network):
@@ -48,6 +50,10 @@ class WithOwnLoss(Network):
         except RuntimeError:  # such as a loss that differentiates the module's outputs
             self._needs_gradients = True
             names = [*self._evaluated(*self._samples)]
+            if any(each.grad is not None for each in self.module.parameters()):
+                raise ValueError("loss: expected it to return the loss; remove its call of backward()") from None
+        if self.module.training:
+            self.warnings.append("the loss calls train(), so evaluations have dropout and batch statistics")
         self._name_goals([name for name in names if name != "loss"])
         if self.problem.drop_last and self.rows > 1:
             try:
@@ -59,7 +65,7 @@ class WithOwnLoss(Network):
     def _name_goals(self, names: list[str]) -> None:
         for name in self.goals.keys() - names:
             raise ValueError(f"goals: the loss returns no {name!r}; {nearest(name, names)}")
-        guessed = {name: "min" if _SMALLER_IS_BETTER.search(name.lower()) else "max" for name in names}
+        guessed = {name: "max" if _LARGER_IS_BETTER.search(name.lower()) else "min" for name in names}
         unsure = [f"{name}: {goal}" for name, goal in guessed.items() if name not in (*self.goals, "accuracy")]
         self.notes += [f"guessed the goals {', '.join(unsure)}; from_torch(goals=) sets them"] if unsure else []
         self.goals = guessed | self.goals
@@ -71,6 +77,7 @@ class WithOwnLoss(Network):
 
     def check_gradient(self) -> None:
         """Raise `ValueError` unless the loss depends on a trained parameter."""
+        self._evaluated(*self._samples)  # `weights` may have undone an initialisation from data, as in ActNorm
         with torch.enable_grad(), self.holding({}):
             loss = self.probe(is_training=True)
             if not loss.requires_grad or all(each is None for each in self.gradient(loss).values()):

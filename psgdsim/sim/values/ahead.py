@@ -71,8 +71,10 @@ class Ahead(OneByOne):
         """Start a call, and return its handles and their structure; None if it is better made at once."""
         awaited = {leaf.ended for leaf in leaves if type(leaf) is Awaited and leaf.found is None}
         is_gradient = kernel.kind == "gradient"
-        if not (is_gradient or awaited) or kernel.is_concurrent or self._has_own_settings:
+        if not (is_gradient or awaited) or self._has_own_settings:
             return None
+        if kernel.is_concurrent and sum(not each.done() for each in self._gradients) >= self._num:
+            return None  # all cores are busy, and a collective's many small calls are cheaper in this thread
         traced = self._shapes.of(kernel, tree.unflatten(leaves))
         if traced is None or not self._returns_arrays(traced, leaves, tree):
             return None

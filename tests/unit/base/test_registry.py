@@ -7,7 +7,7 @@ from typing import Annotated, get_args
 import pytest
 from pydantic import Field
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, nearest, shown
 from psgdsim.base.registry import REQUIRED, Family
 
 
@@ -112,3 +112,12 @@ def test_annotation_that_is_only_there_for_type_checkers(things: Family) -> None
     things.register("late")(make)
     with pytest.raises(PsgdsimError, match=r"thing 'late' \(.*\): an annotation cannot be resolved: .*NotImported"):
         _ = things["late"].parameters
+
+
+def test_a_plugin_takes_the_name_of_a_part_that_gives_way_but_only_once():
+    family = Family("optimizer", product=str)
+    family.register("late", gives_way=True)(lambda: "built in")
+    family.register("late")(shown)
+    assert family["late"].factory is shown
+    with pytest.raises(PsgdsimError, match="registered twice"):
+        family.register("late")(nearest)
