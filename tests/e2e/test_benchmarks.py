@@ -95,7 +95,8 @@ TINY = {
     "peers/run.py": ("fedjax --without-peers --clients 2 --pairs 1 --rounds 2", peers),
     "plan_quality.py": ("digits --variant 'local SGD 4' --seeds 1 --rates 1 --target 0.5 --emulate 1", plan_quality),
     "pytorch_loop.py": (
-        "diloco_transformer own_diloco_transformer --turns 1 --set max_steps=6 --set model.width=8 --set model.depth=1 --set data.context=8",
+        "diloco_transformer own_diloco_transformer --turns 1 --set max_steps=6 "
+        "--set model.width=8 --set model.depth=1 --set data.context=8",
         pytorch_loop,
     ),
     "ranking/run.py": ("8 --steps 2", ranking),

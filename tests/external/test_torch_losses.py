@@ -126,8 +126,10 @@ def test_a_partition_by_class_reads_or_takes_the_labels(loss, targets, tiny):
     assert sorted(tuple({int(PAIRS[i][1]) for i in task.blocks(2).shard(rank)}) for rank in (0, 1)) == [(0,), (1,)]
 
 
-def test_batches_of_new_shapes_compile_nothing(run):
+def test_batches_of_new_shapes_compile_nothing(run, monkeypatch):
     from psgdsim.base.xla.jit import compile_clock
+
+    monkeypatch.setenv("PSGDSIM_TORCH_PROCESSES", "1")  # two threads may both compile one program
 
     def pad(samples):
         rows = nn.utils.rnn.pad_sequence([row for row, _ in samples], batch_first=True)

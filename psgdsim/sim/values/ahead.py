@@ -163,13 +163,22 @@ class _Deferred:
             each.add_done_callback(count)
         count()
 
+    def _compute(self, arguments: tuple[Any, ...]) -> list[Any]:
+        kernel = self._kernel
+        result = kernel.on_host(*arguments) if kernel.is_concurrent and kernel.on_host else NotImplemented
+        results = jax.tree.leaves(kernel.function(*arguments) if result is NotImplemented else result)
+        if kernel.kind == "gradient":
+            jax.block_until_ready(results[:1])  # type: ignore[no-untyped-call]
+        for array in results:
+            if type(array) is np.ndarray:
+                array.flags.writeable = False  # `Node.read` returns it without a copy
+        return results
+
     def _make(self) -> None:
         leaves, self._leaves = self._leaves, []
         try:
             arguments = self._tree.unflatten([leaf.array if isinstance(leaf, Value) else leaf for leaf in leaves])
-            results = jax.tree.leaves(self._kernel.function(*arguments))
-            if self._kernel.kind == "gradient":
-                jax.block_until_ready(results[:1])  # type: ignore[no-untyped-call]
+            results = self._compute(arguments)
         except BaseException as error:  # it is raised where the result is needed, which may be in another rank
             self.ended.set_exception(error if isinstance(error, PsgdsimError) else PsgdsimError(told(error)))
             return
