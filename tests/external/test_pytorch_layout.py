@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import json
 import shutil
 from pathlib import Path
 
@@ -176,3 +177,15 @@ def test_a_run_from_before_layouts_resumes_as_it_began(mode, old):
     assert any(line.startswith("model.outputs_last: the run continues") for line in found.summary["remarks"])
     if mode == "sim":
         assert resume(overrides="max_steps=5").summary["steps"] == 5
+
+
+@pytest.mark.parametrize(
+    ("model", "written", "expected"),
+    [("net", {}, ["strategy.local_state=false"]), ("net", {"local_state": True}, []), ("resnet", {}, [])],
+)
+def test_only_an_earlier_run_of_a_library_module_keeps_averaging_its_local_state(model, written, expected, tmp_path):
+    from psgdsim.runs.results.old_settings import old_overrides
+
+    strategy = {"kind": "fedavg", "local_parameters": ["norm.*"]} | written
+    (tmp_path / "scenario.yaml").write_text(json.dumps({"model": {"kind": model}, "strategy": strategy}), "utf-8")
+    assert old_overrides(tmp_path) == expected

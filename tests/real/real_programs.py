@@ -166,7 +166,12 @@ def build(text):
         start_log=RankLog,
         end_time=lambda reports: max((each.rows[-1]["time"] for each in reports if each.rows), default=0.0),
         task=_record(
-            schedule=schedule, evaluator=evaluator, measures=Measures(), steps=lambda: itertools.count(1), first_step=1
+            model=SimpleNamespace(host=None),
+            schedule=schedule,
+            evaluator=evaluator,
+            measures=Measures(),
+            steps=lambda: itertools.count(1),
+            first_step=1,
         ),
         strategy=Strategy(PROGRAMS[program], is_lock_step=program != "roams"),
         topology=SimpleNamespace(multicast=multicast),
