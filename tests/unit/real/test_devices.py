@@ -117,7 +117,7 @@ def test_the_users_flags_stay(monkeypatch):
 
 def test_sweep_workers_take_the_gpus_in_turn(monkeypatch, tiny, tmp_path):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0,1")
-    job = type("Job", (), {"text": scenario.dump(scenario.read(tiny, []))})
+    job = type("Job", (), {"resolved": scenario.read(tiny, [])})
     with use_executor("local") as executor, (tmp_path / "lock").open("w") as lock:
         found = [worker._variables_for(job, "sim") for worker in [executor.worker(lock) for _ in range(3)]]
     assert [(each["CUDA_VISIBLE_DEVICES"], each.get(SHARE)) for each in found] == [
