@@ -43,7 +43,7 @@ from psgdsim.sim.ranks.timed import pairs_for
 from psgdsim.sim.ranks.vectorized import VectorizedNode
 from psgdsim.sim.ranks.views import Views
 from psgdsim.sim.values import Digests, Values, known, numbers, processes
-from psgdsim.sim.values.ahead import Ahead
+from psgdsim.sim.values.ahead import Ahead, are_ready
 from psgdsim.sim.values.evaluations import Evaluations
 from psgdsim.sim.values.forks import forking, num_processes
 from psgdsim.sim.values.last_loss import last_loss
@@ -212,12 +212,14 @@ class Simulation:
     def _outcome(self, read: Callable[[Any], Any] | None) -> Outcome:
         """Return the run's outcome; `read` converts values to numbers, or is None if nothing can be computed."""
         digests = None if read is None else Digests()
+        # The first counting rank has waited for its models, so they outlive the errors of ranks that ran ahead.
+        has_models = read is not None or (isinstance(self.values, Ahead) and are_ready(self.first.models))
         reports = [report for node in self._members for report in node.reports(read or known, digests)]
         return Outcome(
             time=self.experiment.end_time(reports) if self._error is None else float(self.env.now),
             reports=reports,
             evals=self.evaluations.rows(has_failed=read is None),
-            models=[] if read is None else read(list(self.first.models)),
+            models=numbers(list(self.first.models)) if has_models else [],
             error=self._as_error(),
             links=self.link_stats.reports(self.env.now),
             link_bins=self.link_stats.bins(self.env.now),

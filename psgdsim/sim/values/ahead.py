@@ -111,6 +111,11 @@ def wait_for(tree: Any) -> None:
             leaf.ended.result()
 
 
+def are_ready(tree: Any) -> bool:
+    """Return whether all values in a pytree have been computed."""
+    return all(leaf.is_ready for leaf in jax.tree.leaves(tree) if isinstance(leaf, Value))
+
+
 def _hold_back(unfinished: deque[Future[None]], new: Future[None], most: int) -> None:
     unfinished.append(new)
     while len(unfinished) > most:
