@@ -121,7 +121,7 @@ def _num_required(make: Callable[..., Any]) -> int:
 
 
 def _made(make: Callable[..., Any], problem: Problem) -> tuple[Any, list[str]]:
-    """Return a module that nobody else uses, or else a warning with it."""
+    """Return a new or copied module; if it cannot be copied, the original with a warning."""
     shape, num = problem.inputs.shape[1:], _num_required(make)
     shape = (*(shape[2:] or (1,)), *shape[:2]) if problem.has_images else shape
     if num > 2 or (problem.has_batches and num > bool(problem.num_outputs)):

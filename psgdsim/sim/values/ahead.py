@@ -136,7 +136,7 @@ class _KnownAhead(Known):
 
 
 class _Deferred:
-    """A call that is made once the calls that it depends on have ended; results that nobody holds are dropped."""
+    """A call that runs after the calls that it depends on; unreferenced results are dropped."""
 
     def __init__(self, kernel: Kernel, leaves: list[Any], tree: Any, traced: Traced) -> None:
         self._kernel, self._tree, self._likes = kernel, tree, traced.out_avals
