@@ -31,6 +31,7 @@ class Dataset:
         drop_last: whether a pass over a worker's samples leaves out a last batch that is not full.
         has_worker_groups: whether group i is the data of worker i.
         reader: how PyTorch's samples are read in training.
+        tokenizer: the tokenizer that made the inputs, as the scenario names it; None for bytes and for other data.
     """
 
     train_inputs: np.ndarray
@@ -46,6 +47,12 @@ class Dataset:
     drop_last: bool = False
     has_worker_groups: bool = False
     reader: Reader | None = None
+    tokenizer: str | None = None
+
+    @property
+    def class_names(self) -> tuple[str, ...]:
+        """The names that the user's files give the classes, by class number; empty if there are none."""
+        return () if self.source is None else tuple(self.source.classes)
 
     @property
     def has_batches(self) -> bool:

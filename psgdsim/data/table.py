@@ -125,7 +125,9 @@ def table(
         found.source.drop("the first window of a series", len(kept) - len(order))
         _record(found, seen, len(kept))
         first, second = (some_rows(lambda ids: inputs(kept[sources(ids)]), ids, stream=stream) for ids in (train, test))
-        data = Dataset(first, targets[train], second, targets[test], num_outputs, source=found.source)
+        data = Dataset(
+            first, targets[train], second, targets[test], num_outputs, source=found.source, tokenizer=tokenizer
+        )
         return replace(data, train_groups=groups[train], test_groups=groups[test]) if found.group else data
 
     return DatasetPart(load)

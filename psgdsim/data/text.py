@@ -107,7 +107,7 @@ def text(
         source.inputs = [] if column is None else [column]
         source.target = f"the next of {num_tokens:,} tokens ({tokenizer or 'bytes'})"
         groups = _groups(len(data.train_inputs), context, ends)
-        return replace(data, train_groups=groups, source=None if path is None else source)
+        return replace(data, train_groups=groups, source=None if path is None else source, tokenizer=tokenizer)
 
     return DatasetPart(load)
 

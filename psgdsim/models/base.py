@@ -84,6 +84,8 @@ class Problem(NamedTuple):
     reader: Reader | None = None
     drop_last: bool = False
     is_binary: Callable[[], bool] = bool
+    class_names: tuple[str, ...] = ()
+    tokenizer: str | None = None
 
     @property
     def has_batches(self) -> bool:

@@ -84,9 +84,8 @@ def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
         return bool(np.isin(data.train_targets[:], (0, 1)).all())
 
     inputs, targets = data.train_inputs[ids], data.train_targets[ids]
-    return Problem(
-        inputs, targets, data.num_outputs, data.has_images, scenario.seed, data.reader, data.drop_last, is_binary
-    )
+    facts = data.num_outputs, data.has_images, scenario.seed, data.reader, data.drop_last
+    return Problem(inputs, targets, *facts, is_binary, data.class_names, data.tokenizer)
 
 
 def _refusal(scenario: Scenario, error: ValueError) -> ScenarioError:

@@ -18,16 +18,15 @@ from psgdsim.base.lazy import LazyModule
 from psgdsim.base.settings import DataPath
 from psgdsim.models import hub, weights
 from psgdsim.models.base import STATE, Model, Problem, Setup, StateKept, register_model
-from psgdsim.models.modules import Predict, losses_of
+from psgdsim.models.modules import losses_of
 from psgdsim.models.pytorch.building import prepared, unprepared
+from psgdsim.models.pytorch.hugging_face_tasks import Task, check_vocabulary, task_of
 from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, to_numpy, torch
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, to_numpy, torch
 from psgdsim.models.tuning import Lora, Tuning, listed, matching
 
 transformers: Any = LazyModule("transformers")
 peft: Any = LazyModule("peft")
-
-_Task = Literal["CausalLM", "SequenceClassification", "ImageClassification"]
 
 _PREFIX: Final = "base_model.model."
 """The start of every name in an adapter's file."""
@@ -65,10 +64,10 @@ def hugging_face(
             )
         if not all(map(importlib.util.find_spec, ("torch", "transformers", "peft"))):
             raise ValueError(hub.MISSING_EXTRA)
-        task, predict = _task_of(problem)
-        loss, is_correct = losses_of(predict)
+        task = task_of(problem)
+        loss, is_correct = losses_of(task.predict)
         model = replace(
-            model, loss=loss, is_correct=is_correct, facts=replace(model.facts, is_language=predict == "token")
+            model, loss=loss, is_correct=is_correct, facts=replace(model.facts, is_language=task.is_generative)
         )
         create = functools.partial(_Pretrained, name, task, dtype, config or {}, preprocess=preprocess, device=device)
         return prepared(model, problem, create)
@@ -78,23 +77,13 @@ def hugging_face(
     )
 
 
-def _task_of(problem: Problem) -> tuple[_Task, Predict]:
-    predict: Predict = "number" if problem.targets.dtype.kind == "f" else "class"
-    if problem.has_images:
-        return "ImageClassification", predict
-    if problem.inputs.ndim != 2 or problem.inputs.dtype.kind not in "iu":
-        raise ValueError("expected tokens or images: data 'text', 'images', or a table with text and tokenizer")
-    is_language = predict == "class" and problem.targets.ndim == 2
-    return ("CausalLM", "token") if is_language else ("SequenceClassification", predict)
-
-
 class _Pretrained(Network):
     """A model of `transformers` for one task; see `hugging_face` for the arguments."""
 
     def __init__(
         self,
         name: str,
-        task: _Task,
+        task: Task,
         dtype: str,
         changes: Mapping[str, Any],
         problem: Problem,
@@ -107,13 +96,13 @@ class _Pretrained(Network):
         self._lora: Lora | None = None
         with _quiet():
             config = self._config(changes, problem)
-            module, found = getattr(transformers, f"AutoModelFor{task}").from_pretrained(
+            module, found = getattr(transformers, f"AutoModelFor{task.name}").from_pretrained(
                 self._folder,
                 config=config,
                 dtype=getattr(torch, dtype),
                 use_safetensors=True,
                 trust_remote_code=False,
-                ignore_mismatched_sizes=task != "CausalLM",
+                ignore_mismatched_sizes=not task.is_generative,
                 output_loading_info=True,
             )
         self._images = _Images(self._folder, config, is_on=preprocess and problem.has_images)
@@ -123,7 +112,7 @@ class _Pretrained(Network):
         self.notes += [f"{name} as {type(module).__name__}", *self._images.notes]
         if self._new:
             self.notes.append(f"not in the checkpoint, and so at random: {listed(self._new)}")
-        if task == "CausalLM" and 2 * problem.num_outputs < self.output_shape[-1]:
+        if task.is_generative and 2 * problem.num_outputs < self.output_shape[-1]:
             self.notes.append(
                 f"warning: it has {self.output_shape[-1]:,} tokens, the data {problem.num_outputs:,}; set "
                 "data.tokenizer to the model's"
@@ -143,28 +132,24 @@ class _Pretrained(Network):
                     f"config: {self._name} has no {key!r}" + (f"; did you mean {close!r}?" if close else "")
                 )
             setattr(config, key, float(value) if isinstance(getattr(config, key), float) else value)
-        if self._task != "CausalLM" and config.num_labels != problem.num_outputs:
+        if not self._task.is_generative and config.num_labels != problem.num_outputs:
             config.num_labels = problem.num_outputs
-        if self._task == "SequenceClassification" and getattr(config, "pad_token_id", None) is None:
+        if self._task.name == "SequenceClassification" and getattr(config, "pad_token_id", None) is None:
             end = getattr(config, "eos_token_id", None) or 0  # a decoder finds the last token by the padding after it
             config.pad_token_id = end[0] if isinstance(end, list) else end
         length, longest = problem.inputs.shape[1], getattr(config, "max_position_embeddings", None) or -1
         if not problem.has_images and 0 < longest < length:
             raise ValueError(f"expected at most {longest} tokens per sample; got {length}")
-        if self._task == "CausalLM":
-            _check_vocabulary(config, problem.num_outputs)
+        if self._task.is_generative:
+            check_vocabulary(config, problem.num_outputs)
         return config
 
     def forward(self, inputs: Tensor) -> Any:
         """Call the model on tokens, in which -1 is padding, or on images."""
-        if self._task == "ImageClassification":
-            return self.module(pixel_values=self._images.prepared(channels_first(inputs)))
-        _check_vocabulary(self.module.config, 1 + int(inputs.max()))
-        if self._task == "CausalLM":
-            return self.module(input_ids=inputs, use_cache=False)
-        inputs = inputs[:, : max(1, int((inputs >= 0).sum(1).max()))]
-        tokens = inputs.masked_fill(inputs < 0, self.module.config.pad_token_id)
-        return self.module(input_ids=tokens, attention_mask=(inputs >= 0).long())
+        arguments = self._task.arguments(self.module.config, inputs)
+        if self.problem.has_images:
+            arguments["pixel_values"] = self._images.prepared(arguments["pixel_values"])
+        return self.module(**arguments)
 
     def tune(self, tuning: Tuning) -> None:
         """Apply a scenario's keys; adapters alone could not train a random head."""
@@ -234,17 +219,12 @@ class _Pretrained(Network):
         config, kind = self._adapted.peft_config["default"], type(self.module)
         config.modules_to_save, config.inference_mode = layers or None, True
         config.base_model_name_or_path = str(Path(self._name).resolve()) if Path(self._name).is_dir() else self._name
-        config.task_type = "CAUSAL_LM" if self._task == "CausalLM" else None
+        config.task_type = "CAUSAL_LM" if self._task.is_generative else None
         config.save_pretrained(
             str(folder), auto_mapping_dict={"base_model_class": kind.__name__, "parent_library": kind.__module__}
         )
         arrays = {_PREFIX + name: to_numpy(self.tensor(name)) for name in (*adapters, *whole)}
         weights.save(folder / "adapter_model.safetensors", arrays)
-
-
-def _check_vocabulary(config: Any, num: int) -> None:
-    if 0 < (known := getattr(config, "vocab_size", 0)) < num:
-        raise ValueError(f"it has {known:,} tokens, the data at least {num:,}; set data.tokenizer to the model's")
 
 
 class _Images:

@@ -1,0 +1,65 @@
+"""The tasks that a model of `transformers` can be tuned for: which data means which, and what the model is given."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from psgdsim.models.base import Problem
+from psgdsim.models.modules import Predict
+from psgdsim.models.pytorch.tensors import Tensor, channels_first
+
+
+class Task(NamedTuple):
+    """A task of `transformers`.
+
+    Attributes:
+        name: as in `AutoModelFor...`.
+        peft_type: `task_type` in an adapter's configuration; None if peft has none.
+        predict: what the outputs mean.
+        arguments: `(config, inputs) -> keywords`, the model's arguments for a batch in psgdsim's layout.
+    """
+
+    name: str
+    peft_type: str | None
+    predict: Predict
+    arguments: Callable[[Any, Tensor], dict[str, Any]]
+
+    @property
+    def is_generative(self) -> bool:
+        """Whether the outputs are tokens, so that the checkpoint's own head is needed."""
+        return self.predict == "token"
+
+
+def task_of(problem: Problem) -> Task:
+    """Return the task that the data is for."""
+    predict: Predict = "number" if problem.targets.dtype.kind == "f" else "class"
+    if problem.has_images:
+        return Task("ImageClassification", None, predict, _images)
+    if problem.inputs.ndim != 2 or problem.inputs.dtype.kind not in "iu":
+        raise ValueError("expected tokens or images: data 'text', 'images', or a table with text and tokenizer")
+    if predict == "class" and problem.targets.ndim == 2:
+        return Task("CausalLM", "CAUSAL_LM", "token", _next_tokens)
+    return Task("SequenceClassification", "SEQ_CLS", predict, _padded_texts)
+
+
+def check_vocabulary(config: Any, num: int) -> None:
+    """Raise `ValueError` if the model knows fewer tokens than this."""
+    if 0 < (known := getattr(config, "vocab_size", 0)) < num:
+        raise ValueError(f"it has {known:,} tokens, the data at least {num:,}; set data.tokenizer to the model's")
+
+
+def _images(_config: Any, inputs: Tensor) -> dict[str, Any]:
+    return {"pixel_values": channels_first(inputs)}
+
+
+def _next_tokens(config: Any, inputs: Tensor) -> dict[str, Any]:
+    check_vocabulary(config, 1 + int(inputs.max()))
+    return {"input_ids": inputs, "use_cache": False}
+
+
+def _padded_texts(config: Any, inputs: Tensor) -> dict[str, Any]:
+    """Return rows of tokens in which -1 is padding, cut to the longest."""
+    check_vocabulary(config, 1 + int(inputs.max()))
+    inputs = inputs[:, : max(1, int((inputs >= 0).sum(1).max()))]
+    return {"input_ids": inputs.masked_fill(inputs < 0, config.pad_token_id), "attention_mask": (inputs >= 0).long()}
