@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import operator
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax, jnp, np
@@ -26,6 +26,11 @@ def named_leaves(tree: Any) -> list[tuple[str, Any]]:
     """
     pairs, _ = jax.tree_util.tree_flatten_with_path(tree)
     return [("/".join(_part(entry) for entry in path) or "value", leaf) for path, leaf in pairs]
+
+
+def with_leaves(tree: Any, named: Mapping[str, Any]) -> Any:
+    """Return a tree in which some leaves, by their names from `named_leaves`, are replaced."""
+    return map_named(named.get, tree)
 
 
 def map_named(function: Callable[..., Any], tree: Any, *others: Any) -> Any:

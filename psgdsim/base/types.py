@@ -38,3 +38,7 @@ class Reader(NamedTuple):
     read: Callable[[Any], Any]
     redraw: Callable[[Any, Any], Any] | None = None
     keeps_axes: bool = False
+
+
+Personal: TypeAlias = "dict[int, dict[str, Any]]"
+"""The parameters that workers keep for themselves: by rank, and then by name."""

@@ -307,6 +307,17 @@ class Node(ABC):
         """
         return state
 
+    def keep_local(self, local: Mapping[str, Any]) -> None:  # noqa: B027 - not every driver has a run folder
+        """Declare the parameters, by name, in which this worker's model differs from its server's.
+
+        With `Models.is_personal`, they are evaluated and saved as they are at the server's `checkpoint`. A worker calls
+        this before its next message to the server. Their bytes are not counted as the program's.
+        """
+
+    def saved_local(self) -> Mapping[str, Any]:
+        """Return the argument of `keep_local` in the checkpoint that this process starts from; empty without one."""
+        return {}
+
     @abstractmethod
     async def checkpoint(self, step: int, models: Sequence[Params], state: Any = None) -> bool:
         """End a step: submit the models for evaluation, and return whether to continue.

@@ -18,7 +18,7 @@ from psgdsim.core.columns import ACTIVITIES, Activity, Step, as_columns, row_of
 from psgdsim.core.run_checkpoints import RunState
 
 if TYPE_CHECKING:
-    from psgdsim.base.types import Params
+    from psgdsim.base.types import Params, Personal
     from psgdsim.core.metrics.base import Best
     from psgdsim.core.node import Kernel
     from psgdsim.core.views.history import History
@@ -364,6 +364,7 @@ class Outcome:
         lost_nbytes: the bytes that those ranks had sent by then, by rank.
         values_from: the name of the run whose values it has, if only its clock was simulated.
         membership: the views of a run whose workers may leave and join.
+        personal: the workers' local parameters that belong to `models`, as numpy arrays.
     """
 
     time: float
@@ -383,6 +384,7 @@ class Outcome:
     devices: list[str] = field(default_factory=list)
     values_from: str = ""
     membership: History | None = None
+    personal: Personal = field(default_factory=dict)
 
     @property
     def rows(self) -> list[dict[str, Any]]:

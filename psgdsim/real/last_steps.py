@@ -20,6 +20,7 @@ from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.log import logger
+from psgdsim.base.types import Personal
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, plain_rows
@@ -47,15 +48,16 @@ class LastSteps:
         self._held: deque[tuple[int, Any]] = deque()
         self.evals: list[dict[str, Any]] = []
 
-    def hold(self, step: int, state: Any) -> None:
-        """Keep the rank's state after a step, and drop the oldest one."""
+    def hold(self, step: int, state: Any, personal: Personal | None = None) -> None:
+        """Keep the rank's state and its copies of local parameters after a step, and drop the oldest one."""
         plain, leaves = outline(state)  # the program may change its containers
         if not self._held:
             fitting = MAX_NBYTES // max(1, sum(leaf.size * leaf.dtype.itemsize for leaf in leaves))
             self._held = deque(maxlen=1 if self._num_ranks == 1 else min(max(2, fitting), MAX_STEPS))
         counts = copy.copy(self._log)
         counts.rows = []  # they are saved once for all steps
-        self._held.append((step, (plain, leaves, counts.snapshot(trees.numbers), self._log.rows[-1])))
+        more = {"personal": personal} if personal else {}
+        self._held.append((step, (plain, leaves, counts.snapshot(trees.numbers), self._log.rows[-1], more)))
 
     @contextlib.asynccontextmanager
     async def guarded(self) -> AsyncIterator[None]:
@@ -72,8 +74,8 @@ class LastSteps:
         if not self._held:
             return
         steps = {
-            step: {"state": filled(plain, leaves), "log": {**counts, "rows": plain_rows([row], trees.numbers)}}
-            for step, (plain, leaves, counts, row) in self._held
+            step: {"state": filled(plain, leaves), "log": {**counts, "rows": plain_rows([row], trees.numbers)}} | more
+            for step, (plain, leaves, counts, row, more) in self._held
         }
         who = {"run_id": self._run_id, "rank": self._log.rank, "num_ranks": self._num_ranks}
         content = {**who, "steps": steps, "rows": plain_rows(self._log.rows, trees.numbers), "evals": self.evals}
@@ -124,7 +126,7 @@ def _as_after(step: int, rank: Any) -> dict[str, Any]:
     """Return the state that a rank would have sent to the coordinator after a step."""
     held = rank["steps"][step]
     rows = [row for row in rank["rows"] if row["step"] < step] + held["log"]["rows"]
-    return {"step": step, "state": held["state"], "log": {**held["log"], "rows": rows}}
+    return {"step": step, **held, "log": {**held["log"], "rows": rows}}
 
 
 def _wait_for_ranks(folder: Path) -> None:

@@ -26,7 +26,7 @@ FORMAT: Final = 1
 
 Call = Literal[
     "begin", "start", "now", "compute", "read", "send", "recv", "sleep", "gather", "wait", "restore", "checkpoint",
-    "is_last", "consult", "end",
+    "is_last", "consult", "saved_local", "end",
 ]  # fmt: skip
 """A method of a node or of a job; the `start` of a coroutine; or the first and the last entry of a process."""
 
@@ -39,7 +39,7 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
 
     Attributes:
         call: the kind of call.
-        number: the call's index among all that the process has awaited; 0 for `begin`, `now` and `end`.
+        number: the call's index among all that the process has awaited; 0 for `begin`, `now`, `saved_local` and `end`.
         time: when [s].
         answer: what cannot be computed again: sender, group and checksum of a message, the decision at the end of a
             step, an answer about the members, a restored state; hashes of a kernel's result or of the final models; the

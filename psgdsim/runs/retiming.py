@@ -12,7 +12,7 @@ from psgdsim.base.io import checkpoint
 from psgdsim.base.lazy import jax
 from psgdsim.core.metrics.base import WORKERS, Best
 from psgdsim.core.trace import Journal, Outcome
-from psgdsim.runs.results import RunResult, best, load_run, named_params
+from psgdsim.runs.results import RunResult, best, load_run, named_params, personal
 from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.results.summary import ENGINE_OF_WAY, WORKER_COLUMNS
 from psgdsim.scenario import Scenario
@@ -111,6 +111,8 @@ def _fill(outcome: Outcome, experiment: Experiment, run: RunResult, journal: Jou
     )
     outcome.engine, outcome.devices = ENGINE_OF_WAY[run.summary["way"]], run.summary["devices"]
     outcome.values_from = run.folder.name
+    if experiment.strategy.models.is_personal:
+        outcome.personal = personal.read(run.folder / personal.FILE)
     if "best" in run.summary:
         journal.keep_best(Best(**run.summary["best"]), checkpoint.read(run.folder / best.FILE).tree)
 

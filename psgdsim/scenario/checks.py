@@ -151,6 +151,7 @@ def measures_of(scenario: Scenario, model: Model) -> Measures:
         of_workers += [name for name in of_loss if name.startswith("test_")]
         of_workers += [name for name, metric in metrics.items() if metric.score is not None]
     have_own_models = not strategy.models.is_replicated and 0 in strategy.counting_ranks(scenario.world_size)
+    have_own_models |= strategy.models.is_personal
     is_wanted = bool(of_workers) or any(metric.needs_replicas for metric in metrics.values())
     return Measures(metrics, of_workers, needs_replicas=have_own_models and is_wanted, of_loss=of_loss)
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from psgdsim.base import trees
 from psgdsim.base.errors import CodecError, ScenarioError, told
 from psgdsim.base.lazy import jax
-from psgdsim.base.types import Params
+from psgdsim.base.types import Params, Personal
 from psgdsim.codecs.shapes import check_functions
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.metrics.base import Criterion
@@ -99,6 +100,13 @@ class Experiment:
             self.task.init.function(offset, None).params
             for offset in self.strategy.models.seed_offsets(self.world_size)
         ]
+
+    def personal_models(self, models: Sequence[Params], personal: Personal) -> dict[int, list[Params]]:
+        """Return each worker's models: the server's, with the worker's local parameters if it has any."""
+        return {
+            rank: [trees.with_leaves(model, personal[rank]) if rank in personal else model for model in models]
+            for rank in range(self.world_size)
+        }
 
     def num_steps(self, rows: Iterable[Mapping[str, Any]]) -> int:
         """Return the number of steps of a run: the highest step of any counting rank."""

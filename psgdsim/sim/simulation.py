@@ -37,6 +37,7 @@ from psgdsim.sim.ranks.coroutines import Running, wait
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
 from psgdsim.sim.ranks.late_checks import LateChecks
 from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.ranks.personal import PersonalModels
 from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.resuming import Resuming
 from psgdsim.sim.ranks.timed import pairs_for
@@ -76,6 +77,7 @@ class Simulation:
     Attributes:
         clock_task: the task whose messages and kernels take the time; that of the large model with `timed_as`.
         evaluations: the evaluations of the models.
+        personal: the workers' local parameters.
         vectorized: the ranks that share one program, if any.
         nodes: the node of each rank; vectorized ranks share one.
         views: the coordinator, if workers may leave and join.
@@ -109,7 +111,7 @@ class Simulation:
         self.values: Values = values or _values_for(experiment, is_vectorized=is_vectorized)
         self._has_numbers = not isinstance(self.values, Shapes)
         self.resuming = Resuming(experiment, self.values, journal)
-        self.late_checks = LateChecks()
+        self.late_checks, self.personal = LateChecks(), PersonalModels()
         self.clock_task = experiment.task if experiment.large is None else experiment.large.task(experiment.task)
         self._pairs = pairs_for(self) if experiment.large is not None and self._has_numbers else None
         delays = Delays(experiment.changes, virtual, experiment.scenario.seed)
@@ -226,6 +228,7 @@ class Simulation:
             network_events=self.notes.network,
             devices=self.values.device_names if isinstance(self.values, SideBySide) else [],
             membership=None if self.views is None else self.views.quorum.history,
+            personal={} if read is None else numbers(self.personal.known),
         )
 
     def values_of(self, node: Rank) -> Values:
@@ -416,6 +419,7 @@ class Simulation:
             self.views.end_step(node)
         if node is (self.nodes[self._front] if self.views is None else self.first):
             self._report_progress(node)
+            self.personal.end_step()
         shares_models = self._needs_replicas and self.experiment.strategy.is_lock_step
         is_evaluation = shares_models and self.experiment.task.schedule.is_evaluation(node.step)
         if is_evaluation:
@@ -452,7 +456,9 @@ class Simulation:
         if self.views is not None and step <= self._evaluated:  # by a member that was ahead, and has crashed
             return None
         experiment, num_awaited, self._evaluated = self.experiment, 0, step
-        if self._needs_replicas and not experiment.strategy.is_lock_step:  # there is no common step: take the latest
+        if self._needs_replicas and experiment.strategy.models.is_personal:
+            self.evaluations.add_replicas(step, experiment.personal_models(self.first.models, self.personal.known))
+        elif self._needs_replicas and not experiment.strategy.is_lock_step:  # there is no common step: take the latest
             self.evaluations.add_replicas(step, dict(ChainMap(*map(self._models_of, self._members))))
         elif self._needs_replicas and not experiment.task.schedule.awaits_verdict(step):
             workers = self.nodes[: experiment.world_size]

@@ -52,6 +52,7 @@ class Models:
         is_replicated: whether all counting ranks with the whole model end with the same parameters, bit for bit; the
             run fails if they do not.
         is_sharded: whether each server has a part of the model, and only workers have all of it.
+        is_personal: whether workers keep some parameters for themselves, which they pass to `Node.keep_local`.
         is_bitwise: whether ranks must compute bit-identical results; simulations then always use `execution: exact`.
         evaluates_average: whether `checkpoint` receives the result of `Task.evaluated`, as schedule-free optimizers
             need.
@@ -64,6 +65,7 @@ class Models:
 
     is_replicated: bool = True
     is_sharded: bool = False
+    is_personal: bool = False
     is_bitwise: bool = False
     evaluates_average: bool = False
     averages_state: bool = False

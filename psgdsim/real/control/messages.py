@@ -16,7 +16,7 @@ PART_NBYTES: Final = 2**19
 
 Address = tuple[str, int]
 
-PartKind = Literal["report", "models", "rank", "record", "best"]
+PartKind = Literal["report", "models", "rank", "record", "best", "personal"]
 
 
 MAX_CAUSE: Final = 10_000
@@ -255,7 +255,8 @@ class Part(Message):
     """A piece of something larger than a message: a report (msgpack), the final models (one frame), or a saved rank.
 
     A saved rank is the content of a checkpoint. Ranks send theirs after a step, and receive it before they resume.
-    The best model so far is serialized like a saved rank. Pieces of a record are appended to its file as they arrive.
+    The best model so far and the workers' local parameters are serialized like a saved rank. Pieces of a record are
+    appended to its file as they arrive.
     """
 
     kind: PartKind

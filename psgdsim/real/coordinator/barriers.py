@@ -169,9 +169,11 @@ class Training:
         saved = self._experiment.resumed
         if saved is None:
             return 0.0
+        personal = saved.ranks.get(self._counting_ranks[0], {}).get("personal", {})
+        states = {rank: {"personal": {rank: local}} for rank, local in personal.items()} | saved.ranks
         for member in self._membership.present:
-            if member.rank in saved.ranks:
-                for part in messages.parts("rank", run_checkpoints.dumps(saved.ranks[member.rank])):
+            if member.rank in states:
+                for part in messages.parts("rank", run_checkpoints.dumps(states[member.rank])):
                     self._membership.send_all([member], part)
         return float(max(rank["log"]["rows"][-1]["time"] for rank in saved.ranks.values()))
 

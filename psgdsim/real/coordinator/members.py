@@ -12,7 +12,8 @@ import msgspec
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import ProtocolError, RankFailed
-from psgdsim.core import wire
+from psgdsim.base.types import Personal
+from psgdsim.core import run_checkpoints, wire
 from psgdsim.core.trace import RankReport
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
@@ -52,6 +53,7 @@ class Member:
         rows: the step rows received with its heartbeats.
         report: its final report.
         models: the final models, if it has them.
+        personal: the workers' local parameters that belong to these models.
         is_gone: whether its channel has ended.
         is_lost: whether it is gone and the run continues without it.
         incarnation: 1 for the first process with this rank, and one more for each restart.
@@ -77,6 +79,7 @@ class Member:
     rows: list[dict[str, Any]] = field(default_factory=list)
     report: RankReport | None = None
     models: list[Any] | None = None
+    personal: Personal = field(default_factory=dict)
     is_gone: bool = False
     is_lost: bool = False
     incarnation: int = 1
@@ -146,6 +149,9 @@ class Member:
             return
         if part.kind == "models":
             self.models = wire.unpack_frame(data)[1]
+            return
+        if part.kind == "personal":
+            self.personal = run_checkpoints.loads("the local parameters", bytes(data))
             return
         try:
             self.report = msgspec.msgpack.decode(data, type=RankReport)

@@ -306,4 +306,5 @@ class Coordinator:
             lost_rows=[row for member in workers for row in member.lost_rows],
             lost_nbytes={member.rank: member.lost_nbytes for member in workers},
             membership=None if self._training.views is None else self._training.views.quorum.history,
+            personal=next((member.personal for member in workers if member.models), {}),
         )

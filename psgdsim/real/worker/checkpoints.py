@@ -11,6 +11,7 @@ from typing import Any
 from psgdsim.base import trees
 from psgdsim.base.errors import ProtocolError, StrategyError
 from psgdsim.base.io.treedef import filled, outline
+from psgdsim.base.types import Personal
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import RankLog
 from psgdsim.real.control import messages
@@ -25,6 +26,7 @@ class CheckpointSender:
 
     Attributes:
         asked: the steps after which the coordinator has requested this rank's state.
+        personal: the saved local parameters: a worker's own, or a server's copies of all.
     """
 
     def __init__(self, experiment: Experiment, channel: Channel) -> None:
@@ -33,6 +35,7 @@ class CheckpointSender:
         self._num_needed = len(self._counting_ranks) if experiment.strategy.recovery.elasticity is None else None
         self._last_steps: LastSteps | None = None
         self.asked: set[int] = set()
+        self.personal: Personal = {}
         self._saved: dict[str, Any] | None = None
         self._sending: asyncio.Task[None] | None = None
 
@@ -46,8 +49,11 @@ class CheckpointSender:
         if not isinstance(message, messages.Start):
             raise ProtocolError(f"expected Start of the coordinator; got {type(message).__name__}")
         if data:
-            self._saved = run_checkpoints.loads("what was saved", bytes(data))
-            log.restore(self._saved["log"])
+            saved = run_checkpoints.loads("what was saved", bytes(data))
+            self.personal = run_checkpoints.restored(saved.get("personal", {}), None)
+            if "state" in saved:
+                self._saved = saved
+                log.restore(saved["log"])
         return message
 
     def restored(self, state: Any) -> Any:
@@ -67,7 +73,7 @@ class CheckpointSender:
         if self._last_steps is not None:
             self._last_steps.evals += [{"time": time, "step": step, "model": i, **row} for i, row in enumerate(rows)]
 
-    async def keep(self, log: RankLog, step: int, state: Any, *, is_end: bool) -> None:
+    async def keep(self, log: RankLog, step: int, state: Any, personal: Personal, *, is_end: bool) -> None:
         """Send this rank's state in the background if the step is to be checkpointed."""
         if not self._schedule.is_saved:
             return
@@ -76,14 +82,14 @@ class CheckpointSender:
                 "the strategy cannot be saved: its program hands no state to node.checkpoint; use `checkpoint: null`"
             )
         if self._last_steps is not None and not is_end:
-            self._last_steps.hold(step, state)
+            self._last_steps.hold(step, state, personal)
         if is_end or step in self.asked or self._schedule.is_checkpoint(step):
             await self.finish()
             plain, leaves = outline(state)  # the program may change its containers
-            self._sending = asyncio.create_task(self._send(step, plain, leaves, log.snapshot(trees.numbers)))
+            rank = {"step": step, "state": filled(plain, leaves), "log": log.snapshot(trees.numbers)}
+            self._sending = asyncio.create_task(self._send(rank | ({"personal": personal} if personal else {})))
 
-    async def _send(self, step: int, plain: Any, leaves: list[Any], log: dict[str, Any]) -> None:
-        rank = {"step": step, "state": filled(plain, leaves), "log": log}
+    async def _send(self, rank: dict[str, Any]) -> None:
         for part in messages.parts("rank", await asyncio.to_thread(run_checkpoints.dumps, rank)):
             await self._channel.send(part)
 

@@ -8,6 +8,7 @@ from concurrent.futures import Executor
 from typing import Any, Final
 
 from psgdsim.base.errors import PeerLost
+from psgdsim.base.types import Personal
 from psgdsim.core import run_checkpoints
 from psgdsim.core.metrics.base import Best
 from psgdsim.real.control import messages
@@ -16,6 +17,7 @@ from psgdsim.real.net.connection import cancel
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.worker.barriers import Rows
 from psgdsim.real.worker.node import RealNode
+from psgdsim.real.worker.personal import PersonalCopies
 from psgdsim.scenario.experiment import Experiment
 
 _QUESTION: Final = "models?"
@@ -39,8 +41,14 @@ class RankEvaluations:
         self._experiment, self._task = experiment, experiment.task
         self._node, self._aside, self._channel, self._executor = node, aside, channel, executor
         self._needs_replicas = self._task.measures.needs_replicas
-        self._answering = [asyncio.create_task(self._answer())] if self._needs_replicas else []
+        is_asked = self._needs_replicas or experiment.strategy.models.is_personal
+        self._answering = [asyncio.create_task(self._answer())] if is_asked else []
         self._best: Best | None = None
+
+    def copy_personal(self, saved: Personal) -> None:
+        """Let the server of personal models keep copies of them, beginning with those of a checkpoint."""
+        if self._experiment.strategy.models.is_personal and self._node.role == "server":
+            self._node.copies = PersonalCopies(self._ask, saved)
 
     async def evaluate_start(self) -> Rows:
         """Evaluate the initial models."""
@@ -49,6 +57,9 @@ class RankEvaluations:
 
     async def evaluate(self, step: int, models: Sequence[Any]) -> Rows:
         """Evaluate this rank's models of a step, together with the workers' latest ones if they are needed."""
+        if self._needs_replicas and self._node.copies is not None:
+            personal = await self._node.copies.collect()
+            return await self._evaluate(step, models, self._experiment.personal_models(models, personal))
         others = [rank for rank in self._node.view.members if rank != self._node.rank]
         if not (self._needs_replicas and others):
             return await self._evaluate(step, models, {})
@@ -67,7 +78,7 @@ class RankEvaluations:
         return rows
 
     async def _ask(self, rank: int) -> Sequence[Any]:
-        """Return a worker's models; none if it is lost or has not ended a step yet."""
+        """Return a worker's models, or its local parameters; none if it is lost or has not ended a step yet."""
         try:
             await self._aside.send(rank, None, tag=_QUESTION)
             return list((await self._aside.recv(rank, tag=_ANSWER)).payload)
@@ -78,7 +89,8 @@ class RankEvaluations:
         while True:
             try:
                 question = await self._aside.recv(tag=_QUESTION)
-                await self._aside.send(question.src, list(self._node.models), tag=_ANSWER)
+                node = self._node
+                await self._aside.send(question.src, [node.local] if node.local else list(node.models), tag=_ANSWER)
             except PeerLost:
                 await asyncio.sleep(_RETRY_SECONDS)  # while all others are lost, a receive fails at once
 

@@ -11,7 +11,7 @@ import msgspec
 
 from psgdsim.base import trees
 from psgdsim.base.errors import PeerLost, told
-from psgdsim.core import wire
+from psgdsim.core import run_checkpoints, wire
 from psgdsim.core.trace import plain_rows
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
@@ -110,6 +110,9 @@ async def send(
 
 async def send_models(channel: Channel, node: RealNode) -> None:
     """Send a rank's models as those of the run."""
+    if node.personal:  # first, because the models complete a report
+        data = await asyncio.to_thread(run_checkpoints.dumps, node.personal)
+        await _send_parts(channel, messages.parts("personal", data))
     await _send_parts(channel, await asyncio.to_thread(models, node))
 
 

@@ -209,6 +209,7 @@ class Participant:
         initial = await self._evaluations.evaluate_start() if is_first and task.schedule.evaluates_start else None
         await self._channel.send(await self._in_thread(self._describe))
         start = await self._checkpoints.receive(self._inbox, self._node.log)
+        self._evaluations.copy_personal(self._checkpoints.personal)
         if start.is_mixed and welcome.rank in (replicas := experiment.strategy.replicas(experiment.world_size)):
             self._node.replica = Replica(self._node, aside, len(replicas), experiment.scenario.real.adopt_every)
         self._stage = "training"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import contextmanager, nullcontext
 from functools import partial
@@ -12,6 +12,7 @@ from typing import Any, Literal
 from psgdsim.base import trees
 from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Personal
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
 from psgdsim.core.mailbox import Loss, Mailbox, Waiter
@@ -26,6 +27,7 @@ from psgdsim.real.net.mesh import TRAINING, WARM_UP, Mesh
 from psgdsim.real.net.tasks import Jobs, gather
 from psgdsim.real.worker.barriers import StepEnds
 from psgdsim.real.worker.checkpoints import CheckpointSender
+from psgdsim.real.worker.personal import PersonalCopies
 from psgdsim.real.worker.resync import Replica
 from psgdsim.real.worker.views import Consult
 from psgdsim.topologies.base import Multicast
@@ -53,6 +55,9 @@ class RealNode(Node):
         log: the trace of this rank.
         mailbox: the messages it has received.
         models: the models of the last checkpoint.
+        local: the argument of `keep_local`.
+        copies: on a server whose workers have local parameters, its copies of them.
+        personal: the copies that belong to `models`; empty if they were not collected for that step.
         step_time: when the last step ended [s].
         jobs: the coroutines that the program spawned.
         replica: resynchronizes its models with those of rank 0 when machines round differently.
@@ -85,6 +90,9 @@ class RealNode(Node):
         self.log = start_log(self.rank, clock)
         self.mailbox = Mailbox()
         self.models: Sequence[Any] = ()
+        self.local: Mapping[str, Any] = {}
+        self.copies: PersonalCopies | None = None
+        self.personal: Personal = {}
         self.step_time = 0.0
         self.jobs = Jobs()
         self.replica: Replica | None = None
@@ -274,6 +282,8 @@ class RealNode(Node):
         self.log.add_event("receive", header.tag, start, peer=header.src, nbytes=header.nbytes)
         message = Message(header.src, header.tag, payload)
         self.on_message(message, header)
+        if self.copies is not None:
+            self.copies.heard.add(header.src)
         self.mailbox.put(message)
 
     def lose(self, peer: int, cause: str) -> None:
@@ -311,9 +321,20 @@ class RealNode(Node):
         if self.replica is not None:
             self.models = self.models if goes_on else await self.replica.after_last(step, models)
             state = self.replica.adopted(state)
+        if self.copies is not None and (self._schedule.is_saved or not goes_on):
+            with self.busy():
+                self.personal = await self.copies.collect()
         if self._checkpoints is not None:
-            await self._checkpoints.keep(self.log, step, state, is_end=not goes_on)
+            await self._checkpoints.keep(self.log, step, state, self.personal, is_end=not goes_on)
         return goes_on
+
+    def keep_local(self, local: Mapping[str, Any]) -> None:
+        """Declare this worker's local parameters; its server asks for them when it needs them."""
+        self.local = local
+
+    def saved_local(self) -> Mapping[str, Any]:
+        """Return the local parameters in the checkpoint that the run resumes from."""
+        return {} if self._checkpoints is None else self._checkpoints.personal.get(self.rank, {})
 
     async def restore(self, state: Any) -> Any:
         """Return this rank's saved state when resuming, and otherwise the given initial state."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from psgdsim.base.errors import PeerLost, RecvTimeout
@@ -139,6 +139,16 @@ class RecordingNode(Node):
         return await self.noted(
             "restore", restoring, lambda saved: None if saved is state else run_checkpoints.dumps(saved)
         )
+
+    def keep_local(self, local: Mapping[str, Any]) -> None:
+        """Declare this worker's local parameters."""
+        self._node.keep_local(local)
+
+    def saved_local(self) -> Mapping[str, Any]:
+        """Return the local parameters to resume with; if there are any, they are recorded in full."""
+        if saved := self._node.saved_local():
+            self._note("saved_local", 0, run_checkpoints.dumps(saved))
+        return saved
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         """End a step, and record whether the run continues."""

@@ -292,6 +292,14 @@ class ReplayNode(Node):
         saved = await _answered("restore")
         return state if saved is None else run_checkpoints.restored(run_checkpoints.loads("the record", saved), state)
 
+    def saved_local(self) -> Any:
+        """Return the local parameters that the process started with."""
+        entry = self.upcoming
+        if entry is None or entry.call != "saved_local":
+            return {}
+        self.upcoming = next(self._entries, None)
+        return run_checkpoints.restored(run_checkpoints.loads("the record", entry.answer), None)
+
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         """End a step; return whether the run continued."""
         self.step, self.models, self.state = step, models, state

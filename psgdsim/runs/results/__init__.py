@@ -11,6 +11,7 @@ links.csv       one row per link of the simulated network
 link_series.csv one row per span of time and link
 trace.json      the timeline, for Perfetto or chrome://tracing
 params.npz      the final parameters, by name
+personal.npz    the clients' final local parameters, with `strategy.local_parameters`
 log.txt         the messages of the run
 live/           partial results while the run is active
 """
@@ -29,6 +30,7 @@ from psgdsim.base.lazy import np
 from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.trace import Event, LinkBin, LinkReport, Outcome
 from psgdsim.runs.chrome_trace import chrome_trace
+from psgdsim.runs.results import personal
 from psgdsim.runs.results.read import RunResult as RunResult
 from psgdsim.runs.results.read import load_run as load_run
 from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, worker_rows
@@ -101,6 +103,7 @@ def _writers(summary: dict[str, Any], outcome: Outcome, log: Sequence[str]) -> d
     of_workers = list(worker_rows(outcome.evals))
     return {
         **({"params.npz": write_params} if outcome.models else {}),
+        **({personal.FILE: lambda path: personal.write(path, outcome.personal)} if outcome.personal else {}),
         "evals.csv": lambda path: write_text(path, table_text(EVAL_COLUMNS, eval_rows(outcome.evals))),
         **({"worker_evals.csv": write_workers} if of_workers else {}),
         "links.csv": lambda path: write_text(path, plain_text(LinkReport._fields, outcome.links)),

@@ -15,7 +15,9 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.lazy import np
-from psgdsim.runs.results import backup, best
+from psgdsim.base.log import logger
+from psgdsim.base.types import Personal
+from psgdsim.runs.results import backup, best, personal
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive
 
@@ -122,6 +124,29 @@ class RunResult:
         if not (self.folder / best.FILE).exists():
             raise MissingFile(f"{self.folder / best.FILE}: no such file; expected a run with evaluate.keep_best")
         return dict(checkpoint.read(self.folder / best.FILE).tree)
+
+    def client_params(self, client: int) -> dict[str, np.ndarray]:
+        """Return a client's personal model by name: `params`, with its own values of `strategy.local_parameters`.
+
+        Args:
+            client: its rank. One that has not trained since it started has the initial values.
+
+        Raises:
+            PsgdsimError: there is no such client, or the run has no personal models.
+        """
+        if client not in range(num := self.summary["world_size"]):
+            raise PsgdsimError(f"{self.folder}: client: expected a rank of 0 to {num - 1}; got {client!r}")
+        if client not in self._personal:
+            logger.warning(f"{self.folder}: client {client} has not trained; its local parameters are the initial ones")
+        return self.params | self._personal.get(client, {})
+
+    @cached_property
+    def _personal(self) -> Personal:
+        try:
+            return personal.read(self.folder / personal.FILE)
+        except FileNotFoundError:
+            expected = "a completed run of psgdsim 0.5.0 or later with strategy.local_parameters"
+            raise MissingFile(f"{self.folder / personal.FILE}: no such file; expected {expected}") from None
 
     def module(self, *, model: Model | None = None, data: Data | None = None) -> Any:
         """Return the trained PyTorch module, in eval mode; each call builds a new one.

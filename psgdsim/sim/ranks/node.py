@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -29,6 +29,7 @@ from psgdsim.sim.ranks.coroutines import OrderedMailbox, SimJob, gather, wait
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
 from psgdsim.sim.ranks.kernel_times import KernelTimes
 from psgdsim.sim.ranks.late_checks import LateChecks
+from psgdsim.sim.ranks.personal import PersonalModels
 from psgdsim.sim.ranks.processor import Processor
 from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.resuming import Resuming
@@ -55,6 +56,7 @@ class Services(Protocol):
     ends: Barrier
     resuming: Resuming
     late_checks: LateChecks
+    personal: PersonalModels
 
     def values_of(self, node: Rank) -> Values:
         """Return the backend that computes a rank's values."""
@@ -383,6 +385,10 @@ class SimNode(Rank):
     def record(self, **values: Any) -> None:
         """Add numbers to the row of the current step."""
         self.log.record(values)
+
+    def keep_local(self, local: Mapping[str, Any]) -> None:
+        """Declare this worker's local parameters."""
+        self._simulation.personal.keep(self.rank, local)
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:  # noqa: ARG002 - `hold` keeps it
         """End a step, and wait at a barrier if the schedule has one."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base import rng
+from psgdsim.base import rng, trees
 from psgdsim.base.errors import PeerLost
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Params
@@ -153,6 +153,8 @@ class _Client:
         """Train whenever the server calls, until it says that the run is over."""
         node = self._node
         self._fresh = await node.compute(self._task.init, 0, None)
+        if self._clients.sharing.local:
+            self._restore_local()
         self._encoder = await node.compute(self._task.init_codec, self._clients.sharing.shared(self._fresh.params))
         if self._clients.may_be_lost:
             await node.send(self._server, None, tag=PUSH)
@@ -167,6 +169,12 @@ class _Client:
                     await node.send(self._server, LEAVE, tag=PUSH)
                 return
             job = node.spawn(self._take_part(call))
+
+    def _restore_local(self) -> None:
+        """Begin with the local parameters of a resumed run; after a restart there are none."""
+        saved = self._node.saved_local()
+        self._node.keep_local(saved)
+        self._fresh = self._fresh._replace(params=trees.with_leaves(self._fresh.params, saved))
 
     async def _end(self, job: Job) -> None:
         """Cancel the job if it is computing; wait for it if it is sending."""
@@ -193,6 +201,7 @@ class _Client:
         self._is_sending = True
         if self._clients.sharing.local:
             self._fresh = self._fresh._replace(params=state.params)
+            node.keep_local(self._clients.sharing.kept(state.params))
         change = await node.compute(DIFFERENCE, self._clients.sharing.shared(state.params), call.params)
         payload, self._encoder = await node.compute(task.encode, change, self._encoder, node.rank, call.serial)
         answer: tuple[Any, ...] = call.serial, payload

@@ -73,8 +73,8 @@ def fedavg(
 
     `local_parameters` are trained by each client for itself and never sent, such as the last layer (FedPer:
     Arivazhagan et al., arXiv 1912.00818) or the normalisation layers (FedBN: Li et al., ICLR 2021, arXiv 2102.07623).
-    The server's model, which is evaluated and saved, keeps their initial values. With `evaluate.per_worker`, the
-    clients of an evaluated round score their own models: `own_test_accuracy` and so on, in `steps.csv`.
+    The server's model keeps their initial values. A client's personal model is the server's with its own local
+    parameters; `evaluate.per_worker` scores these models, and the run folder keeps them.
 
     A step of the server is a round. In `steps.csv` the server's rows have the number of `clients` whose updates were
     used and the number of updates `dropped` so far; a client has one row for each update that it sent.
@@ -147,7 +147,7 @@ def fedavg(
         federated(clients, server),
         check=check,
         check_task=check_task if local_parameters or aggregation is not None else None,
-        models=Models(averages_state=not (proximal or control_variates)),
+        models=Models(averages_state=not (proximal or control_variates), is_personal=bool(local_parameters)),
         needs=Needs(values=sends_loss),
         updates=Updates(is_attackable=True, sends_state=control_variates),
         steps=Steps(depends_on_time=quorum is not None, has_epochs=True, batch_sizes=clients.batch_sizes),

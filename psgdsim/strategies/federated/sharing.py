@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from psgdsim.base import trees
-from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models.base import STATE
@@ -35,12 +34,14 @@ class Sharing:
         local = {spellings[each] for each in matching("strategy.local_parameters", self.local, spellings)}
         return {name: leaf for name, leaf in named.items() if name not in local}
 
+    def kept(self, params: Params) -> dict[str, Any]:
+        """Return the local parameters by name; there must be some."""
+        shared = self.shared(params)
+        return {name: leaf for name, leaf in trees.named_leaves(params) if name not in shared}
+
     def joined(self, shared: Any, params: Params) -> Any:
         """Return a model with these shared parameters and the local ones of `params`."""
-        if not self.local:
-            return shared
-        leaves = [shared.get(name, leaf) for name, leaf in trees.named_leaves(params)]
-        return jax.tree.unflatten(jax.tree.structure(params), leaves)
+        return trees.with_leaves(params, shared) if self.local else shared
 
     def check(self, task: Task, _world_size: int) -> None:
         """Raise `ValueError` if a pattern matches no parameter, or none is left to share."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any, NoReturn, Protocol
 
 from psgdsim.base.errors import ProgramError
@@ -116,6 +116,10 @@ class Follower(_Side):
         """Keep the tensors for the row of the current step; the timed node records the plain numbers."""
         tensors = {name: value for name, value in values.items() if hasattr(value, "dtype")}
         self._recorded |= as_columns(self.rank, tensors)
+
+    def keep_local(self, local: Mapping[str, Any]) -> None:
+        """Declare this worker's local parameters; those of the large model are not kept."""
+        self._node.keep_local(local)
 
     def _take_recorded(self) -> dict[str, Any]:
         recorded, self._recorded = self._recorded, {}
