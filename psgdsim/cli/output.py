@@ -117,6 +117,7 @@ def print_summary(summary: Mapping[str, Any], folder: object) -> None:
         "train loss": _number(final.get("train_loss"), ".6g"),
         "perplexity": _number(final.get("test_perplexity"), ".4g"),
         **{name: _number(final.get(name), ".6g") for name in summary.get("metrics", ())},
+        "privacy": "noise {noise:g}, delta {delta:g}".format(**summary["privacy"]) if "privacy" in summary else None,
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
         "bytes sent": _number(sent.get("total"), ",d"),
         "folder": folder,

@@ -29,7 +29,7 @@ def plot(
     ] = None,
     x: Annotated[
         str | None,
-        typer.Option("--x", metavar="time|steps|samples|bytes", help="The x axis of a metric (default: time)."),
+        typer.Option("--x", metavar="time|steps|samples|bytes|epsilon", help="The x axis of a metric (default: time)."),
     ] = None,
     best_of: Annotated[
         str | None,

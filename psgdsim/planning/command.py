@@ -36,6 +36,7 @@ from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.objects import Data, WithObjects, given_objects
+from psgdsim.scenario.privacy import ends_at_epsilon
 from psgdsim.scenario.schema import PLANNED, STOP_RULES
 from psgdsim.scenario.sweep import as_yaml, read_assignments
 from psgdsim.scenario.yaml.reader import parse
@@ -229,7 +230,7 @@ def _target_of(base: Scenario, metric: str | None, target: float | None) -> tupl
     """Return the metric and the value that the arguments say, or else the scenario."""
     if target is not None:
         return metric or "test_accuracy", target
-    if base.target is not None and metric in (None, base.target.metric):
+    if base.target is not None and not ends_at_epsilon(base) and metric in (None, base.target.metric):
         return base.target.metric, base.target.value
     if base.target_accuracy is not None and metric in (None, "test_accuracy"):
         return "test_accuracy", base.target_accuracy

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim import scenario
+from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.core.metrics.base import Criterion
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.clock import Cost
@@ -16,8 +17,9 @@ from psgdsim.planning.methods import Variant, merged
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.report.metrics import metric_over
 from psgdsim.runs.results import RunResult, load_run
-from psgdsim.runs.sweeps.plan import Job, Source, job_of, named
+from psgdsim.runs.sweeps.plan import Job, Source, as_assignments, job_of, named
 from psgdsim.runs.sweeps.table import read_records
+from psgdsim.scenario.privacy import has_noise_for_length
 from psgdsim.scenario.sweep import as_yaml
 
 _UNTIMED: Final = {"timed_as": "null", "compute": "{kind: constant, time: 1 ms}"}
@@ -142,6 +144,10 @@ class Trials:
         shown = {"method": variant.name, RATE: setting[RATE], **self.axis.setting(trial.place), "max_steps": str(steps)}
         if variant in self.untimed:
             setting, shown = merged(setting, _UNTIMED), shown | {"timed_as": "null"}
+        if has_noise_for_length(scenario.read(self.source, as_assignments(setting))):
+            raise ScenarioError(
+                f"{variant.name}: strategy.privacy: expected noise, not epsilon: a plan tries runs of several lengths"
+            )
         job = job_of(self.source, setting, shown, trial.seed)
         return job._replace(source=None if before is None else before.folder)
 

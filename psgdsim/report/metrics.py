@@ -8,10 +8,12 @@ from typing import Any, Literal
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.lazy import np
+from psgdsim.base.log import logger
+from psgdsim.core.privacy import EPSILON
 from psgdsim.runs.results import RunResult, progress
 from psgdsim.runs.results.provenance import is_of_early_release
 
-Quantity = Literal["time", "bytes", "step", "samples"]
+Quantity = Literal["time", "bytes", "step", "samples", "epsilon"]
 
 METRICS = {"test_accuracy": "test accuracy", "test_loss": "test loss", "train_loss": "training loss"}
 """Columns of `evals.csv` and their labels, the most informative first."""
@@ -119,7 +121,8 @@ def own_target(results: Iterable[RunResult]) -> tuple[str, float] | None:
     found = set()
     for data in (progress.scenario_data(result.folder) for result in results):
         target = data.get("target") or {"metric": "test_accuracy", "value": data.get("target_accuracy")}
-        found.add(None if target["value"] is None else (str(target["metric"]), float(target["value"])))
+        is_budget = target["metric"] == EPSILON and data["strategy"].get("privacy") is not None
+        found.add(None if is_budget or target["value"] is None else (str(target["metric"]), float(target["value"])))
     return found.pop() if len(found) == 1 else None
 
 
@@ -163,6 +166,8 @@ def metric_over(result: RunResult, metric: str, x: Quantity) -> tuple[np.ndarray
         return steps, values
     if x == "time" or not len(steps):
         return times, values
+    if x == "epsilon":
+        return _over_epsilon(result, steps, values)
     if x == "samples":
         return _samples_until(result, steps, times), values
     rows = result.steps
@@ -170,6 +175,23 @@ def metric_over(result: RunResult, metric: str, x: Quantity) -> tuple[np.ndarray
         sent = np.interp(steps, rows["step"][kept], rows["bytes"][kept], 0) / max(1, rows["bytes"][kept].max())
         return sent * result.summary["bytes"]["total"] / 1e6, values
     return progress.sent_until(result, steps, times) / 1e6, values
+
+
+def _over_epsilon(result: RunResult, steps: np.ndarray, values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the epsilons and the values of those steps that were evaluated with a finite epsilon."""
+    evaluated, _, epsilons = _evaluated(result, EPSILON)
+    has_number = np.isfinite(epsilons)
+    _, own, others = np.intersect1d(steps, evaluated[has_number], return_indices=True)
+    return epsilons[has_number][others], values[own]
+
+
+def require_epsilon(results: Mapping[str, Sequence[RunResult]]) -> None:
+    """Raise `PsgdsimError` if no setting can be drawn over epsilon, and name those that are left out."""
+    lacking = [name for name, runs in results.items() if not runs[0].summary.get("privacy", {}).get("noise")]
+    if len(lacking) == len(results):
+        raise PsgdsimError("x: expected runs with noise in strategy.privacy to draw over epsilon; these have none")
+    if lacking:
+        logger.info(f"without noise there is no epsilon, so this is not drawn: {'; '.join(lacking)}")
 
 
 def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:

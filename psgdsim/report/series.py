@@ -22,6 +22,7 @@ AXIS_LABELS: Final[dict[Quantity, str]] = {
     "bytes": "bytes sent, all ranks [MB]",
     "step": "step",
     "samples": "training samples",
+    "epsilon": "epsilon",
 }
 
 MAX_POINTS: Final = 400

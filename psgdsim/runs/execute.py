@@ -28,6 +28,7 @@ from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario, placement
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.privacy import has_noise_for_length, privacy_lines
 from psgdsim.scenario.warnings import warnings_after, warnings_before
 
 NOT_TIMED: Final = "timed_as has no effect in real mode: times and bytes are those of the model that is trained"
@@ -138,6 +139,8 @@ def execute_prepared(
 def continued(resolved: Scenario, folder: Path, start: Start) -> RunResult | None:
     """Simulate a scenario from the last checkpoint of `start.source`, a shorter run of it; None if that fails."""
     assert start.source is not None
+    if has_noise_for_length(resolved):
+        return None
     try:
         state = run_checkpoints.load(start.source, max(run_checkpoints.saved_steps(start.source), default=0))
         return execute(resolved, "sim", folder, start._replace(state=state))
@@ -169,7 +172,8 @@ def _drive(
     """Run an experiment, and report warnings before and after it."""
     before = [*start.warnings, *warnings_before(experiment)]
     before += [] if machines is None else placement.differences(experiment.scenario, machines)
-    for line in [*data_lines(experiment.task.dataset), *experiment.task.model.lines(), *before]:
+    task = experiment.task
+    for line in [*data_lines(task.dataset), *task.model.lines(), *privacy_lines(task), *before]:
         logger.info(line)
     retimed = retime(experiment, start.source, live, start.cache) if start.source and start.state is None else None
     outcome = retimed or _run_in(mode, experiment, progress, live, machines)

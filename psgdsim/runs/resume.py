@@ -42,6 +42,7 @@ from psgdsim.runs.results.progress import scenario_data, step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
 from psgdsim.scenario.objects import Data, Objects, WithObjects, given_objects, is_of_object, objects_of
+from psgdsim.scenario.privacy import has_noise_for_length
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
 from psgdsim.scenario.sweep import as_yaml
 from psgdsim.scenario.yaml.reader import parse
@@ -277,6 +278,11 @@ def _continuation(
             raise ScenarioError(
                 f"{key}: a resumed run keeps its settings; expected a change of {', '.join(sorted(CHANGEABLE))} at most"
             )
+    if has_noise_for_length(now) and (now.max_steps, now.epochs) != (before.max_steps, before.epochs):
+        raise ScenarioError(
+            f"{run.folder}: strategy.privacy.epsilon has set the noise for the run's length: expected the same "
+            "max_steps and epochs; a run with strategy.privacy.noise can be extended"
+        )
     if state is not None and (run.summary["status"] == "completed" or now.max_time != before.max_time):
         _refuse_if_late(run, state, now)
     identity = identify(now, run.summary["mode"])

@@ -9,6 +9,7 @@ from psgdsim.base.errors import nearest
 from psgdsim.core.metrics.base import GOALS, RESERVED, Goal, Metric
 from psgdsim.core.metrics.measures import Measures
 from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.core.privacy import EPSILON
 from psgdsim.models.sized import transformer_shape
 from psgdsim.scenario.yaml.document import Path
 
@@ -153,7 +154,8 @@ def measures_of(scenario: Scenario, model: Model) -> Measures:
     have_own_models = not strategy.models.is_replicated and 0 in strategy.counting_ranks(scenario.world_size)
     have_own_models |= strategy.models.is_personal
     is_wanted = bool(of_workers) or any(metric.needs_replicas for metric in metrics.values())
-    return Measures(metrics, of_workers, needs_replicas=have_own_models and is_wanted, of_loss=of_loss)
+    needs_replicas, is_private = have_own_models and is_wanted, strategy.updates.privacy is not None
+    return Measures(metrics, of_workers, needs_replicas=needs_replicas, of_loss=of_loss, is_private=is_private)
 
 
 def goals_of(scenario: Scenario, model: Model) -> dict[str, Goal]:
@@ -172,6 +174,7 @@ def _misfits_of_metrics(scenario: Scenario, model: Model) -> Iterator[tuple[Path
         return
     measures = measures_of(scenario, model)
     taken = {*RESERVED, *measures.of_loss, *(name + suffix for name in measures.of_workers for suffix in SUFFIXES)}
+    taken |= {EPSILON} if measures.is_private else set()
     for i, (name, metric) in enumerate(_named_metrics(scenario)):
         path = "evaluate", "metrics", i
         if name in taken:

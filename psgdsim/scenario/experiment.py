@@ -27,6 +27,7 @@ from psgdsim.scenario.checks import goals_of, measures_of
 from psgdsim.scenario.faults import Fault, with_faults
 from psgdsim.scenario.memory import check_memory
 from psgdsim.scenario.model_building import build_model, load_data, partition_of
+from psgdsim.scenario.privacy import with_accountant
 from psgdsim.scenario.schema import Interval, Scenario
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.timed_as import LargeModel, compute_by_size, describe, large_model
@@ -173,7 +174,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         task.blocks(strategy.steps.num_blocks(scenario.world_size))
     except ValueError as error:
         raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
-    task = _with_measures(scenario, strategy, task)
+    task = with_accountant(scenario, strategy.updates.privacy, _with_measures(scenario, strategy, task))
     _check_task(scenario, strategy, task)
     if (large := large_model(scenario, task)) is not None:
         _check_shapes(scenario, large.task(task))

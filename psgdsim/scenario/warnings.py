@@ -21,6 +21,7 @@ from psgdsim.models import tuning
 from psgdsim.models.base import split_state
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.learning import has_batches_of_one, has_not_learnt
+from psgdsim.scenario.privacy import privacy_warnings
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.strategies.federated.sharing import Sharing
@@ -269,6 +270,7 @@ def warnings_before(experiment: Experiment) -> Iterator[str]:
     yield from warnings(experiment.task.dataset)
     yield from (f"model: {line}" for line in experiment.task.model.setup.warnings)
     yield from experiment.assumptions
+    yield from privacy_warnings(experiment.scenario, experiment.task)
     for check in CHECKS_BEFORE:
         if (line := check(experiment)) is not None:
             yield line

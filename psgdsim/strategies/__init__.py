@@ -26,6 +26,7 @@ from psgdsim.strategies.common.postprocessing import postprocessed as postproces
 from psgdsim.strategies.federated.fedavg import fedavg as fedavg
 from psgdsim.strategies.federated.fedbuff import fedasync as fedasync
 from psgdsim.strategies.federated.fedbuff import fedbuff as fedbuff
+from psgdsim.strategies.federated.privacy import Privacy as Privacy
 from psgdsim.strategies.federated.selection import Candidates as Candidates
 from psgdsim.strategies.federated.selection import ClientSelection as ClientSelection
 from psgdsim.strategies.federated.selection import register_client_selection as register_client_selection

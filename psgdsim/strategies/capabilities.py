@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from psgdsim.core.privacy import Budget
 from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.strategies.async_updates import AsyncUpdates
@@ -90,6 +91,7 @@ class Updates:
         has_downlink_feedback: the same for a codec among the strategy's own parameters.
         sends_models: whether the codec gets parameters instead of gradients or changes.
         takes_signed_steps: whether each parameter moves by about the learning rate per step, as with Adam.
+        privacy: the noise that a server adds to their sum in each step; evaluations then report `epsilon`.
     """
 
     is_encoded: bool = True
@@ -103,6 +105,7 @@ class Updates:
     has_downlink_feedback: bool = True
     sends_models: bool = False
     takes_signed_steps: bool = False
+    privacy: Budget | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

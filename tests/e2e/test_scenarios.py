@@ -115,7 +115,8 @@ def test_scenario_runs(path: Path, tmp_path: Path) -> None:
         made = sum(rank < num_workers for rank, _ in ended)
         is_more = path.stem in ("easgd_8nodes", "backup_16nodes")
         num_active = 5 if path.stem.endswith("_20clients") else num_workers  # a quarter is drawn in each step
-        assert made > 2 * num_workers if is_more else made == 2 * num_active
+        if "privacy" not in summary:  # there, the number of clients is random
+            assert made > 2 * num_workers if is_more else made == 2 * num_active
         ended = [place for place in ended if place[0] in leaders]
     else:
         leaders = range(num_workers + num_servers)

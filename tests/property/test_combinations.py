@@ -62,6 +62,9 @@ def _assert_same(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
     _assert_same_course(got, expected)
     assert got.summary["params_sha256"] == expected.summary["params_sha256"]
     assert got.summary["final"] == expected.summary["final"]
+    if (expected.folder / "personal.npz").exists():
+        for client in range(expected.summary["world_size"]):
+            np.testing.assert_equal(got.client_params(client), expected.client_params(client))
 
 
 def _check_recording(case: Case) -> None:
@@ -130,7 +133,7 @@ def _check_hook(case: Case) -> None:
     except ValueError:
         return
     plain, hooked = engines.run_sim(experiment), engines.run_sim(replace(experiment, strategy=strategy))
-    assert calls
+    assert calls or not any(each.rows for each in plain.reports[: experiment.world_size])  # no client was drawn
     assert (hooked.time, [each.digest for each in hooked.reports]) == (
         plain.time,
         [each.digest for each in plain.reports],

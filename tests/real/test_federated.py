@@ -55,10 +55,31 @@ def test_both_modes_end_with_the_same_bits_and_bytes(kind, tmp_path):
         real = psgdsim.run(scenario, mode="real", out=tmp_path / "real")
     assert real.summary["params_sha256"] == sim.summary["params_sha256"]
     assert real.summary["bytes"]["sent"] == sim.summary["bytes"]["sent"]
+    for client in range(2) if settings is PERSONAL else ():
+        assert real.client_params(client)["bias"].tolist() == sim.client_params(client)["bias"].tolist()
 
 
 def test_a_real_ringmaster_applies_no_old_gradient_and_is_replayed(tmp_path):
     scenario = {**SCENARIO, **PATIENT, "world_size": 2, "strategy": RINGMASTER}
     real = psgdsim.run(scenario, mode="real", out=tmp_path / "real", overrides="real.record=order")
     assert real.summary["staleness"]["max"] == 0
+    assert psgdsim.replay(real.folder).params_sha256 == real.summary["params_sha256"]
+
+
+def test_personal_models_and_an_adaptive_bound_survive_a_real_resume(tmp_path):
+    privacy = {"clip": {"quantile": 0.5}, "noise": 0.5}
+    strategy = {"kind": "fedavg", "client_fraction": 0.5, "local_parameters": ["bias"], "privacy": privacy}
+    evaluate = {"every": "4 steps", "per_worker": True}
+    scenario = {**SCENARIO, **PATIENT, "world_size": 2, "strategy": strategy, "evaluate": evaluate}
+    sim = psgdsim.run(scenario, out=tmp_path / "sim")
+    half = psgdsim.run(
+        {**scenario, "max_steps": 4, "checkpoint": {"every": "4 steps"}}, mode="real", out=tmp_path / "real"
+    )
+    real = psgdsim.resume(half.folder, overrides=["max_steps=8", "real.record=order"])
+    assert (real.summary["params_sha256"], real.summary["final"]) == (
+        sim.summary["params_sha256"],
+        sim.summary["final"],
+    )
+    for client in range(2):
+        assert real.client_params(client)["bias"].tolist() == sim.client_params(client)["bias"].tolist()
     assert psgdsim.replay(real.folder).params_sha256 == real.summary["params_sha256"]

@@ -128,6 +128,12 @@ class Drawer:
             strategy = scenario["strategy"] | {"on_peer_loss": policy}
             yield {"strategy": strategy, "faults": [*scenario.get("faults", []), *faults, crash]}
 
+    def federations(self, strategy: dict[str, Any]) -> Iterator[dict[str, Any]]:
+        clip, noise = self.random.choice([0.1, {"quantile": 0.5}]), self.random.choice(["noise", "epsilon"])
+        private, personal = {"privacy": {"clip": clip, noise: 2}}, {"local_parameters": ["*bias"]}
+        options = [private, personal, private | personal]
+        return ({"strategy": strategy | each} for each in self.random.sample(options, len(options)))
+
     def fine_tunings(self, model: dict[str, Any]) -> Iterator[dict[str, Any]]:
         options = [{"weights": "zeros"}, {"trainable": ["*bias"]}, {"lora": {"rank": 1}}]
         return ({"model": model | each} for each in self.random.sample(options, len(options)))
@@ -184,4 +190,6 @@ def draw(seed: int) -> dict[str, Any]:
         grow(drawer.fine_tunings(scenario["model"]))
     if chance() < 0.5:
         grow(drawer.churn(scenario))
+    if chance() < 0.7:
+        grow(drawer.federations(scenario["strategy"]))
     return scenario

@@ -125,6 +125,9 @@ plain_8nodes:
 power_sgd_8nodes:
   "": MB=22 s=9.0 accuracy=0.96
   "codec={kind: identity}": MB=324 s=11.4 accuracy=0.96
+private_700clients_sweep:
+  "": steps=52 accuracy=0.90 s=92 MB=18.5
+  "row 2": accuracy=0.89 s=67 MB=10.9
 ring_8nodes:
   "": gradients=14 s=2.9
   derived: 7/4

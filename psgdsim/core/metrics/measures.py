@@ -12,6 +12,7 @@ from psgdsim.base.errors import PsgdsimError, told
 from psgdsim.base.lazy import np
 from psgdsim.core.metrics.base import GOALS, WORKERS, Goal, Metric, Row
 from psgdsim.core.metrics.workers import SUFFIXES, statistics
+from psgdsim.core.privacy import EPSILON, Accountant
 
 
 class MetricFailed(PsgdsimError):
@@ -48,6 +49,8 @@ class Measures:
         test_shards: the ids of each worker's test samples, for these columns.
         needs_replicas: whether workers have different models, and an evaluation needs all of them.
         of_loss: the columns of the further values of a model's `OwnLoss`, each with its goal.
+        is_private: whether the strategy declares a privacy budget.
+        accountant: its accountant, which gives the column `epsilon`.
     """
 
     metrics: Mapping[str, Metric] = field(default_factory=dict)
@@ -55,12 +58,20 @@ class Measures:
     test_shards: Sequence[np.ndarray] = ()
     needs_replicas: bool = False
     of_loss: Mapping[str, Goal] = field(default_factory=dict)
+    is_private: bool = False
+    accountant: Accountant | None = None
 
     @property
     def goals(self) -> dict[str, Goal]:
         """The additional columns of an evaluation, each with its goal."""
         own = {**self.of_loss, **{name: metric.goal for name, metric in self.metrics.items()}}
+        if self.is_private:
+            own[EPSILON] = "min"
         return own | {name + suffix: {**GOALS, **own}[name] for name in self.of_workers for suffix in SUFFIXES}
+
+    def after(self, step: int, rows: Sequence[Row]) -> list[Row]:
+        """Return the rows of an evaluation with the columns that depend only on its step."""
+        return [row | ({} if self.accountant is None else {EPSILON: self.accountant.epsilon(step)}) for row in rows]
 
     def reduce(self, outputs: np.ndarray, targets: np.ndarray) -> dict[str, np.ndarray]:
         """Return what each metric keeps of a batch."""

@@ -69,6 +69,7 @@ class RankEvaluations:
     async def _evaluate(self, step: int, models: Sequence[Any], replicas: Mapping[int, Sequence[Any]]) -> Rows:
         loop, criterion = asyncio.get_running_loop(), self._task.schedule.keep_best
         rows = await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, replicas)
+        rows = self._task.measures.after(step, rows)
         best = None if criterion is None else Best.of(criterion, step, rows)
         if best is not None and best.beats(self._best):
             self._best = best

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.report.metrics import Quantity
+from psgdsim.report.metrics import Quantity, require_epsilon
 from psgdsim.report.plots.colours import Style
 from psgdsim.report.plots.curves import finish, label_metric, new_axes
 from psgdsim.report.plots.text import as_typed
@@ -42,8 +42,11 @@ def plot_bands(
     `log` names the logarithmic axes, and `until` is the end of the x axis in its default unit. With `is_scaled`, long
     times and many bytes get a larger unit than s and MB.
     """
+    if x == "epsilon":
+        require_epsilon(results)
     axes, runs = new_axes(ax), [run for each in results.values() for run in each]
     bands = {name: band(each, metric, x) for name, each in results.items()}
+    bands = {name: each for name, each in bands.items() if len(each.x) or x != "epsilon"}
     end = until or max((float(each.x.max(initial=0)) for each in bands.values()), default=0)
     label, size = _unit(x, end if is_scaled else 0)
     for name, whole in bands.items():

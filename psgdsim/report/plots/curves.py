@@ -13,7 +13,15 @@ from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.log import logger
-from psgdsim.report.metrics import LOSSES, Quantity, first_metric, label_of, metric_over, require_metric
+from psgdsim.report.metrics import (
+    LOSSES,
+    Quantity,
+    first_metric,
+    label_of,
+    metric_over,
+    require_epsilon,
+    require_metric,
+)
 from psgdsim.report.plots.colours import COLOURS, Style, method_styles
 from psgdsim.report.plots.text import as_typed
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
@@ -89,7 +97,7 @@ def plot_accuracy(
 
     Args:
         results: name -> run, of models that classify.
-        x: `time` (virtual or wall seconds), `bytes` (sent by all ranks so far), `step` or `samples`.
+        x: `time` (virtual or wall seconds), `bytes` (sent by all ranks so far), `step`, `samples` or `epsilon`.
         ax: where to draw; by default on a new figure.
         title: above the axes.
         legend: whether a legend names the curves; otherwise their names stand at their ends, where there must be room.
@@ -134,6 +142,8 @@ def plot_metric(
 def _plot_metric(results: Mapping[str, RunResult], metric: str, x: Quantity, ax: Axes | None, *, legend: bool) -> Axes:
     if x not in AXIS_LABELS:
         raise PsgdsimError(f"x: got {x!r}; {nearest(x, AXIS_LABELS)}")
+    if x == "epsilon":
+        require_epsilon({name: [result] for name, result in results.items()})
     if mix := version_mix(results.values()):
         logger.warning(mix)
     axes = new_axes(ax)

@@ -65,8 +65,8 @@ def plot(
         title: above the axes.
         ax: where to draw; by default on a new figure.
         y: a column of `evals.csv` or `steps.csv`, drawn instead of the accuracy or the loss.
-        x: `time`, `steps`, `samples` or `bytes`. With `x`, `y`, `best_of` or `by`, a curve is the mean over the seeds
-            in a band of their range; without, it is the median run.
+        x: `time`, `steps`, `samples`, `bytes` or `epsilon`. With `x`, `y`, `best_of` or `by`, a curve is the mean over
+            the seeds in a band of their range; without, it is the median run.
         best_of: a key such as `optimizer.learning_rate`; each setting is drawn at its best value of this key, by the
             time to the target, or to the one that ends the runs, or else by the final value of the metric.
         by: a key such as `topology.bandwidth`; each of its values gets a panel.

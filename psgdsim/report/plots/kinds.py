@@ -36,7 +36,7 @@ Numbers = Iterator[tuple[str, dict[str, Any]]]
 
 Draw: TypeAlias = "Callable[[Sequence[Run], Request, str | None, Axes | None], Axes]"
 
-_COLUMNS: Final = {"time": ("time_s", 1), "bytes": ("bytes", 1e6), "step": ("step", 1), "samples": ("samples", 1)}
+_COLUMNS: Final = {"time": ("time_s", 1), "bytes": ("bytes", 1e6)}
 
 
 class Request(NamedTuple):
@@ -120,7 +120,7 @@ def _curves(runs: Sequence[Run], request: Request, title: str | None, ax: Axes |
 
 
 def _curve_numbers(runs: Sequence[Run], request: Request) -> Numbers:
-    (column, factor), metric = _COLUMNS[request.x], str(request.metric)
+    (column, factor), metric = _COLUMNS.get(request.x, (request.x, 1)), str(request.metric)
     for name, each in _curve_runs(runs, request).items():
         points = zip(*(values.tolist() for values in series.band(each, metric, request.x)), strict=True)
         for x, mean, low, high, num in points:

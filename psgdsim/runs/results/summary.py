@@ -53,7 +53,7 @@ def facts(experiment: Experiment, mode: str) -> dict[str, Any]:
         mode: `sim` or `real`.
     """
     scenario, num_servers = experiment.scenario, experiment.strategy.num_servers
-    goals = experiment.task.measures.goals
+    goals, accountant = experiment.task.measures.goals, experiment.task.measures.accountant
     return {
         "mode": mode,
         "scenario": scenario.name,
@@ -61,6 +61,7 @@ def facts(experiment: Experiment, mode: str) -> dict[str, Any]:
         "world_size": scenario.world_size,
         **({"num_servers": num_servers} if num_servers else {}),
         **({"metrics": goals} if goals else {}),
+        **({} if accountant is None else {"privacy": asdict(accountant)}),
         **({"timed_as": asdict(experiment.large), "metrics_of": "the small model"} if experiment.large else {}),
     }
 
@@ -144,7 +145,10 @@ def _ended_by(experiment: Experiment, outcome: Outcome, steps: int) -> str:
         return "target_accuracy" if schedule.target is None else "target"
     if steps < schedule.last_step:
         return "max_time"
-    return "max_steps" if schedule.last_step == experiment.scenario.max_steps else "epochs"
+    if schedule.last_step == experiment.scenario.max_steps:
+        return "max_steps"
+    epochs = experiment.scenario.epochs or 0
+    return "epochs" if schedule.last_step == epochs * schedule.steps_per_epoch else "target"  # a privacy budget
 
 
 def _finals(evals: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:

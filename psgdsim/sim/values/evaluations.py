@@ -102,7 +102,7 @@ class Evaluations:
     def _evaluate(self, snapshot: Snapshot) -> list[dict[str, Any]]:
         if snapshot.rows is None:
             models, replicas = unwrap((list(snapshot.models), snapshot.replicas if snapshot.is_complete else None))
-            rows = self._task.evaluator.evaluate_all(models, replicas)
+            rows = self._task.measures.after(snapshot.step, self._task.evaluator.evaluate_all(models, replicas))
             start = {"time": snapshot.time, "step": snapshot.step}
             snapshot.rows = [{**start, "model": i, **row} for i, row in enumerate(rows)]
             criterion = self._task.schedule.keep_best

@@ -20,6 +20,7 @@ from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.attacks import Attackers
 from psgdsim.strategies.common.peer_loss import FailOrDrop
 from psgdsim.strategies.federated.client import Clients
+from psgdsim.strategies.federated.privacy import Privacy, PrivateServer, check_state
 from psgdsim.strategies.federated.selection import ClientSelection
 from psgdsim.strategies.federated.server import Rounds, RoundServer
 from psgdsim.strategies.federated.sharing import Sharing
@@ -50,6 +51,7 @@ def fedavg(
     local_parameters: tuple[str, ...] = (),
     drop_last: bool = False,
     local_state: bool = True,
+    privacy: Privacy | None = None,
 ) -> Strategy:
     """Train a random subset of the clients on their local data, and average their models: FedAvg.
 
@@ -76,6 +78,10 @@ def fedavg(
     The server's model keeps their initial values. A client's personal model is the server's with its own local
     parameters; `evaluate.per_worker` scores these models, and the run folder keeps them.
 
+    With `privacy`, each client is drawn with probability C, all have the same weight, and the server clips their
+    updates and adds noise. Its rows in `steps.csv` have the bound `clip` and the number of updates `clipped`, and
+    `evals.csv` has the `epsilon` spent.
+
     A step of the server is a round. In `steps.csv` the server's rows have the number of `clients` whose updates were
     used and the number of updates `dropped` so far; a client has one row for each update that it sent.
 
@@ -101,7 +107,7 @@ def fedavg(
         timeout: a round ends after this time, as soon as there is a quorum. Later updates are dropped, and a client
             that is drawn again abandons its old work. Null to wait for all.
         quorum: share of the drawn clients that a round needs; with fewer, it changes nothing. Required with `timeout`
-            or `on_peer_loss: drop`, otherwise not allowed.
+            or `on_peer_loss: drop`, otherwise not allowed. Rounds with `privacy` have none.
         proximal: strength of the proximal term that pulls a client towards w, mu; 0 disables it.
         control_variates: whether local gradients are corrected as in SCAFFOLD.
         server_optimizer: the optimizer for the pseudo-gradient; null adds the mean update, like `sgd` at learning rate
@@ -116,9 +122,13 @@ def fedavg(
         drop_last: whether each epoch leaves out a last batch that is not full, as in PyTorch's `DataLoader`. A client
             with fewer samples than one batch is then never drawn.
         local_state: whether the pattern of a layer, such as `norm.*`, also takes its running means, as in FedBN.
+        privacy: client-level differential privacy, such as `{clip: 1.0, noise: 1.0, delta: 1e-6}`; null for none.
     """
     _check_work(local_epochs, local_steps, stragglers)
-    _check_settings(on_peer_loss, timeout, quorum)
+    if privacy is None:
+        _check_settings(on_peer_loss, timeout, quorum)
+    else:
+        _check_privacy(selection=selection, aggregation=aggregation, control_variates=control_variates)
     if control_variates and aggregation is not None:
         raise ValueError(
             "aggregation: expected null with control_variates, whose mean a faulty client can set arbitrarily"
@@ -137,20 +147,25 @@ def fedavg(
 
     def check_task(task: Task, world_size: int) -> None:
         sharing.check(task, world_size)
+        if privacy is not None:
+            check_state(task, sharing)
         if aggregation is not None and (num := sum(map(bool, clients.batch_sizes(task, world_size)))):
             aggregation.check(rounds.num_needed(min(num, clients.num_active(world_size))))
 
     async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
-        await RoundServer(node, task, clients, rounds, attackers).run()
+        parts = node, task, clients, rounds, attackers
+        await (RoundServer(*parts) if privacy is None else PrivateServer(*parts, privacy)).run()
 
+    budget = None if privacy is None else privacy.budget(client_fraction)
+    depends_on_time = timeout is not None or on_peer_loss == "drop"
     return replace(
         federated(clients, server),
         check=check,
-        check_task=check_task if local_parameters or aggregation is not None else None,
+        check_task=check_task if local_parameters or aggregation is not None or privacy else None,
         models=Models(averages_state=not (proximal or control_variates), is_personal=bool(local_parameters)),
         needs=Needs(values=sends_loss),
-        updates=Updates(is_attackable=True, sends_state=control_variates),
-        steps=Steps(depends_on_time=quorum is not None, has_epochs=True, batch_sizes=clients.batch_sizes),
+        updates=Updates(is_attackable=True, sends_state=control_variates, privacy=budget),
+        steps=Steps(depends_on_time=depends_on_time, has_epochs=True, batch_sizes=clients.batch_sizes),
     )
 
 
@@ -176,6 +191,20 @@ def _check_work(local_epochs: int, local_steps: int | None, stragglers: float) -
         raise ValueError(
             "stragglers: they do a part of a round: expected local_epochs or local_steps of 2 or more; got 1"
         )
+
+
+_NOT_PRIVATE: Final = {
+    "selection": "the accountant assumes that each client is drawn independently, with probability client_fraction",
+    "aggregation": "the noise hides one client in a sum, but not in a robust rule",
+    "control_variates": "they reach the server without clipping and noise",
+}
+
+
+def _check_privacy(**settings: object) -> None:
+    """Raise `ValueError` for a setting that the accountant does not cover."""
+    for key, value in settings.items():
+        if value:
+            raise ValueError(f"{key}: expected none with privacy: {_NOT_PRIVATE[key]}")
 
 
 def _check_settings(on_peer_loss: FailOrDrop, timeout: float | None, quorum: float | None) -> None:

@@ -41,12 +41,19 @@ class FederatedServer(ABC):
         node, task, model = self._node, self._task, self._model
         await model.start()
         await self._workers.start(model.params)
-        model.snapshot = await self._aggregator.restore(model.snapshot, model.params)
+        await self._restore()
         for number in itertools.count(task.first_step):
             node.record(clients=await self._round(number), dropped=self._dropped)
-            if not await node.checkpoint(number, [model.whole], self._aggregator.saved(model.snapshot)):
+            if not await node.checkpoint(number, [model.whole], self._saved()):
                 break
         await self._dismiss(number + 1)
+
+    async def _restore(self) -> None:
+        """Continue from the result of `_saved`, in a resumed run."""
+        self._model.snapshot = await self._aggregator.restore(self._model.snapshot, self._model.params)
+
+    def _saved(self) -> Any:
+        return self._aggregator.saved(self._model.snapshot)
 
     @abstractmethod
     async def _round(self, number: int) -> int:
@@ -144,16 +151,25 @@ class RoundServer(FederatedServer):
         control = [await self._update_control()] if rounds.has_controls else []
         for client in drawn:
             node.spawn(self._call(client, self._model.params, number, *control))
-        needed = rounds.num_needed(len(drawn))
+        needed = self._num_needed(len(drawn))
         updates = dict(sorted((await self._collect(set(drawn), needed, number)).items()))
         if len(updates) < needed:
             return 0
         used = [client for client in updates if not self._is_dropped(client, number)]
         self._dropped += len(updates) - len(used)
-        if used:
-            sent = await self._aggregator.attacked(used, [updates[client] for client in used], number)
-            await self._model.move(await self._aggregator.combined([self._rows[each] for each in used], sent, number))
+        sent = await self._aggregator.attacked(used, [updates[client] for client in used], number)
+        await self._apply(used, sent, number)
         return len(used)
+
+    def _num_needed(self, num_drawn: int) -> int:
+        """Return the number of updates that a round waits for beyond its timeout; with fewer it changes nothing."""
+        return self._rounds.num_needed(num_drawn)
+
+    async def _apply(self, senders: Sequence[int], updates: Sequence[PyTree], number: int) -> None:
+        """Move the model by the updates of a round, if there are any."""
+        if senders:
+            rows = [self._rows[client] for client in senders]
+            await self._model.move(await self._aggregator.combined(rows, updates, number))
 
     def _choose(self, number: int) -> list[int]:
         """Return the clients of a round, in ascending order."""

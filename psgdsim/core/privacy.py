@@ -1,0 +1,114 @@
+"""The privacy accountant: the epsilon of noisy sums over clients that are drawn independently, by `dp-accounting`."""
+
+from __future__ import annotations
+
+import bisect
+import contextlib
+import functools
+import logging
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Final
+
+from psgdsim.base.lazy import np
+
+EPSILON: Final = "epsilon"
+"""The column of `evals.csv`."""
+
+MAX_ROUNDS: Final = 10**9
+
+
+@dataclass(frozen=True)
+class Accountant:
+    """The Renyi accountant of the Poisson-sampled Gaussian mechanism, for adding or removing one client.
+
+    Source: Mironov, Talwar and Zhang, "Renyi Differential Privacy of the Sampled Gaussian Mechanism", arXiv 1908.10530.
+
+    Args:
+        sampling_rate: the probability that a client is drawn in a round.
+        noise: the standard deviation of the noise in a round's sum, divided by the bound on one client's part.
+        delta: the delta of each epsilon.
+    """
+
+    sampling_rate: float
+    noise: float
+    delta: float
+
+    def epsilon(self, rounds: int) -> float:
+        """Return the epsilon after some rounds; infinity without noise."""
+        if not (rounds and self.noise):
+            return math.inf if rounds else 0.0
+        orders, divergences = _one_round(self.sampling_rate, self.noise)
+        with _library() as library:
+            return float(library.rdp.compute_epsilon(orders, rounds * divergences, self.delta)[0])
+
+    def rounds_within(self, epsilon: float) -> int:
+        """Return the largest number of rounds that spends no more than `epsilon`."""
+        return bisect.bisect_right(range(1, MAX_ROUNDS + 1), epsilon, key=self.epsilon)
+
+
+@dataclass(frozen=True)
+class Budget:
+    """The privacy that a strategy declares: the fields of `Accountant`, with either `noise` or the final `epsilon`."""
+
+    sampling_rate: float
+    delta: float
+    noise: float | None = None
+    epsilon: float | None = None
+
+    def accountant(self, last_step: float) -> Accountant:
+        """Return the accountant of a run of this length; raise `ValueError` if there is none."""
+        if self.noise is not None:
+            accountant = Accountant(self.sampling_rate, self.noise, self.delta)
+            accountant.epsilon(1)  # the library loads now, and not while a clock runs
+            return accountant
+        if math.isinf(last_step):
+            raise ValueError("epsilon: needs max_steps, the number of rounds that it is spent on")
+        return _calibrated(self, max(1, int(last_step)))
+
+
+@functools.cache
+def _calibrated(budget: Budget, rounds: int) -> Accountant:
+    """Return the accountant with the least noise, rounded up to four digits, that keeps to a budget."""
+    with _library() as library:
+
+        def event(noise: float) -> Any:
+            return library.SelfComposedDpEvent(_round(library, budget.sampling_rate, noise), rounds)
+
+        try:
+            found = library.calibrate_dp_mechanism(library.rdp.RdpAccountant, event, budget.epsilon, budget.delta)
+        except (ValueError, library.mechanism_calibration.NoBracketIntervalFoundError):
+            raise ValueError(f"epsilon: no noise gives {budget.epsilon:g} after {rounds} rounds") from None
+    digits = 3 - math.floor(math.log10(found))
+    return Accountant(budget.sampling_rate, round(math.ceil(found * 10**digits) / 10**digits, digits), budget.delta)
+
+
+@functools.cache
+def _one_round(sampling_rate: float, noise: float) -> tuple[np.ndarray, np.ndarray]:
+    """Return the orders, and the Renyi divergences of one round; those of several rounds add up."""
+    with _library() as library:
+        accountant = library.rdp.RdpAccountant().compose(_round(library, sampling_rate, noise))
+    return accountant.orders, accountant.rdp
+
+
+def _round(library: Any, sampling_rate: float, noise: float) -> Any:
+    return library.PoissonSampledDpEvent(sampling_rate, library.GaussianDpEvent(noise))
+
+
+@contextlib.contextmanager
+def _library() -> Iterator[Any]:
+    """Yield `dp_accounting`, silenced: it reports each order that it leaves out, which only raises an epsilon."""
+    try:
+        import dp_accounting
+    except ImportError:
+        raise ValueError('needs dp-accounting: pip install -e ".[privacy]"') from None
+    logger, handler = logging.getLogger("absl"), logging.NullHandler()
+    level = logger.level
+    logger.setLevel(logging.ERROR)
+    logging.root.addHandler(handler)  # or absl would add one that prints all of the program's logging
+    try:
+        yield dp_accounting
+    finally:
+        logging.root.removeHandler(handler)
+        logger.setLevel(level)

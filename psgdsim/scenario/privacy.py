@@ -1,0 +1,88 @@
+"""A strategy's privacy budget in a run: its accountant, the round at which it ends the run, and what it leaves out."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import replace
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.core.privacy import EPSILON, Accountant, Budget
+from psgdsim.core.task import Task
+from psgdsim.scenario.schema import Scenario
+
+
+def with_accountant(scenario: Scenario, budget: Budget | None, task: Task) -> Task:
+    """Return a task whose evaluations report epsilon, and that ends before a `target` for it is exceeded."""
+    if budget is None:
+        return task
+    schedule = task.schedule
+    try:
+        accountant = budget.accountant(schedule.last_step)
+    except ValueError as error:
+        raise ScenarioError(f"scenario {scenario.name!r}: strategy.privacy: {error}") from None
+    if ends_at_epsilon(scenario):
+        rounds = _rounds_within_target(scenario, budget, accountant)
+        schedule = replace(schedule, last_step=min(schedule.last_step, rounds), target=None)
+    return replace(task, schedule=schedule, measures=replace(task.measures, accountant=accountant))
+
+
+def ends_at_epsilon(scenario: Scenario) -> bool:
+    """Whether a scenario's `target` is a privacy budget, which is no goal for its models."""
+    return scenario.target is not None and scenario.target.metric == EPSILON and _budget(scenario) is not None
+
+
+def has_noise_for_length(scenario: Scenario) -> bool:
+    """Whether the noise follows from the number of rounds, so that a shorter run is not the start of a longer one."""
+    budget = _budget(scenario)
+    return budget is not None and budget.noise is None
+
+
+def _budget(scenario: Scenario) -> Budget | None:
+    return scenario.strategy.build().updates.privacy  # type: ignore[no-any-return]
+
+
+def _rounds_within_target(scenario: Scenario, budget: Budget, accountant: Accountant) -> int:
+    assert scenario.target is not None
+    start, value = f"scenario {scenario.name!r}: target", scenario.target.value
+    if budget.noise is None:
+        raise ScenarioError(
+            f"{start}: expected no target for epsilon with strategy.privacy.epsilon; give noise instead"
+        )
+    if not (rounds := accountant.rounds_within(value)):
+        least = accountant.epsilon(1)
+        raise ScenarioError(f"{start}.value: expected at least the epsilon of one round, {least:.4g}; got {value:g}")
+    return rounds
+
+
+def privacy_lines(task: Task) -> Iterator[str]:
+    """Yield what a private run will spend."""
+    accountant, last = task.measures.accountant, task.schedule.last_step
+    if accountant is not None:
+        rounds = 1 if math.isinf(last) else int(last)
+        yield (
+            f"privacy: noise {accountant.noise:g} gives epsilon {accountant.epsilon(rounds):.4g} at delta "
+            f"{accountant.delta:g} after round {rounds}; the noise is seeded, so it protects no real data"
+        )
+
+
+def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
+    """Yield the settings of a private run that have no effect, or that its epsilon does not cover."""
+    accountant = task.measures.accountant
+    if accountant is None:
+        return
+    if scenario.strategy.parameters.get("quorum") is not None:
+        yield "strategy.quorum has no effect with privacy: a round adds its noise to whatever has arrived in time"
+    if accountant.delta * scenario.world_size >= 1:
+        yield (
+            f"strategy.privacy.delta: {accountant.delta:g} allows a method to publish one of {scenario.world_size:,} "
+            f"clients' data; choose well below {1 / scenario.world_size:.2g}"
+        )
+    if task.model.stateful_apply is not None and not task.model.has_shared_state:
+        yield (
+            "model: epsilon does not cover its running means, which evaluations and exports recompute from all "
+            "clients' samples; use group or layer normalisation"
+        )
+    attacks = [spec.parameters.get("attack") for spec in scenario.faults if spec.kind == "byzantine"]
+    if any(attack is not None and attack.build().forge is not None for attack in attacks):
+        yield "faults: epsilon does not hold against attackers that see the honest updates, as those of `attack` do"

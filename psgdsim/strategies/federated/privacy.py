@@ -1,0 +1,174 @@
+"""Client-level differential privacy for `fedavg`: the server clips each update, and adds noise to their sum.
+
+The accountant covers a round only if one client changes nothing but its own term of the sum. So clients are drawn
+independently, the divisor is fixed, no round waits for a quorum, and every round adds its noise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated, Any, Final, NamedTuple
+
+from pydantic import Discriminator, Field, Tag, model_validator
+
+from psgdsim.base import rng
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.settings import NonNegative, Positive, Settings
+from psgdsim.base.types import PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.privacy import Budget
+from psgdsim.core.task import Task
+from psgdsim.models.base import split_state
+from psgdsim.models.tuning import listed
+from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.common.ops import as_matrix, as_update
+from psgdsim.strategies.federated.client import Clients
+from psgdsim.strategies.federated.server import Rounds, RoundServer
+from psgdsim.strategies.federated.sharing import Sharing
+
+Fraction = Annotated[float, Field(gt=0, lt=1)]
+
+
+class AdaptiveClip(Settings):
+    """A bound C that follows a quantile of the updates' norms: `C <- C exp(-rate (b - quantile))`.
+
+    b is the noisy share of the m expected updates that are within C. The noise of its count is s = m / 20, but at least
+    the noise multiplier z. The updates then get the multiplier (z^-2 - (2 s)^-2)^(-1/2), so epsilon stays that of z.
+
+    Source: Andrew et al., "Differentially Private Learning with Adaptive Clipping", NeurIPS 2021, arXiv 1905.03871.
+    """
+
+    quantile: Fraction = Field(0.5, description="the share of the updates that should be within the bound.")
+    start: Positive = Field(0.1, description="the bound in the first round.")
+    rate: Positive = Field(0.2, description="how fast the bound changes.")
+
+
+_Clip = Annotated[
+    Annotated[Positive, Tag("number")] | Annotated[AdaptiveClip, Tag("mapping")],
+    Discriminator(lambda value: "mapping" if isinstance(value, dict | AdaptiveClip) else "number"),
+]
+
+
+class Privacy(Settings):
+    """Client-level differential privacy: `w <- w + (sum_k clipped(w_k - w) + N(0, (noise clip)^2)) / (C K)`.
+
+    Source: McMahan et al., "Learning Differentially Private Recurrent Language Models", ICLR 2018, arXiv 1710.06963,
+    algorithm 1 with FlatClip, the fixed denominator and equal weights.
+    """
+
+    clip: _Clip = Field(description="the largest L2 norm of an update, or {quantile: 0.5} to adapt it.")
+    noise: NonNegative | None = Field(None, description="the noise multiplier: its standard deviation divided by clip.")
+    epsilon: Positive | None = Field(None, description="instead of noise: the epsilon after max_steps rounds.")
+    delta: Fraction = Field(1e-6, description="the delta of each epsilon; well below 1 / world_size.")
+
+    @model_validator(mode="after")
+    def _has_one_noise(self) -> Privacy:
+        if (self.noise is None) == (self.epsilon is None):
+            raise ValueError(f"expected either noise or epsilon; got {'neither' if self.noise is None else 'both'}")
+        return self
+
+    def budget(self, sampling_rate: float) -> Budget:
+        """Return what the strategy declares."""
+        return Budget(sampling_rate, self.delta, self.noise, self.epsilon)
+
+
+def check_state(task: Task, sharing: Sharing) -> None:
+    """Raise `ValueError` if the server would average a model's state, which noise can make invalid."""
+    if not task.model.has_shared_state:
+        return
+    state = split_state(task.backward.shapes)[1]
+    if shared := [name for name in state if not sharing.local or name not in sharing.kept(task.backward.shapes)]:
+        raise ValueError(
+            f"strategy.privacy: expected no shared running means; got {listed(shared, 2)}. Use group or layer "
+            "normalisation, or keep them on the clients with local_parameters: [state]"
+        )
+
+
+class _Sum(NamedTuple):
+    """The sum of the clipped updates so far, as a vector of at least float32, and how many were within the bound."""
+
+    vector: Any
+    num_within: Any
+
+
+class _Mechanism(NamedTuple):
+    """The numbers of a noisy mean; the bound stays where it is if `rate` is 0."""
+
+    num_expected: float
+    noise: float
+    count_noise: float = 0.0
+    quantile: float = 0.0
+    rate: float = 0.0
+
+    @classmethod
+    def of(cls, clip: float | AdaptiveClip, noise: float, num_expected: float) -> _Mechanism:
+        if not isinstance(clip, AdaptiveClip):
+            return cls(num_expected, noise)
+        count_noise = max(num_expected / 20, noise) if noise else 0.0
+        of_updates = (noise**-2 - (2 * count_noise) ** -2) ** -0.5 if noise else 0.0
+        # A client counts 1 - quantile or -quantile, not 1/2 or -1/2 as in the paper: an absent one moves nothing.
+        sensitivity = max(clip.quantile, 1 - clip.quantile)
+        return cls(num_expected, of_updates, 2 * sensitivity * count_noise, clip.quantile, clip.rate)
+
+
+def _empty(like: PyTree) -> _Sum:
+    return _Sum(jnp.zeros_like(as_matrix([like])[0]), jnp.float32(0))
+
+
+def _add_clipped(total: _Sum, update: PyTree, bound: Any) -> _Sum:
+    vector = as_matrix([update])[0]
+    norm = jnp.linalg.norm(vector)
+    clipped = jnp.where(jnp.isfinite(norm), vector * jnp.minimum(1, bound / norm), 0)  # NaN has no bound
+    return _Sum(total.vector + clipped, total.num_within + (norm <= bound))
+
+
+def _release(total: _Sum, num: int, bound: Any, like: PyTree, seed: Any, mechanism: _Mechanism) -> Any:
+    """Return the noisy mean of `num` updates, the next bound, and the number of updates that were clipped."""
+    key, count_key = jax.random.split(jax.random.wrap_key_data(seed, impl="threefry2x32"))
+    noisy = total.vector + mechanism.noise * bound * jax.random.normal(key, total.vector.shape, total.vector.dtype)
+    excess = total.num_within - mechanism.quantile * num + mechanism.count_noise * jax.random.normal(count_key)
+    moved = bound * jnp.exp(-mechanism.rate * excess / mechanism.num_expected)
+    return as_update(noisy / mechanism.num_expected, like), moved, num - total.num_within
+
+
+_EMPTY: Final = Kernel("zeros", lazy_jit(_empty))
+_ADD_CLIPPED: Final = Kernel("clip", lazy_jit(_add_clipped))
+_RELEASE: Final = Kernel("add_noise", lazy_jit(_release))
+
+
+class PrivateServer(RoundServer):
+    """The server of `fedavg` with `privacy`. It clips what it has decoded, because a codec may lengthen an update."""
+
+    def __init__(
+        self, node: Node, task: Task, clients: Clients, rounds: Rounds, attackers: Sequence[Attackers], privacy: Privacy
+    ) -> None:
+        super().__init__(node, task, clients, rounds, attackers)
+        noise, clip = privacy.budget(clients.fraction).accountant(task.schedule.last_step).noise, privacy.clip
+        self._mechanism = _Mechanism.of(clip, noise, clients.fraction * node.world_size)
+        self._bound: Any = np.float32(clip.start if isinstance(clip, AdaptiveClip) else clip)
+
+    async def _restore(self) -> None:
+        self._model.snapshot, self._bound = await self._node.restore(self._saved())
+
+    def _saved(self) -> Any:
+        return self._model.snapshot, self._bound
+
+    def _choose(self, number: int) -> list[int]:
+        """Draw from all clients, so that the loss of one does not change the others' chances."""
+        chances = rng.stream(self._task.seed, "clients", number).random(self._node.world_size)
+        return [client for client in self._present() if chances[client] < self._clients.fraction]
+
+    def _num_needed(self, _num_drawn: int) -> int:
+        return 0
+
+    async def _apply(self, senders: Sequence[int], updates: Sequence[PyTree], number: int) -> None:
+        node, like, bound = self._node, self._model.params, self._bound
+        total = await node.compute(_EMPTY, like)
+        for update in updates:
+            total = await node.compute(_ADD_CLIPPED, total, update, bound)
+        seed = rng.stream(self._task.seed, "privacy", number).integers(2**32, size=2, dtype=np.uint32)
+        arguments = total, len(senders), bound, like, seed, self._mechanism
+        change, self._bound, num_clipped = await node.compute(_RELEASE, *arguments)
+        node.record(clip=bound, clipped=num_clipped)
+        await self._model.move(change)

@@ -1,0 +1,28 @@
+"""The epsilon of private runs against that of Opacus's accountant."""
+
+from __future__ import annotations
+
+import pytest
+
+from psgdsim.core.privacy import Accountant, Budget
+
+pytestmark = pytest.mark.filterwarnings("ignore:Optimal order is the")
+
+
+def of_opacus(accountant, rounds):
+    other = pytest.importorskip("opacus.accountants").RDPAccountant()
+    other.history = [(accountant.noise, accountant.sampling_rate, rounds)]
+    return other.get_epsilon(accountant.delta)
+
+
+@pytest.mark.parametrize(
+    ("rate", "noise", "delta", "rounds"),
+    [(0.01, 1, 1e-6, 1000), (0.1, 1, 1e-5, 52), (1, 3, 1e-6, 20), (0.5, 5, 1e-6, 100)],
+)
+def test_epsilon_is_that_of_opacus(rate, noise, delta, rounds):
+    accountant = Accountant(rate, noise, delta)
+    assert accountant.epsilon(rounds) == pytest.approx(of_opacus(accountant, rounds), rel=2e-3)
+
+
+def test_opacus_agrees_that_the_noise_for_an_epsilon_spends_it():
+    assert of_opacus(Budget(0.01, 1e-6, epsilon=8).accountant(1000), 1000) == pytest.approx(8, rel=2e-3)
