@@ -138,7 +138,7 @@ ROWS = [
 
 @pytest.mark.parametrize(("path", "row"), ROWS, ids=[f"{path.stem}: {' '.join(row)}" for path, row in ROWS])
 def test_check_accepts_every_row_of_a_scenario(path: Path, row: list[str]) -> None:
-    if "compressed" in row[0]:
+    if "compressed" in "".join(row):
         pytest.importorskip("zstandard")
     resolved = load(path, row)
     assert dry_run(resolved).world_size == resolved.world_size
