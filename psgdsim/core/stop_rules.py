@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Literal, NamedTuple
 
 from psgdsim.base.units import horizon
 from psgdsim.core.metrics.base import Criterion
 
+Score = float | Literal["stalled"] | None
+"""The result of `Schedule.score`."""
+
 
 class Target(NamedTuple):
-    """The value of a metric that ends a run."""
+    """The value of a metric that ends a run, and the number of evaluations without improvement that do."""
 
     criterion: Criterion
-    value: float
+    value: float | None
+    patience: int | None = None
 
 
 @dataclass(frozen=True)
@@ -76,7 +82,7 @@ class Schedule:
         """Whether processes must synchronize after this step, to evaluate or to agree on whether to continue."""
         return self.max_time is not None or self.is_evaluation(step)
 
-    def is_end(self, step: int, time: float, score: float | None) -> bool:
+    def is_end(self, step: int, time: float, score: Score) -> bool:
         """Whether the run ends after this step.
 
         Args:
@@ -87,14 +93,41 @@ class Schedule:
         is_late = self.max_time is not None and horizon(time) >= self.max_time
         return step >= self.last_step or self.is_reached(score) or is_late
 
-    def score(self, rows: Iterable[Mapping[str, Any]]) -> float | None:
-        """Return the best value of the target's metric in an evaluation's rows; None without a target or a value."""
+    def score(self, rows: Iterable[Mapping[str, Any]], so_far: Iterable[Mapping[str, Any]] = ()) -> Score:
+        """Return the best value of the target's metric in an evaluation's rows; None without a target or a value.
+
+        It is `stalled` if the patience has run out in `so_far`, the rows of all evaluations including this one.
+        """
+        if self.is_stalled(so_far):
+            return "stalled"
         return None if self._target is None else self._target.criterion.best(rows)
 
-    def is_reached(self, score: float | None) -> bool:
-        """Whether a result of `score` reaches the target."""
+    def is_reached(self, score: Score) -> bool:
+        """Whether a result of `score` reaches the target, or the end of its patience."""
         target = self._target
-        return target is not None and target.criterion.merit(score) >= target.criterion.merit(target.value)
+        if score == "stalled" or target is None or target.value is None:
+            return score == "stalled"
+        return target.criterion.merit(score) >= target.criterion.merit(target.value)
+
+    def since_best(self, evaluations: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+        """Return step and metric of the best evaluation and of those after it, as far as the patience lasts."""
+        if (target := self.target) is None or target.patience is None:
+            return []
+        metric, merit = target.criterion.metric, target.criterion.merit
+        kept: list[dict[str, Any]] = []
+        for step, rows in groupby(evaluations, itemgetter("step")):
+            if step and self.is_evaluation(step) and len(kept) <= target.patience:
+                row = {"step": step, metric: target.criterion.best(rows)}
+                kept = [*kept, row] if kept and merit(row[metric]) <= merit(kept[0][metric]) else [row]
+        return kept
+
+    def is_stalled(self, evaluations: Iterable[Mapping[str, Any]]) -> bool:
+        """Whether `patience` evaluations in a row were no better than the best one before them."""
+        return self.target is not None and len(self.since_best(evaluations)) > (self.target.patience or 0)
+
+    def is_stopped(self, evaluations: Sequence[Mapping[str, Any]]) -> bool:
+        """Whether an evaluation ended the run, at the target or at the end of its patience."""
+        return self.is_target_met(evaluations) or self.is_stalled(evaluations)
 
     def is_target_met(self, evaluations: Iterable[Mapping[str, Any]]) -> bool:
         """Whether an evaluation ended the run at the target; those at the start or after the end do not count."""

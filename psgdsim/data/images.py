@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -16,16 +17,19 @@ from psgdsim.base.settings import DataPath
 from psgdsim.base.tables.arrays import BEGINS, map_arrays
 from psgdsim.base.tables.arrow import map_table
 from psgdsim.base.tables.formats import binary_name
+from psgdsim.base.tables.leaf import is_leaf
 from psgdsim.base.tables.lines import unpacked_begin
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.files import is_documentation, listed_files, read_bounded
 from psgdsim.data.idx import parse_idx
+from psgdsim.data.leaf_images import FEMNIST_CLASSES, is_femnist, read_images
 from psgdsim.data.memory import within_memory
 from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
 from psgdsim.data.published import Splits, by_split, files_by_split, named_split, split_words
 from psgdsim.data.source import Source
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import Streamed, some_rows
+from psgdsim.data.table_files import leaf_files
 
 MAX_NBYTES: Final = 2**32
 """The largest file of arrays [byte]."""
@@ -56,11 +60,13 @@ class Labelled(NamedTuple):
         images: `(rows, height, width)` or `(rows, height, width, channels)`.
         labels: `(rows,)`.
         names: of the folders, files or arrays that they come from.
+        users: the name of each one's user, in LEAF's files.
     """
 
     images: np.ndarray | Streamed
     labels: np.ndarray
     names: Sequence[str] = ()
+    users: np.ndarray | None = None
 
 
 class _Reading(NamedTuple):
@@ -94,7 +100,8 @@ def images(
     A folder of images has a subfolder per class, or `train` and `test` folders that contain those. A `.npz` file has
     arrays named `x_train`, `y_train`, `x_test` and `y_test`, or `images` and `labels`. A folder may also hold files in
     MNIST's format (`train-images-idx3-ubyte` and so on), the binary files of CIFAR-10 and CIFAR-100
-    (`data_batch_1.bin`), arrays such as `x_train.npy`, or a data set saved by Hugging Face's `datasets`.
+    (`data_batch_1.bin`), arrays such as `x_train.npy`, or a data set saved by Hugging Face's `datasets`. In LEAF's JSON
+    files, such as FEMNIST's, the users are the groups.
 
     Args:
         path: the folder or file; relative to the working directory.
@@ -117,6 +124,9 @@ def images(
             raise DatasetError(f"data images: {error}") from None
         labels = train.labels if test is None else np.concatenate([train.labels, test.labels])
         classes, numbers = np.unique(labels, return_inverse=True)
+        if train.users is not None and len(classes) < FEMNIST_CLASSES and is_femnist(classes):
+            source.guesses.append(f"the data is FEMNIST's, of whose {FEMNIST_CLASSES} classes {len(classes)} occur")
+            classes, numbers = np.arange(FEMNIST_CLASSES), labels
         targets, source.classes = numbers.astype(np.int32), list(map(str, classes))
         if train.images.dtype != np.uint8 and train.images[:1].max(initial=0) > _MAX_SCALED:
             source.warnings.append(f"pixels of type {train.images.dtype} are not scaled: save them as uint8")
@@ -124,12 +134,18 @@ def images(
         def rows(each: Labelled, places: np.ndarray) -> Any:
             return some_rows(lambda some: _pixels(each.images[some], scale), places, stream=stream)
 
-        if test is not None:
-            first, second = (rows(each, np.arange(len(each.labels))) for each in (train, test))
-            return Dataset(first, targets[: len(first)], second, targets[len(first) :], len(classes), source=source)
-        first, second = np.split(fixed_permutation(len(targets)), [len(targets) - round(test_share * len(targets))])
-        return Dataset(
-            rows(train, first), targets[first], rows(train, second), targets[second], len(classes), source=source
+        num = len(train.labels)
+        if test is None:
+            first, second = np.split(fixed_permutation(num), [num - round(test_share * num)])
+        else:
+            first, second = np.split(np.arange(len(targets)), [num])
+        held_out = rows(train, second) if test is None else rows(test, second - num)
+        data = Dataset(rows(train, first), targets[first], held_out, targets[second], len(classes), source=source)
+        if (groups := _groups(train, test)) is None:
+            return data
+        source.target += "; groups by user"
+        return replace(
+            data, train_groups=groups[first], test_groups=None if len(groups) < len(targets) else groups[second]
         )
 
     @within_memory(f"data images: {path}")
@@ -173,12 +189,24 @@ def _train_and_test(path: str, test_path: str | None, reading: _Reading) -> tupl
     return train, test
 
 
+def _groups(train: Labelled, test: Labelled | None) -> np.ndarray | None:
+    """Return the users of the images that have one, numbered by first occurrence."""
+    if train.users is None:
+        return None
+    numbers: dict[str, int] = {}
+    users = [*train.users, *(() if test is None or test.users is None else test.users)]
+    return np.array([numbers.setdefault(user, len(numbers)) for user in users], np.int32)
+
+
 def _pixels(values: np.ndarray, scale: Scale) -> np.ndarray:
     """Return bytes as numbers from 0 to 1 or around 0; others are taken as they are."""
     return scale_pixels(values, WHITE, scale) if values.dtype == "uint8" else values.astype("float32")
 
 
 def _read(path: Path, reading: _Reading) -> _Sets:
+    if files := leaf_files(path, reading.source) or list(filter(is_leaf, sorted(path.glob("*")) or [path])):
+        splits = files_by_split(files, path, reading.source)
+        return [_of_leaf(each, reading) for each in (splits.train, *splits.held_out)]
     if not path.is_dir():
         is_table = path.suffix in _TABLES
         return [_in_table([path], reading)] if is_table else _of_arrays(path, _arrays_in_file(path), reading)
@@ -195,6 +223,11 @@ def _read(path: Path, reading: _Reading) -> _Sets:
         return _of_arrays(path, _arrays_in_folder(path, files, reading.source), reading)
     reading.source.skip("no image in the folder of a class", sorted(set(files) - set(image_files)))
     return _in_folders(path, image_files, reading)
+
+
+def _of_leaf(files: Sequence[Path], reading: _Reading) -> Labelled:
+    pixels, labels, users = read_images(files)
+    return _converted(files[0], Labelled(pixels, labels, list(map(str, files)), users), reading.size, reading.mode)
 
 
 def _part(name: str) -> str | None:

@@ -54,6 +54,7 @@ def table(
     text: str | None = None,
     tokenizer: DataPath | None = None,
     length: Annotated[int, Field(ge=1, le=65536)] = 128,
+    quoting: bool | None = None,
 ) -> DatasetPart:
     """Read a table: CSV as spreadsheets write it, Excel, JSON, LIBSVM, LEAF, Parquet, Arrow, or numpy's `.npz`.
 
@@ -83,12 +84,16 @@ def table(
         tokenizer: with `text`: a model's name on the Hugging Face hub, its folder, or its `tokenizer.json`; null for
             bytes.
         length: with `text`: tokens per sample; longer texts are cut, and shorter ones padded with -1.
+        quoting: whether quotes enclose the cells of a CSV file; `false` makes them text. Null guesses if tabs separate
+            the cells.
     """
     _check_text(text, tokenizer, window, (target, group, *leave_out))
     if header is None and text is not None and not text.isdigit():  # the name of a column can only come from a header
         header = True
     is_series = in_order or window is not None
-    request = Request(path, test_path, header, target, group, leave_out, as_text, predict == "class", is_series, text)
+    request = Request(
+        path, test_path, header, target, group, leave_out, as_text, predict == "class", is_series, text, quoting
+    )
 
     @within_memory(f"data table: {path}")
     def load(_seed: int) -> Dataset:

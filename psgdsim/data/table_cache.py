@@ -75,8 +75,8 @@ def load(entry: Path) -> tuple[np.ndarray, dict[str, Any]] | None:
     """Return the mapped matrix and the facts that `save` was given; None if the entry is missing or damaged."""
     try:
         with entry.open("rb") as file:
-            shape, facts = json.loads(file.readline())
-            matrix = np.asarray(np.memmap(file, float, "r", file.tell(), tuple(shape)))
+            shape, dtype, facts = json.loads(file.readline())
+            matrix = np.asarray(np.memmap(file, dtype, "r", file.tell(), tuple(shape)))
     except (OSError, ValueError, TypeError):
         return None
     with contextlib.suppress(OSError):
@@ -85,10 +85,10 @@ def load(entry: Path) -> tuple[np.ndarray, dict[str, Any]] | None:
 
 
 def save(entry: Path, matrix: np.ndarray, facts: Mapping[str, Any]) -> None:
-    """Store a table as a line of JSON and its float64 rows, unless there is no room."""
+    """Store a table as a line of JSON and its rows, unless there is no room."""
     if not 0 < matrix.nbytes <= LIMIT:
         return
-    line = json.dumps([matrix.shape, facts]).encode()
+    line = json.dumps([matrix.shape, matrix.dtype.str, facts]).encode()
     line += b" " * (-(len(line) + 1) % 64) + b"\n"  # aligns the rows
     with contextlib.suppress(OSError):
         entry.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

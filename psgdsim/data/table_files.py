@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import listed
-from psgdsim.base.tables import arrays, workbooks
+from psgdsim.base.tables import arrays, leaf, workbooks
 from psgdsim.base.tables.formats import format_of
 from psgdsim.data.files import is_documentation, listed_files
 from psgdsim.data.published import (
@@ -71,9 +71,18 @@ def _found(path: Path, source: Source) -> Splits[TableFile]:
         if kind == "xlsx":
             return _sheets(path, source)
         return _arrays(path, source) if kind == "numpy" else Splits([TableFile(path)])
-    found = files_by_split(_tables_in(path, source), path, source)
+    found = files_by_split(leaf_files(path, source) or _tables_in(path, source), path, source)
     train, *held_out = ([*map(TableFile, _of_one_format(each, source))] for each in (found.train, *found.held_out))
     return Splits(train, held_out)
+
+
+def leaf_files(folder: Path, source: Source) -> list[Path]:
+    """Return `leaf.split_files`, and record what else the folder has, without listing FEMNIST's raw images."""
+    files = leaf.split_files(folder)
+    if files:
+        others = {*folder.iterdir(), *(each for parent in {file.parent for file in files} for each in parent.iterdir())}
+        source.skip("in no split", sorted(others - {*files, *(file.parent for file in files)}))
+    return files
 
 
 def _tables_in(folder: Path, source: Source) -> list[Path]:

@@ -49,6 +49,7 @@ class Request:
     has_classes: bool
     is_series: bool
     text: str | None = None
+    quoting: bool | None = None
 
 
 class Table(NamedTuple):
@@ -143,13 +144,19 @@ class _Reader:
     def __init__(self, request: Request, *, is_bulk: bool) -> None:
         self.request, self.source = request, Source()
         self.splits = find_tables(request.path, request.test_path, self.source)
-        self.options = Options(header=request.header, is_numeric=self._is_numeric if is_bulk else None)
+        self.options = Options(
+            header=request.header,
+            is_numeric=self._is_numeric if is_bulk else None,
+            quoting=request.quoting,
+            text=request.text,
+        )
         self.only: set[str] | None = None
         if format_of(self.splits.train[0].path) == "libsvm":  # a test file may lack the last features
             files = itertools.chain(self.splits.train, *self.splits.held_out)
             self.options = replace(self.options, indices=libsvm.indices_in(each.path for each in files))
         self.clocks = self._left_out_times() if request.is_series and request.leave_out else []
         self.one_hot: list[str] = []
+        self.literal = request.as_text
         self.target = request.target or ""
 
     def read(self) -> Table:
@@ -157,6 +164,7 @@ class _Reader:
         train = self._pieces(self.splits.train, is_recorded=True)
         file, first = next(train)
         self._choose_target(file, first)
+        self.literal = (*self.literal, *first.literal)
         first = self._collapsed(file, first)
         for name in (*request.leave_out, *request.as_text, *filter(None, [self.target, request.group, request.text])):
             check_column(file.path, first, name)
@@ -204,13 +212,13 @@ class _Reader:
         request, is_target = self.request, name == self.target
         if name == request.text:
             return Column(name, "text", math.inf, is_literal=True)
-        is_text = name in (*request.as_text, group) or (is_target and (request.has_classes or bool(self.one_hot)))
+        is_text = name in (*self.literal, group) or (is_target and (request.has_classes or bool(self.one_hot)))
         is_seen = not is_target and name != group
         return Column(
             name,
             "text" if is_text else None,
             MAX_WORDS if is_seen and name not in self.clocks else math.inf,
-            is_literal=name in request.as_text,
+            is_literal=name in self.literal,
             is_left_out=is_seen and name in self.clocks,
         )
 
@@ -265,7 +273,9 @@ class _Reader:
             if self.target not in piece.columns:
                 return
             texts = dict.fromkeys(as_texts(piece.columns[self.target]))
-            yield from (text for text in texts if text == "-" or text.lower() not in NO_TEXT)
+            yield from (
+                text for text in texts if text == "-" or self.target in piece.literal or text.lower() not in NO_TEXT
+            )
 
     def _has_labels(self, files: Sequence[TableFile]) -> bool:
         has_hidden = False

@@ -80,7 +80,7 @@ class Column:
         if len(self.codes) > self.max_texts:
             raise ValueError(
                 f"the column {shown(self.name)} has {len(self.codes)} different texts or more, such as "
-                f"{shown(min(self.codes))}; expected at most {self.max_texts}: name it in leave_out"
+                f"{shown(min(self.codes))}; expected at most {self.max_texts}: name it in leave_out or text"
             )
         return np.array([self.codes.get(text, np.nan) for text in texts], float)
 

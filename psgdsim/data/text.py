@@ -54,6 +54,7 @@ def text(
     stream: bool | None = None,
     test_path: DataPath | None = None,
     header: bool | None = None,
+    quoting: bool | None = None,
     end_of_text: bool | str = False,
 ) -> DatasetPart:
     """Cut a text into rows of tokens, for models that predict the next one, such as `transformer`.
@@ -74,6 +75,7 @@ def text(
         stream: whether to read rows only when a step needs them; null if they would take more than 1 GiB.
         test_path: the file or folder to test with; null for a split in `path`, or else `test_share`.
         header: with `column`, whether the first row of a CSV file holds the titles; null to guess.
+        quoting: with `column`, as in `table`.
         end_of_text: end each file or cell with a token instead of a line break: `true` for the tokenizer's usual one
             (the byte 0 without a tokenizer), or the token itself.
     """
@@ -93,7 +95,7 @@ def text(
             elif column is None:
                 train, test = _in_files(path, test_path, tokenizer, source)
             else:
-                train, test = _in_column(path, test_path, column, source, header=header)
+                train, test = _in_column(path, test_path, column, source, header=header, quoting=quoting)
             (tokens, ends), (held_out, _) = (_tokens(texts, vocabulary, end) for texts in (train, test))
         except ValueError as error:
             raise DatasetError(f"data text: {error}") from None
@@ -156,13 +158,14 @@ def _in_column(
     source: Source,
     *,
     header: bool | None,
+    quoting: bool | None = None,
 ) -> tuple[_Texts, _Texts]:
     """Return the cells of a table's column as one text to train on, and one to test with if there is a split."""
     if header is None and not column.isdigit():  # the name of a column can only come from a header
         header = True
 
     def documents(files: Sequence[TableFile]) -> Iterator[list[str]]:
-        options = Options(header=header, guess=source.guesses.append, drop=source.drop)
+        options = Options(header=header, quoting=quoting, guess=source.guesses.append, drop=source.drop)
         cells = (cell for file in files for cell in read_texts(file.path, column, replace(options, parts=file.parts)))
         return ([cell] for cell in cells)
 

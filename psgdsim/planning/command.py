@@ -249,6 +249,8 @@ def _common(
     common = merged(given, dict.fromkeys(("sweep", *early_stops, "checkpoint"), "null"))
     if base.max_time is not None:
         notes.append("max_time is ignored: a run ends at the target or after its steps")
+    if base.target is not None and base.target.patience is not None:
+        notes.append("target.patience is ignored: a run ends at the target or after its steps")
     listed = base.model_dump(mode="json")["evaluate"]["metrics"]
     if metric and metric in metrics and metric not in [each.kind for each in base.evaluate.metrics]:
         common["evaluate.metrics"] = as_yaml([*listed, metric])

@@ -175,6 +175,8 @@ def _drive(
     task = experiment.task
     for line in [*data_lines(task.dataset), *task.model.lines(), *privacy_lines(task), *before]:
         logger.info(line)
+    for line in experiment.task.measures.lines():
+        logger.info(line)
     retimed = retime(experiment, start.source, live, start.cache) if start.source and start.state is None else None
     outcome = retimed or _run_in(mode, experiment, progress, live, machines)
     check_divergence(experiment, outcome)

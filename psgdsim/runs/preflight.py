@@ -57,6 +57,11 @@ def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
         raise ScenarioError(
             f"{folder}: the run has reached {reached} by step {saved.step}; to continue, --set {advice}"
         )
+    if saved is not None and resolved.target is not None and schedule.is_stalled(saved.evals):
+        raise ScenarioError(
+            f"{folder}: by step {saved.step}, {resolved.target.metric} has not improved for "
+            f"target.patience={resolved.target.patience} evaluations; to continue, --set a higher one or target=null"
+        )
 
 
 def _refuse_simulation_only(resolved: Scenario) -> None:

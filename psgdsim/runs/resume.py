@@ -6,7 +6,6 @@ import contextlib
 import json
 import math
 import os
-import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -37,7 +36,7 @@ from psgdsim.runs.results.identity import (
     settings_of,
 )
 from psgdsim.runs.results.inputs import input_files
-from psgdsim.runs.results.old_settings import MEANINGS, old_overrides
+from psgdsim.runs.results.old_settings import meaning_of, old_overrides, with_override
 from psgdsim.runs.results.progress import scenario_data, step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
@@ -224,13 +223,13 @@ def _starting_state(
 def _is_past_end(state: RunState, schedule: Schedule) -> bool:
     """Whether a schedule ends a run before the step of a checkpoint."""
     earlier = [row for row in state.evals if row["step"] < state.step]
-    return state.step > schedule.last_step or schedule.is_target_met(earlier)
+    return state.step > schedule.last_step or schedule.is_stopped(earlier)
 
 
 def _is_final(state: RunState, schedule: Schedule, mode: Mode) -> bool:
     """Whether a schedule leaves no step after a checkpoint; only those of real runs record the time."""
     time = max(rank["log"]["rows"][-1]["time"] for rank in state.ranks.values()) if mode == "real" else 0.0
-    return schedule.is_end(state.step, time, None) or schedule.is_target_met(state.evals)
+    return schedule.is_end(state.step, time, None) or schedule.is_stopped(state.evals)
 
 
 def _loss(run: RunResult, state: RunState | None, reached: int, resolved: Scenario) -> dict[str, Any]:
@@ -287,11 +286,11 @@ def _continuation(
         _refuse_if_late(run, state, now)
     identity = identify(now, run.summary["mode"])
     warnings = [*_schedule_warnings(before, now)]
-    warnings += [f"{each.partition('=')[0]}: the run continues as it began, {MEANINGS[each]}" for each in old]
+    warnings += [f"{each.partition('=')[0]}: the run continues as it began, {meaning_of(each)}" for each in old]
     for override in old if began is not None else ():
-        section, key, value = re.split("[.=]", override)
         assert began is not None
-        began = replace(began, derived={**began.derived, section: {**began.settings[section], key: value == "true"}})
+        section, changed = override.partition(".")[0], with_override({**began.settings, **began.derived}, override)
+        began = replace(began, derived={**began.derived, section: changed[section]})
     if began is None:
         warnings += _newer_inputs(run.folder, now)
         identity = replace(identity, version=FIRST_VERSION)

@@ -11,6 +11,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.lazy import jax
 from psgdsim.core.metrics.base import WORKERS, Best
+from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results import RunResult, best, load_run, named_params, personal
 from psgdsim.runs.results.identity import settings_of
@@ -85,9 +86,11 @@ def retime(experiment: Experiment, source: Path, journal: Journal, cache: TaskCa
             return None
         times = {0: 0.0}
 
-        def verdict(step: int, time: float) -> float | None:
+        def verdict(step: int, time: float) -> Score:
             times[step] = time
-            return experiment.task.schedule.score(evals.get(step, ()))
+            return experiment.task.schedule.score(
+                evals.get(step, ()), (row for at in times for row in evals.get(at, ()))
+            )
 
         outcome = Simulation(experiment, values=shapes, verdict=verdict).run()
         if outcome.error is not None or times.keys() != {0, *evals}:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from pydantic import BaseModel
+
 from psgdsim.base.errors import nearest
 from psgdsim.core.metrics.base import GOALS, RESERVED, Goal, Metric
 from psgdsim.core.metrics.measures import Measures
@@ -47,6 +49,9 @@ def _broken_stop_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
     every = evaluate.get("every", "") if isinstance(evaluate, Mapping) else getattr(evaluate, "every", "")
     if len(targets) > 1:
         yield ("target",), "expected either target or target_accuracy; got both: set one of them to null"
+    target = dict(values["target"]) if isinstance(values.get("target"), Mapping | BaseModel) else None
+    if target is not None and target.get("value") is None and target.get("patience") is None:
+        yield ("target", "value"), "required: the value that ends the run, unless there is a patience"
     if not has_stop and not targets:
         yield ("epochs",), "required: when to stop; give epochs, max_steps or max_time"
     if not has_stop and targets:

@@ -277,8 +277,8 @@ def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
         blocks = task.blocks(strategy.steps.num_blocks(scenario.world_size))
         shards = [blocks.shard(block) for block in range(len(blocks.rows))]
         measures = replace(measures, test_shards=deal_test_samples(task.dataset, shards, scenario.seed))
-    measured = replace(task, measures=measures)
     try:
+        measured = replace(task, measures=measures.for_data(task.dataset))
         measured.evaluator.check(jax.eval_shape(lambda: task.init.function(0, None).params))
     except Exception as error:  # a user's model may raise anything
         message = str(error) if type(error) is ValueError else told(error)
@@ -315,6 +315,11 @@ def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:
     every = scenario.evaluate.every
     saved = None if scenario.checkpoint is None else scenario.checkpoint.every
     goals, target, best = goals_of(scenario, model), scenario.target, scenario.evaluate.keep_best
+    aim = (
+        None
+        if target is None
+        else Target(Criterion(target.metric, goals[target.metric]), target.value, target.patience)
+    )
     return Schedule(
         steps_per_epoch=steps_per_epoch,
         last_step=min(stops),
@@ -323,7 +328,7 @@ def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:
         max_time=scenario.max_time,
         checkpoint_every=_in_steps(saved, steps_per_epoch) if isinstance(saved, Interval) else None,
         checkpoint_seconds=saved if isinstance(saved, float) else None,
-        target=None if target is None else Target(Criterion(target.metric, goals[target.metric]), target.value),
+        target=aim,
         evaluates_start=scenario.evaluate.at_start or scenario.max_steps == 0,
         keep_best=None if best is None else Criterion(best, goals[best]),
     )

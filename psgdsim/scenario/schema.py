@@ -106,10 +106,15 @@ MetricSpec = Annotated[
 
 
 class Target(Section):
-    """The value of a metric that ends a run."""
+    """The value of a metric that ends a run, or the number of evaluations without improvement that do."""
 
     metric: str = Field(description="a column of evals.csv, such as test_loss or f1")
-    value: float = Field(description="the value to rise to, or to fall to if smaller values are better")
+    value: float | None = Field(
+        default=None, description="the value to rise to, or to fall to if smaller values are better"
+    )
+    patience: Count | None = Field(
+        default=None, description="early stopping: the number of evaluations in a row without a new best value"
+    )
 
 
 class Evaluation(Section):
@@ -344,7 +349,7 @@ class Scenario(Section):
     )
     target: Target | None = key(
         "values",
-        "stop at the first evaluation that reaches this value of any metric",
+        "stop at the first evaluation that reaches this value of any metric, or when it no longer improves",
         default=None,
         on_resume="stop rule",
         is_planned=True,

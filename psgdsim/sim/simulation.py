@@ -15,6 +15,7 @@ from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed, Sce
 from psgdsim.base.per_rank import Parted, PerRank
 from psgdsim.base.signals import signals_to
 from psgdsim.core.node import Message
+from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.changes import Background, Course
 from psgdsim.scenario.experiment import Experiment
@@ -92,7 +93,7 @@ class Simulation:
         is_vectorized: bool = False,
         values: Values | None = None,
         has_shortcuts: bool = True,
-        verdict: Callable[[int, float], float | None] = lambda _step, _time: None,
+        verdict: Callable[[int, float], Score] = lambda _step, _time: None,
     ) -> None:
         check_ring(experiment)
         self.experiment = experiment
@@ -451,7 +452,7 @@ class Simulation:
         sent = ((node.log.sent_nbytes, len(node.ranks)) for node in self._members)
         return sum(nbytes * num if isinstance(nbytes, int) else int(nbytes.sum()) for nbytes, num in sent)
 
-    def _evaluate(self, step: int, time: float) -> float | None:
+    def _evaluate(self, step: int, time: float) -> Score:
         """Evaluate the first counting rank's models; return `Schedule.score` if they may end the run."""
         if self.views is not None and step <= self._evaluated:  # by a member that was ahead, and has crashed
             return None

@@ -30,5 +30,5 @@ sweep:
       - {name: mean, strategy.aggregation: null}
       - {name: krum, strategy.aggregation: {kind: krum, faulty: 5}}
       - {name: median, strategy.aggregation: {kind: median}}
-      - {name: geometric-median, strategy.aggregation: {kind: geometric_median, iterations: 8}}
+      - {name: geometric-median, strategy.aggregation: {kind: geometric_median, iterations: 8, line_search: false}}
       - {name: centered-clipping, strategy.aggregation: {kind: centered_clipping, radius: 10, iterations: 3}}

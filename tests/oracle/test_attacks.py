@@ -108,6 +108,22 @@ def test_the_geometric_median_of_a_quadrilateral_is_where_its_diagonals_cross():
     np.testing.assert_allclose(rules.geometric_median(300).combine(corners), [7 / 3, 7 / 3], rtol=1e-4)
 
 
+@pytest.mark.parametrize("scale", [1e-7, 1.0])
+def test_the_geometric_median_is_exact_wherever_the_faulty_updates_are(scale):
+    combine, generator = jax.jit(rules.geometric_median().combine), np.random.default_rng(0)
+    for shift in (0, 1, 3, 100):
+        honest = generator.normal(size=(4, 30)) + shift
+        near = 1e-5 * generator.normal(size=(3, 30))
+        for faulty in (0, near, 1e8, honest[0], np.median(honest, axis=0), -honest[:3]):
+            updates = np.vstack([np.broadcast_to(faulty, (3, 30)), honest])
+            exact = honest.mean(axis=0)
+            for _ in range(1000):
+                weights = 1 / (np.linalg.norm(updates - exact, axis=1) + 1e-12)
+                exact = weights @ updates / weights.sum()
+            assert np.linalg.norm(combine(np.float32(scale * updates)) / scale - exact) < 0.05
+    np.testing.assert_array_equal(combine(np.ones((7, 30), np.float32)), 1)
+
+
 def test_buckets_take_every_update_once_and_change():
     sizes = rules.bucketing(rules.Aggregation(lambda means: (means > 0) * np.array([[1], [2], [3]])))
     combine = jax.jit(lambda seed: sizes.combine(jax.numpy.eye(5), rules.Context(None, jax.random.key(seed))).sum(0))

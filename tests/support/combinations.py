@@ -113,6 +113,7 @@ class Drawer:
 
     def stop_rule(self) -> dict[str, Any]:
         targets = [{"target_accuracy": 0.2}, {"target": {"metric": "train_loss", "value": 2.0}}]
+        targets.append({"target": {"metric": "train_loss", "patience": 1}})
         rules = [{}, {}, {"max_time": "30 ms"}, self.random.choice(targets) | {"evaluate": {"every": "2 steps"}}]
         return {"max_steps": self.random.choice([5, 7]), **self.random.choice(rules)}
 

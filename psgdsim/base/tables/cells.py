@@ -58,6 +58,7 @@ class Piece(NamedTuple):
         no_text: the markers of a missing text, in lower case.
         target: the column to predict, if the format names one.
         group: the column with each row's group, if the format names one.
+        literal: the columns whose cells are all names, even digits and markers of missing values.
     """
 
     columns: dict[str, Cells]
@@ -65,6 +66,7 @@ class Piece(NamedTuple):
     no_text: frozenset[str] = frozenset({""})
     target: str | None = None
     group: str | None = None
+    literal: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -80,6 +82,8 @@ class Options:
         drop: called with the reason why rows were left out, and their number.
         is_numeric: whether a column of numbers may come as floats instead of texts. If given, the caller handles
             `bulk.Irregular` and pyarrow's errors, by reading again without it.
+        quoting: whether quotes enclose cells; None to guess for a tab-separated file.
+        text: the column with sentences, if any.
     """
 
     is_wanted: Wanted = bool
@@ -89,6 +93,8 @@ class Options:
     guess: Callable[[str], None] = lambda _guess: None
     drop: Callable[[str, int], None] = lambda _reason, _num: None
     is_numeric: Wanted | None = None
+    quoting: bool | None = None
+    text: str | None = None
 
 
 def bare(text: str) -> str:

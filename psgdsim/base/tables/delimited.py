@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import shown
-from psgdsim.base.tables import bulk
+from psgdsim.base.tables import bulk, quoting
 from psgdsim.base.tables.cells import NO_TEXT, Options, Piece, bare, is_number
-from psgdsim.base.tables.dialect import Row, Rules, detect, split_rows
+from psgdsim.base.tables.dialect import Row, Rules, detect, separator_of
 from psgdsim.base.tables.header import top_of, usual_width
 from psgdsim.base.tables.lines import MAX_LINE, Lines, in_pieces
 from psgdsim.base.tables.number_formats import decimal_mark
@@ -30,17 +30,18 @@ def pieces(path: Path, options: Options) -> Iterator[Piece]:
     csv.field_size_limit(max(csv.field_size_limit(), MAX_LINE))  # a cell may be a whole document
     try:
         lines = Lines(path)
-        found = detect(lines, Rules(_fit, lambda head: top_of(head, options.header), is_typed=False))
+        rules = _rules(lines, options)
+        found = detect(lines, rules)
         titles = titles_of(found.head, found.header, found.start, options)
         if not found.is_marked and found.separator == ",":
             _check_commas(found.head)
 
         def rows() -> Iterator[Row]:
-            return itertools.islice(split_rows(lines, found.separator, is_typed=False), found.start, None)
+            return itertools.islice(rules.split(lines, found.separator), found.start, None)
 
         are_wanted = [options.is_wanted(title) for title in titles]
         mark = decimal_mark(_with_marks(found.head[found.start :], are_wanted), found.separator)
-        is_bulk = bool(mark) and found.separator != " " and bulk.is_possible(lines, options)
+        is_bulk = bool(mark) and found.separator != " " and rules.has_quotes and bulk.is_possible(lines, options)
         mark = mark if is_bulk else decimal_mark(_with_marks(rows(), are_wanted), found.separator)
         options.guess(f"cells are separated by {found.separator!r}{', with decimal commas' if mark == ',' else ''}")
         if lines.encoding == "cp1252":
@@ -51,6 +52,28 @@ def pieces(path: Path, options: Options) -> Iterator[Piece]:
             yield from pieces_of(rows(), titles, mark, options)
     except ValueError as error:
         raise ValueError(f"{path}:{error}") from None
+
+
+def _rules(lines: Lines, options: Options) -> Rules:
+    """Return how to split a file; in tab-separated sentences, commas, quotes and `#` may all be text."""
+    rules = Rules(_fit, lambda head: _top(head, options), is_typed=False, has_quotes=options.quoting is not False)
+    is_tabbed = not options.quoting and quoting.is_tabbed(lines)
+    if options.quoting or not (is_tabbed or separator_of(lines, rules)[0] == "\t"):
+        return rules
+    if options.quoting is None and quoting.has_plain_quotes(lines, has_texts=options.text is not None):
+        options.guess("quotes are part of the text (quoting: false)")
+    elif options.quoting is None:
+        if options.text is None:
+            return rules
+        return rules._replace(separators=["\t"], has_comments=options.text not in ("1", quoting.first_cell(lines)))
+    return rules._replace(separators=["\t"], has_quotes=False, has_comments=False)
+
+
+def _top(head: list[Row], options: Options) -> tuple[int, bool]:
+    """Return `top_of`; a first row of words is data if the texts are asked for by a number that it lacks."""
+    index, is_header = top_of(head, options.header)
+    is_numbered = options.header is None and options.text is not None and options.text.isdigit()
+    return index, is_header and not (is_numbered and options.text not in head[index].cells)
 
 
 def titles_of(head: list[Row], header: Row | None, start: int, options: Options) -> list[str]:

@@ -7,7 +7,7 @@ import itertools
 import re
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import shown
 
@@ -47,11 +47,23 @@ class Rules(NamedTuple):
         fit: `(first rows, whether a quote is broken after them)` -> a score; the separator with the highest wins.
         top: `(first rows)` -> the index of the table's first row, below any title, and whether it is a header.
         is_typed: whether people type such tables by hand, with comments after the cells.
+        separators: the candidates.
+        has_quotes: whether quotes enclose cells; otherwise they are text.
+        has_comments: whether a line with a separator may be a comment.
     """
 
     fit: Callable[[list[Row], bool], tuple[float, ...]]
     top: Callable[[list[Row]], tuple[int, bool]]
     is_typed: bool
+    separators: Sequence[str] = SEPARATORS
+    has_quotes: bool = True
+    has_comments: bool = True
+
+    def split(self, lines: Iterable[str], separator: str) -> Iterator[Row]:
+        """Yield the rows of a table of this kind."""
+        return split_rows(
+            lines, separator, is_typed=self.is_typed, has_quotes=self.has_quotes, has_comments=self.has_comments
+        )
 
 
 class Dialect(NamedTuple):
@@ -86,22 +98,27 @@ def detect(lines: Iterable[str], rules: Rules) -> Dialect:
     Raises:
         ValueError: its first rows cannot be split; the message begins with `LINE: `.
     """
-    marked = _SEPARATOR_LINE.fullmatch(next(iter(lines), "").removesuffix("\n"))
-    separator = marked[1] if marked else max(SEPARATORS, key=lambda each: _fit(lines, each, rules))
-    head = list(itertools.islice(split_rows(lines, separator, is_typed=rules.is_typed), HEAD))
+    separator, is_marked = separator_of(lines, rules)
+    head = list(itertools.islice(rules.split(lines, separator), HEAD))
     index, is_header = rules.top(head)
     header, below = head[index] if is_header else None, head[index + is_header :]
     # R's write.table names the rows, and gives that column no title. By hand, an extra cell is a decimal comma.
     may_have_names = bool(below) and (separator in " \t" or not rules.is_typed)
     if header and may_have_names and all(len(row.cells) == len(header.cells) + 1 for row in below):
         header = header._replace(cells=["", *header.cells])
-    return Dialect(separator, bool(marked), head, header, index + is_header)
+    return Dialect(separator, is_marked, head, header, index + is_header)
+
+
+def separator_of(lines: Iterable[str], rules: Rules) -> tuple[str, bool]:
+    """Return the separator of a text, and whether its first line names it."""
+    marked = _SEPARATOR_LINE.fullmatch(next(iter(lines), "").removesuffix("\n"))
+    return marked[1] if marked else max(rules.separators, key=lambda each: _fit(lines, each, rules)), bool(marked)
 
 
 def _fit(lines: Iterable[str], separator: str, rules: Rules) -> tuple[float, ...]:
     rows: list[Row] = []
     try:
-        rows.extend(itertools.islice(split_rows(lines, separator, is_typed=rules.is_typed), HEAD))
+        rows.extend(itertools.islice(rules.split(lines, separator), HEAD))
     except ValueError as error:
         if isinstance(error, _TooWide) and separator != " ":  # a long text has many spaces
             raise
@@ -109,8 +126,10 @@ def _fit(lines: Iterable[str], separator: str, rules: Rules) -> tuple[float, ...
     return rules.fit(rows, False)
 
 
-def split_rows(lines: Iterable[str], separator: str, *, is_typed: bool) -> Iterator[Row]:
-    """Yield the rows that are not empty; see `detect`.
+def split_rows(
+    lines: Iterable[str], separator: str, *, is_typed: bool, has_quotes: bool = True, has_comments: bool = True
+) -> Iterator[Row]:
+    """Yield the rows that are not empty; see `detect` and `Rules`.
 
     Unless a table is typed by hand, only whole lines are comments, for data has cells such as `Flat #4`.
     """
@@ -121,12 +140,17 @@ def split_rows(lines: Iterable[str], separator: str, *, is_typed: bool) -> Itera
         for number, line in enumerate(lines, start=1):
             is_top = is_top and ((line[0] == "#" and line[1:2] != separator) or bool(_SEPARATOR_LINE.fullmatch(line)))
             is_comment = is_top or (not read and line.startswith(("# ", "```")))
+            if not has_comments and separator in line and not _SEPARATOR_LINE.fullmatch(line):
+                is_top = is_comment = False
             if len(line) > MAX_COLUMNS and not read:
                 _check_width(number, line, separator)
             read.append(line)
             yield "\n" if is_comment else _without_comment(line) if is_typed else line
 
-    reader = csv.reader(_composed(without_comments()), delimiter=separator, skipinitialspace=True, strict=True)
+    quoting: Any = csv.QUOTE_MINIMAL if has_quotes else csv.QUOTE_NONE
+    reader = csv.reader(
+        _composed(without_comments()), delimiter=separator, quoting=quoting, skipinitialspace=True, strict=True
+    )
     try:
         for raw in reader:
             if cells := trimmed(raw):

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import shown
-from psgdsim.base.tables import bulk
+from psgdsim.base.tables import bulk, leaf
 from psgdsim.base.tables.cells import Cells, Options, Piece, of_values
 from psgdsim.base.tables.lines import Lines, in_pieces
 
@@ -31,15 +31,13 @@ def pieces(path: Path, options: Options) -> Iterator[Piece]:
     """Yield the rows of a file; each key that some row has is a column."""
     try:
         lines = Lines(path)
-        document = None if _has_lines(path, lines) else _document(lines)
+        document = None if _has_lines(path, lines) else document_in(lines)
         if document is None and bulk.is_possible(lines, options):
             yield from bulk.json_lines(lines, _firsts(itertools.islice(_in_lines(lines), _HEAD)), options)
         elif document is None:
             yield from _pieces(lambda: _in_lines(lines), options)
         elif type(document) is dict and type(document.get("user_data")) is dict:
-            options.guess("the format is LEAF's, with its users as groups")
-            rows = _sized(list(_of_leaf(document["user_data"])))
-            yield from (piece._replace(target="y", group="user") for piece in _pieces(rows, options))
+            yield from _of_leaf(document["user_data"], options)
         else:
             yield from _pieces(_sized(_rows_of(document, options)), options)
     except ValueError as error:
@@ -89,13 +87,13 @@ def _in_lines(lines: Lines) -> Iterator[tuple[_Record, int]]:
         yield record, len(line)
 
 
-def _document(lines: Lines) -> Any:
-    """Return the one value in a file; None if there are several."""
+def document_in(lines: Lines, convert: Callable[[_Record], Any] | None = None) -> Any:
+    """Return the one value in a file, with `convert` applied to each object; None if there are several."""
     text = lines.begin(MAX_DOCUMENT)
     if len(text) == MAX_DOCUMENT:
         raise ValueError(f" expected a JSON document of less than {MAX_DOCUMENT} characters: save it as JSON lines")
     try:
-        return json.loads(text)
+        return json.loads(text, object_hook=convert)
     except json.JSONDecodeError as error:
         if error.msg == "Extra data":
             return None
@@ -109,12 +107,14 @@ def _sized(rows: list[_Record]) -> _Records:
     return lambda: ((row, nbytes) for row in rows)
 
 
-def _of_leaf(users: _Record) -> Iterator[_Record]:
-    for user, data in users.items():
-        inputs, targets = (data.get(key) if type(data) is dict else None for key in "xy")
-        if type(inputs) is not list or type(targets) is not list or len(inputs) != len(targets):
-            raise ValueError(f" user {shown(user)}: expected the equally long lists x and y, as LEAF has them")
-        yield from ({"user": user, "x": x, "y": y} for x, y in zip(inputs, targets, strict=True))
+def _of_leaf(users: _Record, options: Options) -> Iterator[Piece]:
+    options.guess("the format is LEAF's, with its users as groups")
+    first = next(leaf.records(users, options), {})
+    if options.text == "x" and leaf.has_fields(first.get("x")):
+        options.guess(f"the text is the whole list x; x.1 to x.{len(first['x'])} are its fields")
+    nbytes, literal = len(str([first])), ("y",) if type(first.get("x")) is str and leaf.has_characters(users) else ()
+    for piece in _pieces(lambda: ((row, nbytes) for row in leaf.records(users, options)), options):
+        yield piece._replace(target="y", group="user", literal=literal)
 
 
 def _rows_of(document: Any, options: Options) -> list[_Record]:

@@ -43,7 +43,7 @@ def read_pieces(path: Path, is_wanted: Wanted, options: Options | None = None) -
 
 def read_texts(path: Path, column: str, options: Options | None = None) -> Iterator[str]:
     """Yield the cells of one column; see `read_pieces`."""
-    for piece in read_pieces(path, lambda name: name == column, options):
+    for piece in read_pieces(path, lambda name: name == column, replace(options or Options(), text=column)):
         check_column(path, piece, column)
         yield from as_texts(piece.columns[column])
 

@@ -11,6 +11,8 @@ from typing import Any, Final, Literal, NamedTuple
 from psgdsim.base.lazy import np
 from psgdsim.base.registry import Family
 from psgdsim.base.types import Params
+from psgdsim.core.metrics.positive import PositiveClass
+from psgdsim.data.base import Dataset
 from psgdsim.models.base import Model
 
 Goal = Literal["max", "min"]
@@ -74,6 +76,9 @@ class Metric:
         needs_classes: whether the outputs must be logits, `(*targets.shape, classes)`, or one score per sample.
         needs_replicas: whether `of_model` reads `ModelView.replicas`, which must be collected from the workers.
         check: `(model)`; raises a `ValueError` if the metric does not apply to it.
+        for_data: `(dataset) -> Metric`, for a metric that depends on the data, such as on its `class_names`. The result
+            replaces this metric.
+        positive: the class that it scores against the rest, which the run reports.
 
     Example:
         >>> import numpy as np
@@ -90,6 +95,8 @@ class Metric:
     needs_classes: bool = False
     needs_replicas: bool = False
     check: Callable[[Model], None] | None = None
+    for_data: Callable[[Dataset], Metric] | None = None
+    positive: PositiveClass | None = None
 
     def __post_init__(self) -> None:
         if (self.score is None) == (self.of_model is None):

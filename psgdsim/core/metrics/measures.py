@@ -5,14 +5,15 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, told
+from psgdsim.base.errors import PsgdsimError, shown, told
 from psgdsim.base.lazy import np
 from psgdsim.core.metrics.base import GOALS, WORKERS, Goal, Metric, Row
 from psgdsim.core.metrics.workers import SUFFIXES, statistics
 from psgdsim.core.privacy import EPSILON, Accountant
+from psgdsim.data.base import Dataset
 
 
 class MetricFailed(PsgdsimError):
@@ -72,6 +73,23 @@ class Measures:
     def after(self, step: int, rows: Sequence[Row]) -> list[Row]:
         """Return the rows of an evaluation with the columns that depend only on its step."""
         return [row | ({} if self.accountant is None else {EPSILON: self.accountant.epsilon(step)}) for row in rows]
+
+    def for_data(self, dataset: Dataset) -> Measures:
+        """Return the measures with each metric's `for_data` applied; a `ValueError` says what does not fit."""
+        fitted = {name: each.for_data(dataset) for name, each in self.metrics.items() if each.for_data}
+        return replace(self, metrics={**self.metrics, **fitted})
+
+    @property
+    def positive_classes(self) -> dict[str, str]:
+        """The name of the positive class of each metric that has one."""
+        return {name: each.positive.name for name, each in self.metrics.items() if each.positive}
+
+    def lines(self) -> Iterator[str]:
+        """Yield the lines to print before the first step."""
+        for name, metric in self.metrics.items():
+            if (positive := metric.positive) is not None:
+                guess = f", {positive.reason}; the metric's key `positive` chooses another" if positive.reason else ""
+                yield f"{name}: the positive class is {shown(positive.name)}{guess}"
 
     def reduce(self, outputs: np.ndarray, targets: np.ndarray) -> dict[str, np.ndarray]:
         """Return what each metric keeps of a batch."""

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
+from dataclasses import replace
 from typing import Literal
 
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.settings import Count
 from psgdsim.core.metrics.base import Metric, ModelView, register_metric
+from psgdsim.core.metrics.positive import ClassName, positive_class
+from psgdsim.data.base import Dataset
 from psgdsim.models.base import Model, split_state
 
 
@@ -19,8 +23,23 @@ def _logits(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
     return np.stack([np.zeros_like(scores), scores], axis=-1)
 
 
+def _with_positive(make: Callable[[int | None], Metric], given: ClassName | None, *, may_guess: bool = True) -> Metric:
+    """Return a metric that becomes `make(number of the positive class)` once the data is known."""
+
+    def for_data(dataset: Dataset) -> Metric:
+        found = positive_class(dataset, given, may_guess=may_guess)
+        return replace(make(None if found is None else found.number), positive=found)
+
+    return replace(make(None), for_data=for_data)
+
+
 @register_metric("f1")
-def f1(average: Literal["auto", "macro", "weighted"] = "auto") -> Metric:
+def f1(
+    average: Literal["auto", "macro", "weighted"] = "auto",
+    positive: ClassName | None = None,
+    *,
+    guess_positive: bool = True,
+) -> Metric:
     """Report the F1 score on the test samples: the harmonic mean of precision and recall.
 
     It equals scikit-learn's `f1_score`, but is undefined instead of 0 if the positive class neither occurs nor is
@@ -30,15 +49,29 @@ def f1(average: Literal["auto", "macro", "weighted"] = "auto") -> Metric:
 
     Args:
         average: `macro`, the mean over the classes that occur or are predicted; `weighted`, by the number of samples
-            of each class; `auto`, the score of class 1 if there are two classes, and otherwise `macro`.
+            of each class; `auto`, the score of the positive class if there is one, and otherwise `macro`.
+        positive: the class to score against the rest, by its name in the data, or by its number if there are no names.
+            Null, with two classes: the one called 1, true, yes or positive, or else the rarer one.
+        guess_positive: `false` makes a null `positive` the second of two classes.
     """
+    if average == "auto":
+        return _with_positive(lambda number: _f1(average, number), positive, may_guess=guess_positive)
+    if positive is not None:
+        raise ValueError(f"positive: expected none with average: {average}, which scores all classes; got {positive!r}")
+    return _f1(average, None)
+
+
+def _f1(average: str, positive: int | None) -> Metric:
+    scored = 1 if positive is None else positive
 
     def predict(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
         logits = _logits(outputs, targets)
         predicted: np.ndarray = logits.argmax(axis=-1)
-        return predicted == 1 if average == "auto" and logits.shape[-1] == 2 else predicted
+        is_binary = positive is not None or (average == "auto" and logits.shape[-1] == 2)
+        return predicted == scored if is_binary else predicted
 
     def score(predicted: np.ndarray, targets: np.ndarray) -> float:
+        targets = targets == scored if predicted.dtype == bool else targets
         guesses, truths = predicted.ravel().astype(int), targets.ravel().astype(int)
         num = 1 + max(1, guesses.max(), truths.max())
         hits, guessed, true = (
@@ -55,7 +88,7 @@ def f1(average: Literal["auto", "macro", "weighted"] = "auto") -> Metric:
 
 
 @register_metric("auc")
-def auc() -> Metric:
+def auc(positive: ClassName | None = None) -> Metric:
     """Report the area under the ROC curve on the test samples.
 
     With more than two classes, it is the mean over the classes that occur, each against the rest by its softmax
@@ -63,8 +96,14 @@ def auc() -> Metric:
 
     Source: Hanley and McNeil, "The Meaning and Use of the Area under a Receiver Operating Characteristic (ROC) Curve",
     Radiology 143, 1982.
-    """
 
+    Args:
+        positive: the class to score against the rest, as in `f1`. With two classes, both have the same area.
+    """
+    return _with_positive(_auc, positive)
+
+
+def _auc(positive: int | None) -> Metric:
     def score(outputs: np.ndarray, targets: np.ndarray) -> float:
         logits, truths = _logits(outputs, targets).reshape(targets.size, -1).astype(float), targets.ravel()
         classes = np.unique(truths)
@@ -73,7 +112,9 @@ def auc() -> Metric:
         if logits.shape[1] == 2:
             return _area(logits[:, 1] - logits[:, 0], truths == 1)
         scores = logits - np.logaddexp.reduce(logits, axis=1, keepdims=True)
-        return math.fsum(_area(scores[:, each], truths == each) for each in classes) / len(classes)
+        scored = classes if positive is None else classes[classes == positive]
+        areas = [_area(scores[:, each], truths == each) for each in scored]
+        return math.fsum(areas) / len(areas) if areas else math.nan
 
     return Metric(score, needs_classes=True)
 

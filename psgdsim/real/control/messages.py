@@ -129,10 +129,12 @@ class Start(Message):
     Attributes:
         time: the training time at which to start [s].
         is_mixed: whether replicas periodically adopt the models of rank 0.
+        since_best: `Schedule.since_best`, from which an asynchronous rank continues to count the patience.
     """
 
     time: float = 0.0
     is_mixed: bool = False
+    since_best: list[dict[str, float | int | None]] | None = None
 
 
 class Barrier(Message):

@@ -9,6 +9,7 @@ from typing import Any
 from psgdsim.base.errors import StrategyError
 from psgdsim.core import run_checkpoints
 from psgdsim.core.node import check_together
+from psgdsim.core.stop_rules import Score
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.members import Left, Member, Said
@@ -134,7 +135,7 @@ class Training:
                 self._counting_ranks if self._experiment.is_server_driven else [0]
             )
         begin = self._hand_out()
-        membership.send_all(membership.present, messages.Start(begin, self._is_mixed))
+        membership.send_all(membership.present, messages.Start(begin, self._is_mixed, self._since_best))
         self._clock.start(begin)
         while any(self._is_awaited(member) for member in membership.present):
             await self._handle(await self._supervisor.next())
@@ -191,7 +192,7 @@ class Training:
         elif isinstance(message, messages.Ready) and said.member.is_returning:
             said.member.stage = "training"
             self._compare_newcomer(said.member, message.arithmetic)
-            self._membership.send_all([said.member], messages.Start(self._clock()))
+            self._membership.send_all([said.member], messages.Start(self._clock(), since_best=self._since_best))
         elif isinstance(message, messages.Barrier):
             self._arrived[rank] = message
             if message.is_reached:
@@ -215,6 +216,10 @@ class Training:
                 self._membership.warnings.append(
                     f"{member.name} lost {peer.name}, and the run continued: {lost[peer.rank]}"
                 )
+
+    @property
+    def _since_best(self) -> list[dict[str, Any]]:
+        return self._schedule.since_best(self.evals)
 
     @property
     def _at_barrier(self) -> list[Member]:
@@ -260,7 +265,7 @@ class Training:
         if self.views is not None and not go_on:
             self.views.end()
 
-    async def _evaluate(self, step: int) -> float | None:
+    async def _evaluate(self, step: int) -> Score:
         """Have the first rank evaluate its models; return `Schedule.score`."""
         asked = None
         while True:
@@ -269,7 +274,7 @@ class Training:
             event = await self._supervisor.next()
             if isinstance(event, Said) and isinstance(event.message, messages.Evaluated):
                 self.take(event.message)
-                return self._schedule.score(event.message.rows)
+                return self._schedule.score(event.message.rows, self.evals)
             if self.views is None:
                 raise event.unexpected()
             await self._handle(event)

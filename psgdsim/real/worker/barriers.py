@@ -107,6 +107,7 @@ class AsyncStop:
 
     Attributes:
         must_end: whether another rank's models have reached the target.
+        since_best: `Schedule.since_best` of the run so far.
     """
 
     def __init__(
@@ -117,6 +118,7 @@ class AsyncStop:
     ) -> None:
         self._schedule, self._deferred, self._meet = schedule, deferred, meet
         self.must_end = False
+        self.since_best: list[Row] = []
 
     async def is_last(self, node: RealNode, step: int) -> bool:
         """Return whether the time limit ends the run at this step."""
@@ -129,7 +131,9 @@ class AsyncStop:
         is_end = self.must_end or schedule.is_end(step, now, None)
         if self._deferred is not None and (is_end or schedule.is_evaluation(step)):
             with node.busy():
-                score = schedule.score(await self._deferred.take(Snapshot(step, now, node.models)))
+                rows = await self._deferred.take(Snapshot(step, now, node.models))
+            self.since_best = schedule.since_best([*self.since_best, *({"step": step, **row} for row in rows)])
+            score = schedule.score(rows, self.since_best)
         is_reached = schedule.is_reached(score)
         if not (is_end or is_reached):
             return True

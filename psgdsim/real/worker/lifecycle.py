@@ -210,6 +210,8 @@ class Participant:
         await self._channel.send(await self._in_thread(self._describe))
         start = await self._checkpoints.receive(self._inbox, self._node.log)
         self._evaluations.copy_personal(self._checkpoints.personal)
+        if isinstance(self._ends, AsyncStop):
+            self._ends.since_best = start.since_best or []
         if start.is_mixed and welcome.rank in (replicas := experiment.strategy.replicas(experiment.world_size)):
             self._node.replica = Replica(self._node, aside, len(replicas), experiment.scenario.real.adopt_every)
         self._stage = "training"

@@ -64,7 +64,7 @@ def _diverged(run: RunResult) -> tuple[float, str] | None:
 def _rising(run: RunResult) -> tuple[float, str] | None:
     accuracies = run.evals["test_accuracy"].tolist()
     gain = accuracies[-1] - accuracies[-2] if len(accuracies) > 1 and "models" not in run.summary else 0.0
-    if not gain > RISING or run.summary.get("ended_by") in ("target_accuracy", "target"):
+    if not gain > RISING or run.summary.get("ended_by") in ("target_accuracy", "target", "patience"):
         return None
     return gain, f"Test accuracy still rose by {100 * gain:.1f} points in the last evaluation"
 

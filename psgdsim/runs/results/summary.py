@@ -53,7 +53,8 @@ def facts(experiment: Experiment, mode: str) -> dict[str, Any]:
         mode: `sim` or `real`.
     """
     scenario, num_servers = experiment.scenario, experiment.strategy.num_servers
-    goals, accountant = experiment.task.measures.goals, experiment.task.measures.accountant
+    measures = experiment.task.measures
+    goals, positives, accountant = measures.goals, measures.positive_classes, measures.accountant
     return {
         "mode": mode,
         "scenario": scenario.name,
@@ -62,6 +63,7 @@ def facts(experiment: Experiment, mode: str) -> dict[str, Any]:
         **({"num_servers": num_servers} if num_servers else {}),
         **({"metrics": goals} if goals else {}),
         **({} if accountant is None else {"privacy": asdict(accountant)}),
+        **({"positive_classes": positives} if positives else {}),
         **({"timed_as": asdict(experiment.large), "metrics_of": "the small model"} if experiment.large else {}),
     }
 
@@ -143,6 +145,8 @@ def _ended_by(experiment: Experiment, outcome: Outcome, steps: int) -> str:
     schedule = experiment.task.schedule
     if schedule.is_target_met(outcome.evals):
         return "target_accuracy" if schedule.target is None else "target"
+    if schedule.is_stalled(outcome.evals):
+        return "patience"
     if steps < schedule.last_step:
         return "max_time"
     if schedule.last_step == experiment.scenario.max_steps:

@@ -14,6 +14,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.signals import signals_to
 from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.arrivals_first.arrivals import Arrivals, Frames
@@ -184,7 +185,7 @@ class _Run:
         """Whether an update has come that must not be used."""
         return self._values.has_marked and self._experiment.task.on_nonfinite != "skip"
 
-    def _evaluate(self, step: int) -> float | None:
+    def _evaluate(self, step: int) -> Score:
         """Evaluate the model; return `Schedule.score` if it may end the run."""
         return self._evaluations.add(self._arrivals.now, step, [self._values.params()])
 

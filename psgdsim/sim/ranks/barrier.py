@@ -8,6 +8,7 @@ import simpy
 
 from psgdsim.base.errors import RankFailed, StrategyError
 from psgdsim.core.node import check_together
+from psgdsim.core.stop_rules import Score
 from psgdsim.core.views.quorum import Quorum
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
@@ -26,7 +27,7 @@ class Barrier:
         env: simpy.Environment,
         experiment: Experiment,
         quorum: Quorum | None,
-        evaluate: Callable[[int, float], float | None],
+        evaluate: Callable[[int, float], Score],
         fail: Callable[[int, Exception], None],
     ) -> None:
         self._env, self._quorum, self._evaluate, self._fail = env, quorum, evaluate, fail

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.lazy import jax
 from psgdsim.core.metrics.base import Best
+from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal
 from psgdsim.sim.values import Value, processes, unwrap
 
@@ -74,17 +75,17 @@ class Evaluations:
             self._replicas.setdefault(step, {}).update(replicas)
             self._settle(len(self._kept))
 
-    def add(self, time: float, step: int, models: Sequence[Any], num_awaited: int = 0) -> float | None:
+    def add(self, time: float, step: int, models: Sequence[Any], num_awaited: int = 0) -> Score:
         """Evaluate models after a step, once `num_awaited` workers have added theirs; return `Schedule.score`."""
         schedule, needs_replicas = self._task.schedule, self._task.measures.needs_replicas
         if step <= self._last:
             saved = [row for row in self._saved if row["step"] == step]
             self._rows += saved
-            return schedule.score(saved)  # the checkpoint may be that of the step that reached the target
+            return schedule.score(saved, self._rows)  # the checkpoint may be that of the run's last step
         replicas = self._replicas.setdefault(step, {}) if needs_replicas else {}
         self._kept.append(Snapshot(time, step, models, replicas, num_awaited))
         if schedule.has_target or needs_replicas:
-            return schedule.score(row for row in self._settle(len(self._kept)) if row["step"] == step)
+            return schedule.score([row for row in self._settle(len(self._kept)) if row["step"] == step], self._rows)
         if len(self._kept) > MAX_KEPT or processes.are_several():
             self._settle(MAX_KEPT // 2)
         return None

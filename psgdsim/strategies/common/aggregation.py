@@ -29,6 +29,9 @@ MANY: Final = 128
 BLOCK: Final = 1000
 """The coordinates that such a loop sorts at a time, so that they stay in the cache."""
 
+TOUCHING: Final = 1e-6
+"""A point is on an update if their distance is at most this share of its norm, which allows for rounding."""
+
 
 class Context(NamedTuple):
     """The state and the randomness of a rule.
@@ -168,7 +171,9 @@ def _squared_distances(updates: Any) -> Any:
 
 
 @register_aggregation("geometric_median")
-def geometric_median(iterations: Iterations = 8, smoothing: Positive = 1e-6) -> Aggregation:
+def geometric_median(
+    iterations: Iterations = 8, smoothing: Positive = 1e-6, *, line_search: bool = True
+) -> Aggregation:
     """Approximate the point with the smallest sum of distances to the updates: RFA.
 
     Weiszfeld's algorithm starts at v = 0 and repeats `v <- sum_i b_i u_i / sum_i b_i`, with `b_i = 1 / max(nu, ||u_i -
@@ -176,10 +181,17 @@ def geometric_median(iterations: Iterations = 8, smoothing: Positive = 1e-6) -> 
 
     Source: Pillutla, Kakade and Harchaoui, "Robust Aggregation for Federated Learning", arXiv 1912.13445.
 
+    Note:
+        Those steps are tiny near an update, so a few updates of zeros would hold v at 0. With `line_search`, v starts
+        at the median of each coordinate, and moves to the best point along conjugate directions.
+
     Args:
         iterations: number of iterations.
         smoothing: the smallest distance that counts, nu.
+        line_search: `false` takes the paper's steps; only these use `smoothing`.
     """
+    if line_search:
+        return Aggregation(lambda updates: _descend(updates, iterations))
 
     def combine(updates: Any) -> Any:
         def improve(_: int, point: Any) -> Any:
@@ -190,6 +202,40 @@ def geometric_median(iterations: Iterations = 8, smoothing: Positive = 1e-6) -> 
         return jax.lax.fori_loop(0, iterations, improve, jnp.zeros_like(updates[0]))
 
     return Aggregation(combine)
+
+
+def _descend(updates: Any, iterations: int) -> Any:
+    """Minimize the sum of distances by conjugate gradients (Polak-Ribiere) with exact line searches."""
+
+    def improve(_: int, state: tuple[Any, Any, Any]) -> tuple[Any, Any, Any]:
+        point, last_pull, direction = state
+        offsets, distances = _offsets(updates, point)
+        is_apart = distances > TOUCHING * jnp.linalg.norm(point)
+        pull = jnp.where(is_apart, offsets / distances, 0).sum(axis=0)
+        memory = jnp.vdot(pull, pull - last_pull) / jnp.vdot(last_pull, last_pull)
+        direction = pull + jnp.where(is_apart.all() & jnp.isfinite(memory), jnp.maximum(memory, 0), 0) * direction
+        unit = jnp.nan_to_num(direction / jnp.linalg.norm(direction))
+        point += _best_step(offsets @ unit, distances[:, 0]) * unit
+        return point, pull * is_apart.all(), direction  # the gradient jumps at an update, so the next step starts anew
+
+    start = _trimmed(updates, len(updates))
+    start = jnp.where(jnp.isfinite(start), start, 0)
+    return jax.lax.fori_loop(0, iterations, improve, (start, jnp.zeros_like(start), jnp.zeros_like(start)))[0]
+
+
+def _best_step(along: Any, distances: Any) -> Any:
+    """Return the step >= 0 with the least sum of distances to points that are `along` ahead and `distances` away."""
+    across = jnp.sqrt(jnp.maximum(distances - along, 0)) * jnp.sqrt(jnp.maximum(distances + along, 0))
+
+    def halve(_: int, bounds: tuple[Any, Any]) -> tuple[Any, Any]:
+        low, high = bounds
+        middle = jnp.sqrt(low) * jnp.sqrt(high)  # faulty updates make the scale unknown
+        is_short = jnp.nansum((along - middle) / jnp.hypot(along - middle, across)) > 0
+        return jnp.where(is_short, middle, low), jnp.where(is_short, high, middle)
+
+    least, most = jnp.array([1e-30, 1e30], along.dtype)
+    step = jax.lax.fori_loop(0, 32, halve, (least, most))[0]
+    return jnp.where(step > least, step, 0)
 
 
 @register_aggregation("centered_clipping")

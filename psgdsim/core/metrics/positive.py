@@ -1,0 +1,64 @@
+"""The positive class of a binary metric: the one that the scenario names, or else a guess."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from psgdsim.base.errors import listed, shown
+from psgdsim.base.lazy import np
+from psgdsim.data.base import Dataset
+
+ClassName = str | bool | int | float
+"""A class as YAML reads its name."""
+
+_AFFIRMATIVE: Final = frozenset({1.0, "yes", "positive", "pos", "+"})
+
+
+class PositiveClass(NamedTuple):
+    """A class, and why it was guessed to be the positive one; `reason` is empty if the scenario chose it."""
+
+    number: int
+    name: str
+    reason: str = ""
+
+
+def positive_class(dataset: Dataset, given: ClassName | None, *, may_guess: bool = True) -> PositiveClass | None:
+    """Return the positive class; None if none is given and the data has more than two.
+
+    Raises:
+        ValueError: the data has no such class.
+    """
+    names = dataset.class_names or [str(number) for number in range(max(2, dataset.num_outputs))]
+    if given is not None:
+        number = _number_of(given, names)
+        return PositiveClass(number, names[number])
+    if len(names) != 2:
+        return None
+    if not may_guess:
+        return PositiveClass(1, names[1])
+    for number in (1, 0):
+        if _meaning(names[number].lower()) in _AFFIRMATIVE:
+            return PositiveClass(number, names[number], "by its name")
+    # Both splits count, so that the choice does not depend on how the samples are split.
+    targets = np.concatenate([np.ravel(each[:]) for each in (dataset.train_targets, dataset.test_targets)])
+    first, second = ((targets == number).sum() for number in (0, 1))
+    number = int(second <= first)
+    return PositiveClass(number, names[number], "the second one" if first == second else "the rarer one")
+
+
+def _number_of(given: ClassName, names: Sequence[str]) -> int:
+    if str(given) in names:
+        return names.index(str(given))
+    alike = [number for number, name in enumerate(names) if _meaning(name) == _meaning(str(given))]
+    if len(alike) != 1:
+        raise ValueError(f"positive: expected one of the classes {listed(names)}; got {shown(str(given))}")
+    return alike[0]
+
+
+def _meaning(name: str) -> float | str:
+    """Return equal values for `1`, `+1.0` and `TRUE`: YAML and the readers of tables do not keep the spelling."""
+    try:
+        return float({"true": "1", "false": "0"}.get(name.lower(), name))
+    except ValueError:
+        return name
