@@ -173,9 +173,7 @@ def _drive(
     before = [*start.warnings, *warnings_before(experiment)]
     before += [] if machines is None else placement.differences(experiment.scenario, machines)
     task = experiment.task
-    for line in [*data_lines(task.dataset), *task.model.lines(), *privacy_lines(task), *before]:
-        logger.info(line)
-    for line in experiment.task.measures.lines():
+    for line in [*data_lines(task.dataset), *task.model.lines(), *task.measures.lines(), *privacy_lines(task), *before]:
         logger.info(line)
     retimed = retime(experiment, start.source, live, start.cache) if start.source and start.state is None else None
     outcome = retimed or _run_in(mode, experiment, progress, live, machines)

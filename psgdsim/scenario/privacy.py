@@ -45,6 +45,8 @@ def _budget(scenario: Scenario) -> Budget | None:
 def _rounds_within_target(scenario: Scenario, budget: Budget, accountant: Accountant) -> int:
     assert scenario.target is not None
     start, value = f"scenario {scenario.name!r}: target", scenario.target.value
+    if value is None or scenario.target.patience is not None:
+        raise ScenarioError(f"{start}: expected a value for epsilon and no patience, because epsilon only grows")
     if budget.noise is None:
         raise ScenarioError(
             f"{start}: expected no target for epsilon with strategy.privacy.epsilon; give noise instead"

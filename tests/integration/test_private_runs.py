@@ -43,6 +43,7 @@ def budget(value):
         ({"privacy": {"clip": {"quantile": 2}, "noise": 1}}, {}, r"strategy.privacy.clip.quantile: expected less"),
         ({"privacy": {"clip": 1, "epsilon": 1}}, {"max_steps": None, "max_time": "1 s"}, "needs max_steps"),
         ({"privacy": {"clip": 1, "epsilon": 9}}, budget(5), "give noise instead"),
+        ({}, {"target": {"metric": "epsilon", "patience": 2}}, "no patience"),
         ({}, budget(0.1), "at least the epsilon of one round"),
         ({"privacy": None}, budget(1), "expected a column of evals.csv"),
     ],

@@ -31,10 +31,8 @@ def is_leaf(file: Path) -> bool:
 def split_files(folder: Path) -> list[Path]:
     """Return LEAF's files in the folders `train` and `test`; its scripts leave the raw data and copies beside them."""
     train, test = (sorted(filter(is_leaf, (folder / split).glob("*"))) for split in ("train", "test"))
-    plain = {str(file) for file in train + test}
-    return (
-        [file for file in train + test if str(file.with_suffix("")) not in plain] if train and test else []
-    )  # no packed copies
+    files = train + test if train and test else []
+    return [file for file in files if file.with_suffix("") not in files]  # without packed copies
 
 
 def samples_of(users: Mapping[str, Any]) -> Iterator[tuple[str, Any, list[Any]]]:

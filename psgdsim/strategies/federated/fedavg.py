@@ -123,6 +123,7 @@ def fedavg(
             with fewer samples than one batch is then never drawn.
         local_state: whether the pattern of a layer, such as `norm.*`, also takes its running means, as in FedBN.
         privacy: client-level differential privacy, such as `{clip: 1.0, noise: 1.0, delta: 1e-6}`; null for none.
+            `epsilon` may replace `noise`, and `clip` may adapt: `{quantile: 0.5, start: 0.1, rate: 0.2}`.
     """
     _check_work(local_epochs, local_steps, stragglers)
     if privacy is None:
