@@ -315,7 +315,9 @@ def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:
     every = scenario.evaluate.every
     saved = None if scenario.checkpoint is None else scenario.checkpoint.every
     goals, target, best = goals_of(scenario, model), scenario.target, scenario.evaluate.keep_best
-    aim = target and Target(Criterion(target.metric, goals[target.metric]), target.value, target.patience)
+    aim = None
+    if target is not None:
+        aim = Target(Criterion(target.metric, goals[target.metric]), target.value, target.patience)
     return Schedule(
         steps_per_epoch=steps_per_epoch,
         last_step=min(stops),
