@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Annotated
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
 
 Count = Annotated[int, Field(ge=1)]
 Rank = Annotated[int, Field(ge=0)]
@@ -17,6 +17,11 @@ Decay = Annotated[float, Field(ge=0, lt=1)]
 
 DataPath = Annotated[str, Field(min_length=1), AfterValidator(os.path.expanduser)]
 """Relative to the working directory; `~` is expanded by the first process that reads the scenario."""
+
+ColumnName = Annotated[
+    str, BeforeValidator(lambda name: str(name) if type(name) is int else name, json_schema_input_type=str | int)
+]
+"""The title of a table's column, or its number where there are no titles."""
 
 
 class Settings(BaseModel):

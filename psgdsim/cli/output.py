@@ -117,7 +117,7 @@ def print_summary(summary: Mapping[str, Any], folder: object) -> None:
         "train loss": _number(final.get("train_loss"), ".6g"),
         "perplexity": _number(final.get("test_perplexity"), ".4g"),
         **{name: _number(final.get(name), ".6g") for name in summary.get("metrics", ())},
-        "privacy": "noise {noise:g}, delta {delta:g}".format(**summary["privacy"]) if "privacy" in summary else None,
+        **_privacy(summary.get("privacy")),
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
         "bytes sent": _number(sent.get("total"), ",d"),
         "folder": folder,
@@ -162,6 +162,12 @@ def _devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
     models = Counter(re.sub(r" \S+ \(", " (", name, count=1) for name in names)
     unit = "rank" if is_by_rank else "device"
     return "; ".join(f"{model}: {num} {unit}{'s' * (num > 1)}" for model, num in models.items())
+
+
+def _privacy(found: Mapping[str, Any] | None) -> dict[str, str]:
+    if found is None or found.get("epsilon") is None:
+        return {}
+    return {"epsilon": "{epsilon:.4g} at delta {delta:g}, with noise {noise:g}".format(**found)}
 
 
 def _membership(found: Mapping[str, Any] | None) -> dict[str, Any]:

@@ -99,7 +99,6 @@ def _search_faults(file: Path, scenario: Scenario, num_scripts: int) -> None:
 
 
 def _check(file: Path, overrides: Sequence[str]) -> Scenario:
-    from psgdsim.data import report
     from psgdsim.runs import dry_run
     from psgdsim.scenario import load
     from psgdsim.scenario.experiment import read_files
@@ -111,11 +110,7 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
     check_memory(scenario)
     if dry_run.is_needed(scenario):
         experiment = dry_run.dry_run(scenario.model_copy(update={"sweep": None}))
-        for line in [
-            *report.lines(experiment.task.dataset),
-            *experiment.task.model.lines(),
-            *warnings_before(experiment),
-        ]:
+        for line in [*experiment.lines(), *warnings_before(experiment)]:
             typer.echo(line, err=True)
     typer.echo(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}")
     return scenario

@@ -38,6 +38,7 @@ class Schedule:
         target: another metric's value that ends the run, instead of `target_accuracy`, or None.
         evaluates_start: whether the initial models are evaluated, as step 0.
         keep_best: the metric by which the best evaluated model is saved, or None.
+        former_ends: the steps at which a resumed simulation had ended before it was extended.
     """
 
     steps_per_epoch: int
@@ -50,6 +51,7 @@ class Schedule:
     target: Target | None = None
     evaluates_start: bool = False
     keep_best: Criterion | None = None
+    former_ends: tuple[int, ...] = ()
 
     @property
     def _target(self) -> Target | None:

@@ -12,7 +12,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import listed, shown
 from psgdsim.base.lazy import np
-from psgdsim.base.settings import DataPath
+from psgdsim.base.settings import ColumnName, DataPath
 from psgdsim.base.tables.cells import as_numbers, as_texts, has_long_ids, is_number
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.memory import within_memory
@@ -37,21 +37,21 @@ _ROW_NUMBERS: Final = re.compile(r"(.*[ _.]|row)?(id|index)|unnamed: 0|no\.?|#",
 @register_dataset("table")
 def table(
     path: DataPath,
-    target: str | None = None,
+    target: ColumnName | None = None,
     predict: Literal["class", "number"] | None = None,
-    leave_out: tuple[str, ...] = (),
+    leave_out: tuple[ColumnName, ...] = (),
     test_share: Annotated[float, Field(ge=0, lt=1)] = 0.2,
     *,
     in_order: bool = False,
     window: Annotated[int, Field(ge=1, le=65536)] | None = None,
-    group: str | None = None,
-    as_text: tuple[str, ...] = (),
+    group: ColumnName | None = None,
+    as_text: tuple[ColumnName, ...] = (),
     scale_target: bool = False,
     stream: bool | None = None,
     test_path: DataPath | None = None,
     header: bool | None = None,
     standardize: bool = True,
-    text: str | None = None,
+    text: ColumnName | None = None,
     tokenizer: DataPath | None = None,
     length: Annotated[int, Field(ge=1, le=65536)] = 128,
     quoting: bool | None = None,

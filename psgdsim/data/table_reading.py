@@ -205,6 +205,7 @@ class _Reader:
             if odd := columns.keys() ^ set(filter(self._is_wanted, piece.columns)):
                 raise ValueError(
                     f"{file}: expected the same columns in all files; only one of it and {first} has {shown(min(odd))}"
+                    "; to read fewer files, name them as path and test_path"
                 )
             yield str(file), piece
 

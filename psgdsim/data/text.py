@@ -15,7 +15,7 @@ from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.io.files import encoding_of
 from psgdsim.base.lazy import np
-from psgdsim.base.settings import DataPath
+from psgdsim.base.settings import ColumnName, DataPath
 from psgdsim.base.tables.cells import Options
 from psgdsim.base.tables.formats import binary_name
 from psgdsim.base.tables.lines import Lines, unpacked_begin
@@ -48,7 +48,7 @@ def text(
     path: DataPath | None = None,
     context: Annotated[int, Field(ge=1, le=65536)] = 64,
     test_share: Annotated[float, Field(ge=0, lt=1)] = 0.1,
-    column: str | None = None,
+    column: ColumnName | None = None,
     tokenizer: DataPath | None = None,
     *,
     stream: bool | None = None,

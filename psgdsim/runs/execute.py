@@ -15,7 +15,6 @@ from psgdsim.base.log import logger, messages_to
 from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, Progress, Watcher
-from psgdsim.data.report import lines as data_lines
 from psgdsim.real.launchers import devices
 from psgdsim.runs.folder import Start, create, discard, record_device, write_results
 from psgdsim.runs.judge import check_divergence, judge
@@ -28,7 +27,7 @@ from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario, placement
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.hosts import Hosts
-from psgdsim.scenario.privacy import has_noise_for_length, privacy_lines
+from psgdsim.scenario.privacy import has_noise_for_length
 from psgdsim.scenario.warnings import warnings_after, warnings_before
 
 NOT_TIMED: Final = "timed_as has no effect in real mode: times and bytes are those of the model that is trained"
@@ -172,8 +171,7 @@ def _drive(
     """Run an experiment, and report warnings before and after it."""
     before = [*start.warnings, *warnings_before(experiment)]
     before += [] if machines is None else placement.differences(experiment.scenario, machines)
-    task = experiment.task
-    for line in [*data_lines(task.dataset), *task.model.lines(), *task.measures.lines(), *privacy_lines(task), *before]:
+    for line in [*experiment.lines(), *before]:
         logger.info(line)
     retimed = retime(experiment, start.source, live, start.cache) if start.source and start.state is None else None
     outcome = retimed or _run_in(mode, experiment, progress, live, machines)

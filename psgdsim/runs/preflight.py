@@ -11,8 +11,9 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.results.recovery import is_unused
 from psgdsim.scenario import Scenario, placement
-from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.experiment import Experiment, limit_key
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.privacy import ends_at_epsilon
 
 Mode = Literal["sim", "real"]
 
@@ -45,6 +46,9 @@ def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
     """Refuse to resume a run that has met a stop rule."""
     saved, schedule, resolved = experiment.resumed, experiment.task.schedule, experiment.scenario
     if saved is not None and schedule.last_step <= saved.step:
+        if ends_at_epsilon(resolved) and limit_key(resolved, schedule) == "target":
+            spent = f"{folder}: the run has spent its epsilon by step {saved.step}"
+            raise ScenarioError(f"{spent}; to continue, --set a higher target.value or target=null")
         both = f"; the earlier of epochs={resolved.epochs} and max_steps={resolved.max_steps} ends it"
         raise ScenarioError(
             f"{folder}: the run has ended after step {saved.step}; to continue, --set epochs or max_steps"

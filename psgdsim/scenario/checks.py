@@ -203,6 +203,8 @@ def _misfits_of_criteria(scenario: Scenario, model: Model) -> Iterator[tuple[Pat
         if name is not None and name not in goals_of(scenario, model):
             hint = nearest(name, goals_of(scenario, model))
             yield path, f"expected a column of evals.csv, which evaluate.metrics can add; got {name!r}; {hint}"
+        elif name == EPSILON and path[0] == "evaluate" and measures_of(scenario, model).is_private:
+            yield path, "expected a metric of the model, such as test_loss; got epsilon, which only grows"
         elif name == "test_accuracy" and not model.has_accuracy:
             yield path, f"test_accuracy needs a model that classifies; got model {scenario.model.kind!r}"
 

@@ -19,6 +19,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule, Target
 from psgdsim.core.task import Task
 from psgdsim.core.trace import MAX_EVENTS, Level, RankLog, RankReport
+from psgdsim.data.report import lines as data_lines
 from psgdsim.models.base import Model
 from psgdsim.scenario.batches import check_batches
 from psgdsim.scenario.calibration import Clock, resolve_compute
@@ -27,7 +28,7 @@ from psgdsim.scenario.checks import goals_of, measures_of
 from psgdsim.scenario.faults import Fault, with_faults
 from psgdsim.scenario.memory import check_memory
 from psgdsim.scenario.model_building import build_model, load_data, partition_of
-from psgdsim.scenario.privacy import with_accountant
+from psgdsim.scenario.privacy import privacy_lines, with_accountant
 from psgdsim.scenario.schema import Interval, Scenario
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.timed_as import LargeModel, compute_by_size, describe, large_model
@@ -94,6 +95,11 @@ class Experiment:
     def counting_ranks(self) -> range:
         """The counting ranks (see `Strategy`)."""
         return self.strategy.counting_ranks(self.world_size)
+
+    def lines(self) -> list[str]:
+        """Return what a user should know about the data, the model and the measures before a run."""
+        task = self.task
+        return [*data_lines(task.dataset), *task.model.lines(), *task.measures.lines(), *privacy_lines(task)]
 
     def initial_models(self) -> list[Params]:
         """Return the parameters with which the strategy's programs begin, for each model that they train."""
@@ -330,6 +336,13 @@ def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:
         evaluates_start=scenario.evaluate.at_start or scenario.max_steps == 0,
         keep_best=None if best is None else Criterion(best, goals[best]),
     )
+
+
+def limit_key(scenario: Scenario, schedule: Schedule) -> str:
+    """Return the key that has set the last step; `target` does so for a privacy budget."""
+    if schedule.last_step == scenario.max_steps:
+        return "max_steps"
+    return "epochs" if schedule.last_step == (scenario.epochs or 0) * schedule.steps_per_epoch else "target"
 
 
 def _in_steps(every: Interval, steps_per_epoch: int) -> int:

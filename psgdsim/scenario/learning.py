@@ -44,7 +44,18 @@ def has_not_learnt(experiment: Experiment, outcome: Outcome) -> str | None:
         found = f"the model is at chance level (training loss {loss:.3g}, guessing gives {chance:.3g})"
     else:
         return None
-    return f"{found}; likely cause: {_likely_cause(experiment, outcome, has_risen=loss > 1.2 * (first or 0.0))}"
+    cause = _noise(experiment) or _likely_cause(experiment, outcome, has_risen=loss > 1.2 * (first or 0.0))
+    return f"{found}; likely cause: {cause}"
+
+
+def _noise(experiment: Experiment) -> str | None:
+    accountant = experiment.task.measures.accountant
+    if accountant is None or not accountant.noise:
+        return None
+    return (
+        f"the noise of strategy.privacy, with only {accountant.sampling_rate * experiment.world_size:.3g} clients per "
+        "round to hide it; use more clients or a smaller model, or adapt clip to the updates"
+    )
 
 
 def _first_loss(experiment: Experiment, outcome: Outcome) -> float | None:

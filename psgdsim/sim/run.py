@@ -20,7 +20,7 @@ from psgdsim.core.trace import Engine, Journal, Outcome, Progress
 from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.arrivals_first import run as arrivals_first
-from psgdsim.sim.ranks.resuming import is_of_vectorized, is_outdated
+from psgdsim.sim.ranks.resuming import former_ends, is_of_vectorized, is_outdated
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.supported import COMMON, is_supported
 from psgdsim.sim.values import numbers, processes
@@ -92,6 +92,9 @@ def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Jou
     keep_freed_memory()
     if experiment.resumed is not None and is_outdated(experiment.resumed):
         experiment = _from_start(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
+    if experiment.resumed is not None and experiment.strategy.models.is_personal:
+        schedule = replace(experiment.task.schedule, former_ends=tuple(former_ends(experiment.resumed)))
+        experiment = replace(experiment, task=replace(experiment.task, schedule=schedule))
     if experiment.task.schedule.last_step == 0:
         return evaluate_only(experiment, journal)
     if processes.are_several():

@@ -420,7 +420,7 @@ class Simulation:
             self.views.end_step(node)
         if node is (self.nodes[self._front] if self.views is None else self.first):
             self._report_progress(node)
-            self.personal.end_step()
+            self.personal.end_step(self.nodes)
         shares_models = self._needs_replicas and self.experiment.strategy.is_lock_step
         is_evaluation = shares_models and self.experiment.task.schedule.is_evaluation(node.step)
         if is_evaluation:

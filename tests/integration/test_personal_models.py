@@ -42,7 +42,7 @@ def test_per_worker_scores_the_models_that_are_saved(whole):
 
 
 def test_they_survive_a_resume_and_another_clock(whole, tmp_path):
-    psgdsim.run(PERSONAL | {"max_steps": 4, "checkpoint": {"every": "4 steps"}}, out=tmp_path / "resumed")
+    psgdsim.run(PERSONAL | {"max_steps": 6, "checkpoint": {"every": "4 steps"}}, out=tmp_path / "resumed")
     runs = [
         psgdsim.resume(tmp_path / "resumed", overrides="max_steps=8"),
         retimed(PERSONAL | {"compute": {"kind": "constant", "time": "1 s"}}, whole.folder, tmp_path / "retimed"),
@@ -51,12 +51,13 @@ def test_they_survive_a_resume_and_another_clock(whole, tmp_path):
         assert (biases(run), run.summary["final"]) == (biases(whole), whole.summary["final"])
 
 
-def test_a_client_that_never_trained_or_has_restarted_has_the_initial_values(tmp_path):
+@pytest.mark.parametrize("restart_after", ["1 ms", None])
+def test_a_client_that_never_trained_or_has_crashed_has_the_initial_values(restart_after, tmp_path):
     turns = PERSONAL["strategy"] | {"client_fraction": 0.3, "selection": {"kind": "round_robin"}}
     changes = {
         "strategy": turns | {"on_peer_loss": "drop", "quorum": 0.5},
         "compute": {"kind": "constant", "time": "1 s"},
-        "faults": [{"kind": "crash", "rank": 0, "at_step": 2, "restart_after": "1 ms"}],
+        "faults": [{"kind": "crash", "rank": 0, "at_step": 2, "restart_after": restart_after}],
         "max_steps": 2,
     }
     run = psgdsim.run(PERSONAL | changes, out=tmp_path / "run")

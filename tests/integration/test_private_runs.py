@@ -44,6 +44,7 @@ def budget(value):
         ({"privacy": {"clip": 1, "epsilon": 1}}, {"max_steps": None, "max_time": "1 s"}, "needs max_steps"),
         ({"privacy": {"clip": 1, "epsilon": 9}}, budget(5), "give noise instead"),
         ({}, {"target": {"metric": "epsilon", "patience": 2}}, "no patience"),
+        ({}, {"evaluate": {"keep_best": "epsilon"}}, "only grows"),
         ({}, budget(0.1), "at least the epsilon of one round"),
         ({"privacy": None}, budget(1), "expected a column of evals.csv"),
     ],
@@ -78,10 +79,13 @@ def test_gaps_are_named(strategy, changes, words):
 def test_a_target_ends_the_run_within_its_budget_and_can_be_raised(tmp_path):
     said, saved = [], {"checkpoint": {"every": "2 steps"}}
     short = psgdsim.run(scenario(**budget(5), **saved), out=tmp_path / "short", announce=said.append).summary
-    accountant = privacy.Accountant(**short["privacy"])
+    accountant = privacy.Accountant(sampling_rate=1.0, noise=2, delta=1e-6)
+    assert short["privacy"] == vars(accountant) | {"epsilon": accountant.epsilon(3)}
     assert (short["steps"], short["ended_by"]) == (3, "target")
     assert short["final"]["epsilon"] == accountant.epsilon(3) <= 5 < accountant.epsilon(4)
     assert any("protects no real data" in line for line in said)
+    with pytest.raises(ScenarioError, match="has spent its epsilon by step 3"):
+        psgdsim.resume(tmp_path / "short", overrides="max_steps=20")
     longer = psgdsim.resume(tmp_path / "short", overrides="target.value=7").summary
     whole = psgdsim.run(scenario(**budget(7)), out=tmp_path / "whole").summary
     assert (longer["params_sha256"], longer["final"]) == (whole["params_sha256"], whole["final"])
@@ -106,3 +110,10 @@ def test_accuracy_is_drawn_over_epsilon_without_the_runs_that_have_none(tmp_path
         assert [float(row["epsilon"]) for row in csv.DictReader(file)] == list(private.evals["epsilon"])
     with pytest.raises(PsgdsimError, match=r"expected runs with noise in strategy\.privacy"):
         plot(plain.folder, x="epsilon", y="train_loss")
+    with pytest.raises(PsgdsimError, match="expected a metric that improves"):
+        psgdsim.compare(private.folder, metric="epsilon", target=5)
+
+
+def test_a_loss_that_rises_is_blamed_on_the_noise(tmp_path):
+    run = psgdsim.run(scenario({"privacy": {"clip": 50, "noise": 1}}), out=tmp_path / "run")
+    assert "likely cause: the noise of strategy.privacy" in run.summary["remarks"][-1]

@@ -14,6 +14,7 @@ from psgdsim.core.metrics.base import Best
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.net.connection import cancel
+from psgdsim.real.net.mesh import Mesh
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.worker.barriers import Rows
 from psgdsim.real.worker.node import RealNode
@@ -45,10 +46,10 @@ class RankEvaluations:
         self._answering = [asyncio.create_task(self._answer())] if is_asked else []
         self._best: Best | None = None
 
-    def copy_personal(self, saved: Personal) -> None:
+    def copy_personal(self, mesh: Mesh, saved: Personal) -> None:
         """Let the server of personal models keep copies of them, beginning with those of a checkpoint."""
         if self._experiment.strategy.models.is_personal and self._node.role == "server":
-            self._node.copies = PersonalCopies(self._ask, saved)
+            self._node.copies = PersonalCopies(self._ask, lambda: mesh.lost, saved)
 
     async def evaluate_start(self) -> Rows:
         """Evaluate the initial models."""

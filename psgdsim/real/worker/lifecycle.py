@@ -209,7 +209,7 @@ class Participant:
         initial = await self._evaluations.evaluate_start() if is_first and task.schedule.evaluates_start else None
         await self._channel.send(await self._in_thread(self._describe))
         start = await self._checkpoints.receive(self._inbox, self._node.log)
-        self._evaluations.copy_personal(self._checkpoints.personal)
+        self._evaluations.copy_personal(self._mesh, self._checkpoints.personal)
         if isinstance(self._ends, AsyncStop):
             self._ends.since_best = start.since_best or []
         if start.is_mixed and welcome.rank in (replicas := experiment.strategy.replicas(experiment.world_size)):

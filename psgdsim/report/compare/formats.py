@@ -21,7 +21,7 @@ Cells = list[list[str]]
 WIDTH: Final = 100
 
 _HEADERS: Final = {"sent [MB]": "sent", "rows/s": "samples/s"}
-_FIRST: Final = ("test accuracy", "time [s]", "sent [MB]", "speed-up", "test loss")
+_FIRST: Final = ("test accuracy", "epsilon", "time [s]", "sent [MB]", "speed-up", "test loss")
 _LAST: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
 _NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", *_LAST)
 _PERCENT: Final = ("test accuracy", "waiting", "busiest link")
@@ -64,7 +64,7 @@ def as_cells(found: Comparison, width: int | None = None) -> Cells:
     ends = [key.rpartition(".")[2] for key in keys]
     left = [
         [
-            end if ends.count(end) == 1 and end != "kind" else key,
+            end if ends.count(end) == 1 and end not in ("kind", "epsilon") else key,
             *(short_value(row.settings.get(key, "")) for row in found.rows),
         ]
         for key, end in zip(keys, ends, strict=True)

@@ -9,6 +9,7 @@ from statistics import fmean, stdev
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.core.privacy import EPSILON
 from psgdsim.report.metrics import Quantity, is_minimised, metric_over, rows_per_second
 from psgdsim.runs.results import RunResult
 
@@ -83,6 +84,8 @@ def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable
     """Return a measure of the time [s], bytes [MB] or steps until a metric reached a target; infinite if never."""
 
     def measure(result: RunResult) -> float:
+        if metric == EPSILON and "privacy" in result.summary:
+            raise PsgdsimError("target: expected a metric that improves; got epsilon: use plot --x epsilon instead")
         quantities, values = metric_over(result, metric, x)
         reached = (values <= target if is_minimised([result], metric) else values >= target).nonzero()[0]
         return float(quantities[reached[0]]) if len(reached) else math.inf

@@ -1,6 +1,6 @@
 """The local parameters of a run's clients: `personal.npz`.
 
-`clients` lists the clients that have trained, and `local/NAME` has one row for each of them.
+`clients` lists the clients that have any, and `local/NAME` has one row for each of them.
 """
 
 from __future__ import annotations

@@ -129,7 +129,7 @@ class RunResult:
         """Return a client's personal model by name: `params`, with its own values of `strategy.local_parameters`.
 
         Args:
-            client: its rank. One that has not trained since it started has the initial values.
+            client: its rank. One that never trained, or not since a crash, has the initial values.
 
         Raises:
             PsgdsimError: there is no such client, or the run has no personal models.
@@ -137,7 +137,7 @@ class RunResult:
         if client not in range(num := self.summary["world_size"]):
             raise PsgdsimError(f"{self.folder}: client: expected a rank of 0 to {num - 1}; got {client!r}")
         if client not in self._personal:
-            logger.warning(f"{self.folder}: client {client} has not trained; its local parameters are the initial ones")
+            logger.warning(f"{self.folder}: client {client} never trained, or crashed: it has the initial values")
         return self.params | self._personal.get(client, {})
 
     @cached_property

@@ -18,7 +18,7 @@ from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
 from psgdsim.core.trace import Engine, Outcome
 from psgdsim.data.report import describe
 from psgdsim.runs.results.progress import count_samples
-from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.experiment import Experiment, limit_key
 
 Status = Literal["running", "completed", "stopped", "failed", "killed"]
 """A run's status: running, or ended by the scenario, by the user, by an error, or killed before it could report."""
@@ -54,7 +54,7 @@ def facts(experiment: Experiment, mode: str) -> dict[str, Any]:
     """
     scenario, num_servers = experiment.scenario, experiment.strategy.num_servers
     measures = experiment.task.measures
-    goals, positives, accountant = measures.goals, measures.positive_classes, measures.accountant
+    goals, positives = measures.goals, measures.positive_classes
     return {
         "mode": mode,
         "scenario": scenario.name,
@@ -62,7 +62,7 @@ def facts(experiment: Experiment, mode: str) -> dict[str, Any]:
         "world_size": scenario.world_size,
         **({"num_servers": num_servers} if num_servers else {}),
         **({"metrics": goals} if goals else {}),
-        **({} if accountant is None else {"privacy": asdict(accountant)}),
+        **_privacy(experiment, None),
         **({"positive_classes": positives} if positives else {}),
         **({"timed_as": asdict(experiment.large), "metrics_of": "the small model"} if experiment.large else {}),
     }
@@ -111,7 +111,7 @@ def summarize(
         summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
     if experiment.task.model.stateful_apply is not None:
         summary["model_state"] = experiment.task.model.state
-    summary |= _parameters(experiment)
+    summary |= _parameters(experiment) | _privacy(experiment, steps)
     if num_replaced := sum(report.num_replaced for report in outcome.reports):
         summary["skipped_updates"] = num_replaced
     if outcome.machines:
@@ -134,6 +134,14 @@ def _parameters(experiment: Experiment) -> dict[str, Any]:
     return {} if model is None else {"parameters": {"trained": model.num_trained, "frozen": model.num_frozen}}
 
 
+def _privacy(experiment: Experiment, steps: int | None) -> dict[str, Any]:
+    """Return the accountant with the epsilon spent, which a stopped run has in no evaluation."""
+    accountant = experiment.task.measures.accountant
+    if accountant is None:
+        return {}
+    return {"privacy": asdict(accountant) | {"epsilon": None if steps is None else accountant.epsilon(steps)}}
+
+
 def _status(error: Exception | None) -> Status:
     if error is None:
         return "completed"
@@ -149,10 +157,7 @@ def _ended_by(experiment: Experiment, outcome: Outcome, steps: int) -> str:
         return "patience"
     if steps < schedule.last_step:
         return "max_time"
-    if schedule.last_step == experiment.scenario.max_steps:
-        return "max_steps"
-    epochs = experiment.scenario.epochs or 0
-    return "epochs" if schedule.last_step == epochs * schedule.steps_per_epoch else "target"  # a privacy budget
+    return limit_key(experiment.scenario, schedule)
 
 
 def _finals(evals: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:

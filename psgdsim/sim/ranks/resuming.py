@@ -178,6 +178,11 @@ def is_outdated(saved: RunState) -> bool:
     return not saved.ranks[0].get(_IS_CURRENT)
 
 
+def former_ends(saved: RunState) -> list[int]:
+    """Return the steps at which a run has ended, before it was extended."""
+    return list(saved.ranks[0]["ends"])
+
+
 def is_of_vectorized(saved: RunState) -> bool:
     """Return whether a checkpoint was written by the vectorized engine."""
     return "deferred" in saved.ranks[0]
@@ -212,7 +217,7 @@ class Resuming:
         self._is_saved = journal is not None and self._schedule.is_saved
         self._saved_at = monotonic()
         self._last_step = 0 if self._saved is None else self._saved.step
-        self._former_ends: list[int] = [] if self._saved is None else self._saved.ranks[0]["ends"]
+        self._former_ends: list[int] = [] if self._saved is None else former_ends(self._saved)
         self._ends = set(self._former_ends)
         self._changed: set[RankValues] = set()
         self._why = _ASTRAY

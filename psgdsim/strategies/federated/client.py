@@ -214,7 +214,9 @@ class _Client:
             await node.send(self._server, answer, tag=PUSH)
         if call.turn is None:
             node.record(loss=loss, version=call.number)
-            if self._clients.sharing.local and task.measures.of_workers and task.schedule.is_evaluation(call.number):
+            # An extended simulation must repeat the calls that it made before its checkpoint.
+            is_scored = task.schedule.is_evaluation(call.number) or call.number in task.schedule.former_ends
+            if self._clients.sharing.local and task.measures.of_workers and is_scored:
                 node.record(**await node.compute(self._evaluate, state.params))
             node.end_step(next(self._counts))
         else:

@@ -39,7 +39,7 @@ class AdaptiveClip(Settings):
     Source: Andrew et al., "Differentially Private Learning with Adaptive Clipping", NeurIPS 2021, arXiv 1905.03871.
     """
 
-    quantile: Fraction = Field(0.5, description="the share of the updates that should be within the bound.")
+    quantile: Fraction = Field(description="the share of the updates that should be within the bound.")
     start: Positive = Field(0.1, description="the bound in the first round.")
     rate: Positive = Field(0.2, description="how fast the bound changes.")
 
