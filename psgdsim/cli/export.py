@@ -25,19 +25,21 @@ def export(
         ),
     ],
     out: Annotated[Path | None, typer.Option(metavar="PATH", help="The file or folder to save a model in.")] = None,
+    best: Annotated[bool, typer.Option("--best", help="Save the model of evaluate.keep_best, not the last.")] = False,
 ) -> None:
     """Add runs to a tracker, or save a trained model.
 
     An active run is followed until it ends, as with `psgdsim run --track`. A model is saved with its frozen
-    parameters: as one safetensors file, as a folder for transformers, or as an adapter for peft.
+    parameters: as one safetensors file, as a folder for transformers, or as an adapter for peft. A folder is
+    loaded again, and kept only if its outputs are those of the trained model.
     """
     from psgdsim.runs.export import export as export_run
     from psgdsim.runs.export import save_model
 
-    if out is not None or set(to) & set(FORMATS.split("|")):
+    if out is not None or best or set(to) & set(FORMATS.split("|")):
         if out is None or len(folders) > 1 or len(to) > 1:
             raise ScenarioError("to save a model, expected one run folder, one format and --out")
-        save_model(folders[0], out, to[0])
+        save_model(folders[0], out, to[0], best=best, announce=typer.echo)
         typer.echo(f"wrote {out}")
         return
     for folder in folders:

@@ -32,6 +32,7 @@ class Dataset:
         has_worker_groups: whether group i is the data of worker i.
         reader: how PyTorch's samples are read in training.
         tokenizer: the tokenizer that made the inputs, as the scenario names it; None for bytes and for other data.
+        pixel_moments: the mean and the standard deviation of each channel, with which the images were standardized.
     """
 
     train_inputs: np.ndarray
@@ -48,6 +49,7 @@ class Dataset:
     has_worker_groups: bool = False
     reader: Reader | None = None
     tokenizer: str | None = None
+    pixel_moments: tuple[np.ndarray | float, np.ndarray | float] = (0.0, 1.0)
 
     @property
     def class_names(self) -> tuple[str, ...]:

@@ -45,7 +45,8 @@ def prepared(data: Dataset, *, standardize: bool, crop: int, flip: bool) -> Data
     mean, spread, black = _statistics(data.train_inputs)
     if standardize:
         train, test = (_standardized(each, mean, spread) for each in (data.train_inputs, data.test_inputs))
-        data, black = replace(data, train_inputs=train, test_inputs=test), (black - mean) / spread
+        data = replace(data, train_inputs=train, test_inputs=test, pixel_moments=(mean, spread))
+        black = (black - mean) / spread
     return replace(data, augment=functools.partial(_augmented, crop, flip, black)) if crop or flip else data
 
 

@@ -43,7 +43,7 @@ def load_tokenizer(name: str, source: Source) -> Any:
 
 
 def _read(name: str) -> Any:
-    from huggingface_hub import errors, hf_hub_download
+    from huggingface_hub import errors, hf_hub_download, try_to_load_from_cache
 
     path = Path(name)
     if path.is_dir():
@@ -52,8 +52,11 @@ def _read(name: str) -> Any:
         return _from_file(path)
     try:
         return _from_file(Path(hf_hub_download(name, FILE)))
-    except errors.LocalEntryNotFoundError:  # the hub cannot be reached
-        raise
+    except errors.LocalEntryNotFoundError:  # the hub cannot be reached, but the cache may have older files
+        cached = (try_to_load_from_cache(name, file) for file in ("config.json", "tokenizer_config.json"))
+        if (found := next((each for each in cached if isinstance(each, str)), None)) is None:
+            raise
+        return _converted(str(Path(found).parent))
     except errors.EntryNotFoundError:
         return _converted(name)
 

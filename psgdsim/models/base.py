@@ -17,7 +17,7 @@ from psgdsim.base.types import Params, Reader
 from psgdsim.base.xla.jit import Held
 from psgdsim.models.host import Host
 from psgdsim.models.tuning import Lora, Patterns, Tuning
-from psgdsim.models.weights import ZEROS, Translate, weight_files
+from psgdsim.models.weights import ZEROS, Translate, defining_files, weight_files
 
 StateKept = Literal["auto", "recomputed", "shared"]
 
@@ -73,7 +73,7 @@ class Problem(NamedTuple):
     """The data that a model is built for: some training samples, facts as in `Dataset`, and the scenario's seed.
 
     A model with its own loss gets one batch of samples, and any other gets two. `is_binary()` says whether all
-    targets are 0 or 1.
+    targets are 0 or 1, and `read_tokenizer()` returns the data's `tokenizers.Tokenizer`, if it has one.
     """
 
     inputs: Any
@@ -86,6 +86,8 @@ class Problem(NamedTuple):
     is_binary: Callable[[], bool] = bool
     class_names: tuple[str, ...] = ()
     tokenizer: str | None = None
+    read_tokenizer: Callable[[], Any] = lambda: None
+    pixel_moments: tuple[Any, Any] = (0.0, 1.0)
 
     @property
     def has_batches(self) -> bool:
@@ -128,6 +130,7 @@ class Prepared:
         host: what computes the model outside jax.
         work: `() -> multiplications` of each trained parameter by name, in the order of the forward pass, if jax cannot
             count them.
+        frozen: `() -> arrays`, the frozen parameters and the constant buffers by name, which a run does not save.
     """
 
     num_trained: int
@@ -141,6 +144,7 @@ class Prepared:
     own_loss: OwnLoss | None = None
     host: Host | None = None
     work: Callable[[], Mapping[str, int]] | None = None
+    frozen: Callable[[], Mapping[str, Any]] = dict
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -396,6 +400,7 @@ def with_tuning(
     lora: Lora | None = None,
     *,
     outputs_last: bool = False,
+    legacy_loading: bool = False,
 ) -> Model:
     """Note the keys that every model has; they take effect when the model is built for its data.
 
@@ -408,15 +413,19 @@ def with_tuning(
             `trainable` does not name are then frozen.
         outputs_last: whether to ignore the model's layout, and take the last axis of each array for its outputs. Runs
             of psgdsim 0.3 and earlier did, and so they resume with it.
+        legacy_loading: whether to load the model as psgdsim 0.4 and earlier did, whose runs resume with it: without the
+            frozen parameters of a run or the settings of an adapter in `weights`, with a new head in the type of the
+            checkpoint, and with an encoder that sees later tokens.
     """
     if outputs_last:
         model = replace(model, setup=replace(model.setup, is_outputs_last=True))
-    tuning = Tuning(weights, trainable, lora)
+    tuning = Tuning(weights, trainable, lora, legacy_loading)
     if tuning == Tuning():
         return model
     if weights is not None and not model.facts.has_values:
         raise ValueError("weights: expected none for a model without values")
-    sources = {} if weights in (None, ZEROS) else {str(weights): lambda: weight_files(str(weights))}
+    find = weight_files if legacy_loading else defining_files
+    sources = {} if weights in (None, ZEROS) else {str(weights): lambda: find(str(weights))}
     least_values = 0 if tuning.freezes else model.facts.least_values
     return replace(
         model,

@@ -46,6 +46,9 @@ def tuned(model: Model, problem: Problem) -> Model:
     def save(params: Params, path: Path) -> None:
         weights.save(path, dict(trees.named_leaves(whole(params) if model.setup.tuning.freezes else params)))
 
+    def frozen() -> dict[str, Any]:
+        return {} if held is None else dict(jax.device_get(held.get()))
+
     def of_whole(function: Callable[..., Any] | None) -> Any:
         return function and (lambda params, *others: function(whole(params), *others))
 
@@ -53,7 +56,7 @@ def tuned(model: Model, problem: Problem) -> Model:
         sum(parts.shapes[name].size for name in names if name not in parts.state)
         for names in (parts.trained, parts.frozen)
     ]
-    prepared = Prepared(sizes[0], sizes[1], tuple(notes), {"safetensors": save}, held)
+    prepared = Prepared(sizes[0], sizes[1], tuple(notes), {"safetensors": save}, held, frozen=frozen)
     if not model.setup.tuning.freezes:
         return replace(model, init=init, setup=replace(model.setup, prepared=prepared))
     return replace(
@@ -83,6 +86,8 @@ class _Parts:
         matrices = [name for name, leaf in params.items() if leaf.ndim >= 2]
         self._targets = [] if tuning.lora is None else matching("lora.targets", tuning.lora.targets or ["*"], matrices)
         self._adapters = {name: leaf for target in self._targets for name, leaf in self._factors(target).items()}
+        self._random = [self._random_factor(target) for target in self._targets]
+        self.frozen += [name for name, _ in self._random if tuning.lora and tuning.lora.freeze_a]
         self.shapes = self._own | self._adapters
         self.trained = [name for name in self.shapes if name not in self.frozen]
 
@@ -102,6 +107,13 @@ class _Parts:
             for name, shape in zip(FACTORS, shapes, strict=True)
         }
 
+    def _random_factor(self, target: str) -> tuple[str, int]:
+        """Return the factor that starts at random, and its fan-in; a frozen one is on the side of the inputs."""
+        lora: Any = self._model.setup.tuning.lora
+        side = int(lora.freeze_a and self._model.layout.axis(target) == 0)
+        name = f"{target}/{FACTORS[side]}"
+        return name, self._adapters[name].shape[side]
+
     def layout(self) -> Layout:
         """Return the model's layout with its adapters."""
         own = self._model.facts.layout
@@ -110,13 +122,13 @@ class _Parts:
 
     def start(self) -> tuple[dict[str, Any], list[str]]:
         """Return the numpy arrays that `weights` gives, and what to tell the user about them."""
-        source = self._model.setup.tuning.weights
-        if source is None:
+        tuning = self._model.setup.tuning
+        if tuning.weights is None:
             return {}, []
-        if source == weights.ZEROS:
+        if tuning.weights == weights.ZEROS:
             return {name: np.zeros(it.shape, it.dtype) for name, it in self._own.items() if name not in self.state}, []
         shapes = {name: leaf.shape for name, leaf in self.shapes.items()}
-        arrays, notes = weights.load(source, shapes, [*self._named, *self._adapters, *self.state], self._translate)
+        arrays, notes = weights.load(tuning, shapes, [*self._named, *self._adapters, *self.state], self._translate)
         return {name: array.astype(self.shapes[name].dtype, copy=False) for name, array in arrays.items()}, notes
 
     def _translate(self, arrays: dict[str, Any], shapes: weights.Shapes, folder: Path) -> dict[str, Any]:
@@ -129,10 +141,9 @@ class _Parts:
 
         def draw(key: Key) -> dict[str, Any]:
             arrays = dict(trees.named_leaves(self._init(key))) | self.zeros(self._adapters)
-            for i, target in enumerate(self._targets):
-                name = f"{target}/{FACTORS[0]}"
+            for i, (name, fan_in) in enumerate(self._random):
                 like, own_key = self._adapters[name], jax.random.fold_in(key, 2**31 + i)
-                arrays[name] = jax.random.uniform(own_key, like.shape, like.dtype, -1, 1) / math.sqrt(like.shape[0])
+                arrays[name] = jax.random.uniform(own_key, like.shape, like.dtype, -1, 1) / math.sqrt(fan_in)
             return {name: arrays[name] for name in names}
 
         return lazy_jit(draw) if names else lambda _: {}

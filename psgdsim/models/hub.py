@@ -13,18 +13,22 @@ PREPROCESSOR: Final = "preprocessor_config.json"
 WEIGHTS: Final = "model*.safetensors"
 
 FILES: Final = (CONFIG, PREPROCESSOR, WEIGHTS, "model.safetensors.index.json")
-"""The only files that are downloaded and read; none of them can hold code."""
+"""The files that training reads; none of them can hold code."""
+
+GENERATION: Final = "generation_config.json"
+
+_OF_TOKENIZER: Final = (CONFIG, "token*.json", "*token*s*.json", "vocab*", "merges.txt", "*.model", "*.jinja")
 
 MISSING_EXTRA: Final = 'needs transformers and peft: pip install -e ".[hugging-face]"'
 
 
-def folder_of(name: str) -> Path:
+def folder_of(name: str, revision: str | None = None) -> Path:
     """Return the folder of a model: `name` itself, or the download of the hub's model of that name.
 
     Raises:
         ValueError: there is no such model, or it has no configuration or no weights as safetensors.
     """
-    folder = Path(name) if Path(name).is_dir() else _downloaded(name)
+    folder = _found(name, revision, (*FILES, GENERATION))
     if not (folder / CONFIG).is_file():
         raise ValueError(f"{name}: expected a model of transformers, with a {CONFIG}")
     if not any(folder.glob(WEIGHTS)):
@@ -32,14 +36,27 @@ def folder_of(name: str) -> Path:
     return folder
 
 
-def files_of(name: str) -> list[Path]:
+def files_of(name: str, revision: str | None = None) -> list[Path]:
     """Return the files that define a model; see `folder_of`."""
-    folder = folder_of(name)
+    folder = folder_of(name, revision)
     return sorted(file for pattern in FILES for file in folder.glob(pattern))
 
 
+def tokenizer_of(name: str, revision: str) -> Path:
+    """Return a folder with the tokenizer that a model of the hub had at a revision."""
+    return _found(name, revision, _OF_TOKENIZER)
+
+
+def _found(name: str, revision: str | None, patterns: tuple[str, ...]) -> Path:
+    if not Path(name).is_dir():
+        return _downloaded(name, revision, patterns)
+    if revision is not None:
+        raise ValueError(f"revision: expected none, because {name} is a folder; got {revision!r}")
+    return Path(name)
+
+
 @functools.cache
-def _downloaded(name: str) -> Path:
+def _downloaded(name: str, revision: str | None, patterns: tuple[str, ...]) -> Path:
     try:
         import huggingface_hub
         from huggingface_hub.utils import tqdm
@@ -51,9 +68,14 @@ def _downloaded(name: str) -> Path:
             super().__init__(*arguments, **{**keywords, "disable": True})
 
     try:
-        if huggingface_hub.try_to_load_from_cache(name, CONFIG) is None:
+        if huggingface_hub.try_to_load_from_cache(name, CONFIG, revision=revision) is None:
             logger.info(f"model: downloading {name} from the Hugging Face hub")
-        return Path(huggingface_hub.snapshot_download(name, allow_patterns=list(FILES), tqdm_class=Silent))
+        return Path(
+            huggingface_hub.snapshot_download(name, revision=revision, allow_patterns=list(patterns), tqdm_class=Silent)
+        )
     except Exception as error:  # the hub's own errors, and those of its HTTP client
+        if GENERATION in patterns:  # offline, the cache may have all but this file
+            return _downloaded(name, revision, FILES)
+        at = "" if revision is None else f" at the revision {revision!r}"
         reason = f"{type(error).__name__}: {error}".strip().splitlines()[0]
-        raise ValueError(f"{name}: no such folder, and not available from the Hugging Face hub: {reason}") from None
+        raise ValueError(f"{name}: no such folder, and not available from the Hugging Face hub{at}: {reason}") from None

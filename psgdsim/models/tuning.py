@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import fnmatch
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
-from typing import Annotated, Final
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final
 
 from pydantic import Field, Strict
 
@@ -23,6 +23,7 @@ class Lora(Settings):
     """Low-rank adapters: a frozen matrix W is used as W + (alpha / rank) A B, where A starts at random and B at 0.
 
     Source: Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", ICLR 2022, arXiv 2106.09685, section 4.1.
+    `freeze_a` is FFA-LoRA: Sun et al., "Improving LoRA in Privacy-preserving Federated Learning", arXiv 2403.12313.
     """
 
     rank: int = Field(8, ge=1, le=4096, description="the inner dimension of A B.")
@@ -30,6 +31,7 @@ class Lora(Settings):
     targets: Annotated[Patterns, Strict(strict=False)] | None = Field(
         None, description="patterns of the matrices to adapt; null for all, or for peft's choice in `hugging_face`."
     )
+    freeze_a: bool = Field(default=False, description="whether A keeps its random start, so that only B is sent.")
 
     @property
     def scale(self) -> float:
@@ -39,11 +41,18 @@ class Lora(Settings):
 
 @dataclass(frozen=True)
 class Tuning:
-    """The values of a model's keys `weights`, `trainable` and `lora`."""
+    """The values of a model's keys `weights`, `trainable`, `lora` and `legacy_loading`.
+
+    If `weights` names a run, `inherited` has the arrays that this run did not save, and `origin` is the `weights` that
+    the first run of the chain began with.
+    """
 
     weights: str | None = None
     trainable: tuple[str, ...] | None = None
     lora: Lora | None = None
+    legacy_loading: bool = False
+    inherited: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
+    origin: str | None = None
 
     @property
     def freezes(self) -> bool:

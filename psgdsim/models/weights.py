@@ -11,11 +11,13 @@ from typing import Any, Final
 from psgdsim.base import trees
 from psgdsim.base.lazy import np
 from psgdsim.models import hub, torch_files
-from psgdsim.models.tuning import dotted, hint, listed
+from psgdsim.models.tuning import Tuning, dotted, hint, listed
 
 ZEROS: Final = "zeros"
 HUB: Final = "hf://"
 OF_RUN: Final = "params.npz"
+SCENARIO: Final = "scenario.yaml"
+ADAPTER: Final = "adapter_config.json"
 
 Shapes = Mapping[str, tuple[int, ...]]
 
@@ -26,6 +28,8 @@ _FORMATS: Final = "a run folder, an .npz, safetensors or PyTorch file"
 
 _WRAPPERS: Final = re.compile(r"(?:(?:module|_orig_mod)\.)*")
 """The prefixes that PyTorch's `DistributedDataParallel` and `compile` add to all names of a `state_dict`."""
+
+_FACTOR: Final = re.compile(r"(\.lora_(?:embedding_)?)([abAB])\b")
 
 _ATTRIBUTES: Final = ("model.", "net.")
 """The usual names of the network inside a training module, such as Lightning's."""
@@ -50,13 +54,44 @@ def weight_files(weights: str) -> list[Path]:
     raise ValueError(f"{weights}: expected a folder with safetensors files, or the {OF_RUN} of a run that has ended")
 
 
+def defining_files(weights: str) -> list[Path]:
+    """Return the `weight_files`, and the settings of an adapter."""
+    return [*weight_files(weights), *filter(None, [adapter_of(weights)])]
+
+
+def adapter_of(weights: str | None) -> Path | None:
+    """Return the file with the settings of the adapter that the key `weights` names, if it names one of `peft`."""
+    if weights is None or weights == ZEROS:
+        return None
+    first = weight_files(weights)[0]
+    is_adapter = first.with_name(ADAPTER).is_file() and not first.match(hub.WEIGHTS) and first.name != OF_RUN
+    return first.with_name(ADAPTER) if is_adapter else None
+
+
+def names_in(weights: str) -> list[str]:
+    """Return the names of the arrays in the `weight_files`."""
+    try:
+        return [name for file in weight_files(weights) for name in _read(file)[0]]
+    except ValueError as error:
+        raise ValueError(f"weights: {error}") from None
+
+
+def run_of(weights: object) -> Path | None:
+    """Return the run folder if the key `weights` names one, or its final or best model."""
+    if not isinstance(weights, str) or weights == ZEROS:
+        return None
+    path = Path(weights)
+    folder = {OF_RUN: path.parent, "best.safetensors": path.absolute().parent.parent}.get(path.name, path)
+    return folder if (folder / SCENARIO).is_file() and (folder != path or (folder / OF_RUN).is_file()) else None
+
+
 def load(
-    weights: str, shapes: Shapes, optional: Collection[str], translate: Translate | None = None
+    tuning: Tuning, shapes: Shapes, optional: Collection[str], translate: Translate | None = None
 ) -> tuple[dict[str, Any], list[str]]:
     """Return the numpy arrays of some files by the model's names, and what to tell the user about them.
 
     Args:
-        weights: the value of the key `weights`.
+        tuning: has the key `weights`, and the arrays that a run there did not save.
         shapes: the shape of each array of the model.
         optional: the arrays that the files need not have.
         translate: converts from another naming.
@@ -64,7 +99,7 @@ def load(
     Raises:
         ValueError: the files cannot be read, or do not fit the model.
     """
-    names = {dotted(name): name for name in shapes}
+    weights, names = str(tuning.weights), {dotted(name): name for name in shapes}
     wanted = {each: shapes[name] for each, name in names.items()}
     try:
         files = weight_files(weights)
@@ -74,6 +109,8 @@ def load(
     arrays = {dotted(name): array for some, _ in contents for name, array in some.items()}
     prefix = _added_prefix(arrays, wanted)
     arrays = {name.removeprefix(prefix): array for name, array in arrays.items()}
+    inherited = {dotted(name): array for name, array in tuning.inherited.items() if dotted(name) not in arrays}
+    arrays = inherited | arrays
     try:
         arrays = arrays if translate is None else translate(arrays, wanted, files[0].parent)
         _check(arrays, wanted, set(map(dotted, optional)))
@@ -81,6 +118,7 @@ def load(
         raise ValueError(f"weights: {weights}: {error}") from None
     missing = [name for name in names if name not in arrays]
     notes = [f"{len(arrays)} arrays from {weights}" + (f"; not in it: {listed(missing)}" if missing else "")]
+    notes += [f"that run began with {len(inherited)} of them, and did not train them"] if inherited else []
     notes += [line for _, lines in contents for line in lines]
     notes += [f"their names are read without the prefix {prefix!r}"] if prefix else []
     return {names[name]: array for name, array in arrays.items()}, notes
@@ -105,11 +143,18 @@ def _check(arrays: Mapping[str, Any], shapes: Shapes, optional: Collection[str])
             raise ValueError(f"{name}: expected the model's shape {list(shapes[name])}; got {list(array.shape)}")
         if not np.can_cast(array.dtype, np.float64):
             raise ValueError(f"{name}: expected real numbers; got {array.dtype}")
+        if (other := _other_factor(name)) in shapes and other not in arrays:
+            raise ValueError(f"expected {other} beside {name}; a frozen factor comes with its run's folder")
     if missing := [name for name in shapes if name not in arrays and name not in optional]:
         raise ValueError(
-            f"expected {listed(missing)}, too; only adapters and arrays that `trainable` names may be missing. A run "
-            "saves no frozen parameters; `psgdsim export RUN --to safetensors` does"
+            f"expected {listed(missing)}, too; only adapters and arrays that `trainable` names may be missing. A run's "
+            "files have no frozen parameters; give its folder, or `psgdsim export RUN --to safetensors`"
         )
+
+
+def _other_factor(name: str) -> str:
+    """Return the name of B for an adapter's A, and the reverse; any other name as it is."""
+    return _FACTOR.sub(lambda found: found[1] + found[2].translate(str.maketrans("abAB", "baBA")), name)
 
 
 def _read(file: Path) -> tuple[dict[str, Any], list[str]]:

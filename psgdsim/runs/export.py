@@ -10,9 +10,10 @@ from typing import Final
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
 from psgdsim.base.log import messages_to
+from psgdsim.base.types import Params
 from psgdsim.models import weights
 from psgdsim.models.base import Model
-from psgdsim.runs.results import load_run
+from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.trained import task_of, with_state
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE
@@ -64,10 +65,14 @@ def save_model(
     *,
     model: Model | None = None,
     data: Data | None = None,
+    best: bool = False,
+    announce: Callable[[str], None] | None = None,
 ) -> None:
     """Save the final model of a run, with its frozen parameters and the running means that it was evaluated with.
 
-    The model is built again, so the run's data, plugins and initial weights must be where its scenario says.
+    The model is built again, so the run's data, plugins and initial weights must be where its scenario says. A folder
+    for `transformers` or `peft` also gets the tokenizer or the image processor, and the class names. It is loaded again
+    with that library, and kept only if its outputs are those of the trained model.
 
     Args:
         folder: the run folder.
@@ -77,9 +82,12 @@ def save_model(
             the adapters merged into their matrices.
         model: the object that the run was given, if that cannot be imported.
         data: likewise.
+        best: whether to save the best evaluated model instead; the run needs `evaluate.keep_best`.
+        announce: called with each line about what was checked, and how to load the export.
 
     Raises:
-        PsgdsimError: the run has no such model, its initial weights have changed, or `out` exists or cannot be written.
+        PsgdsimError: the run has no such model, its initial weights have changed, the export fails its check, or `out`
+            exists or cannot be written.
 
     Example:
         >>> import psgdsim
@@ -90,15 +98,21 @@ def save_model(
     run, path = load_run(folder), Path(out)
     if path.exists():
         raise ScenarioError(f"{path}: exists; an export never overwrites: choose another --out or remove it")
-    params, task = run.params, task_of(run.folder, given_objects(model, data))
+    params = _chosen_params(run, best=best)
+    task = task_of(run.folder, given_objects(model, data), needs_data=to != "safetensors")
     prepared = task.model.setup.prepared
     writers = {"safetensors": lambda arrays, file: weights.save(file, arrays)} if prepared is None else prepared.writers
     if to not in writers:
         raise ScenarioError(f"{run.folder}: the format {to} needs {FORMATS[to]}; this run has {', '.join(writers)}")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as beside:
+        with tempfile.TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as beside, messages_to(announce):
             writers[to](with_state(run.folder, task, params), Path(beside, path.name))
             Path(beside, path.name).rename(path)
     except (OSError, ValueError) as error:
         raise PsgdsimError(f"{path}: cannot be written: {getattr(error, 'strerror', None) or error}") from None
+
+
+def _chosen_params(run: RunResult, *, best: bool) -> Params:
+    """Return the parameters to export."""
+    return run.best_params if best else run.params

@@ -6,23 +6,40 @@ import math
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.partition import per_worker
+from psgdsim.data.source import Source
 from psgdsim.data.splits import fixed_permutation
+from psgdsim.data.tokenizer_files import load_tokenizer
+from psgdsim.models import hub
 from psgdsim.models.base import Model, Problem
 from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.checks import fitting_state, misfits_of_evaluation
-from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.earlier_run import with_earlier_run
+from psgdsim.scenario.schema import Evaluation, Scenario
+from psgdsim.scenario.spec import DataSpec, PartSpec
 
 
 def load_data(scenario: Scenario) -> Dataset:
     """Return the data; as PyTorch's batches if the model has its own loss, or the data has no other form."""
-    return scenario.data.load(scenario.seed, as_batches=scenario.model.build().facts.has_own_loss)
+    return _pinned(scenario).load(scenario.seed, as_batches=scenario.model.build().facts.has_own_loss)
+
+
+def _pinned(scenario: Scenario) -> DataSpec:
+    """Return the data; if its tokenizer is that of a pinned model, at the same revision."""
+    data, (name, revision) = scenario.data, map(scenario.model.parameters.get, ("name", "revision"))
+    if scenario.model.kind != "hugging_face" or revision is None or data.parameters.get("tokenizer") != name:
+        return data
+    try:
+        return replace(data, parameters={**data.parameters, "tokenizer": str(hub.tokenizer_of(str(name), revision))})
+    except ValueError as error:
+        raise _refusal(scenario, error) from None
 
 
 def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
@@ -42,16 +59,32 @@ def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
 
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     """Return the model, with parameters that can be sent in a message."""
+    try:
+        return _built(scenario, dataset)
+    except ValueError as error:
+        raise _refusal(scenario, error) from None
+
+
+def _built(scenario: Scenario, dataset: Dataset, later: tuple[Path, ...] = ()) -> Model:
+    """Build a model; `later` are the run folders that have led to it as `weights`."""
     model: Model = scenario.model.build(scenario.seed)
     if model.stateful_apply is not None and model.state == "auto":
         model = replace(model, state=fitting_state(scenario))
     if dataset.augment is not None or dataset.reader is not None:
         redraw = None if dataset.reader is None else dataset.reader.redraw
         model = replace(model, setup=replace(model.setup, augment=dataset.augment, redraw=redraw))
-    try:
+
+    def build_earlier(spec: PartSpec, seed: int, folder: Path) -> Model:
+        if folder.resolve() in later:
+            raise ValueError("it has replaced the run that it began with")
+        changes = {"model": spec, "seed": seed, "evaluate": Evaluation()}
+        return _built(scenario.model_copy(update=changes), dataset, (*later, folder.resolve()))
+
+    tuning = with_earlier_run(model.setup.tuning, scenario.model, build_earlier)
+    if tuning is model.setup.tuning:
         return _fitted(scenario, model, dataset)
-    except ValueError as error:
-        raise _refusal(scenario, error) from None
+    model = _fitted(scenario, replace(model, setup=replace(model.setup, tuning=tuning)), dataset)
+    return replace(model, setup=replace(model.setup, tuning=replace(tuning, inherited={})))  # frees a copy
 
 
 def _fitted(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
@@ -83,9 +116,13 @@ def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
     def is_binary() -> bool:
         return bool(np.isin(data.train_targets[:], (0, 1)).all())
 
+    def read_tokenizer() -> Any:
+        return None if data.tokenizer is None else load_tokenizer(data.tokenizer, Source())
+
     inputs, targets = data.train_inputs[ids], data.train_targets[ids]
     facts = data.num_outputs, data.has_images, scenario.seed, data.reader, data.drop_last
-    return Problem(inputs, targets, *facts, is_binary, data.class_names, data.tokenizer)
+    problem = Problem(inputs, targets, *facts, is_binary, data.class_names, data.tokenizer)
+    return problem._replace(read_tokenizer=read_tokenizer, pixel_moments=data.pixel_moments)
 
 
 def _refusal(scenario: Scenario, error: ValueError) -> ScenarioError:

@@ -347,7 +347,7 @@ def test_a_tokenizer_needs_a_vocabulary_in_the_models_folder(transformers, tmp_p
 
 
 def test_an_adapter_that_cannot_hold_the_model_is_not_written(peft, language, tmp_path):
-    scenario = changed(language, lora={"rank": 2}, trainable=["bias"]) | {"max_steps": 1}
+    scenario = changed(language, lora={"rank": 2}, trainable=["c_attn"]) | {"max_steps": 1}
     result = psgdsim.run(scenario, out=tmp_path / "run")
     with pytest.raises(PsgdsimError, match=r"cannot hold the changes of transformer\.h\.0\.attn\.c_attn; use hugging"):
         save_model(result.folder, tmp_path / "adapter", "peft")

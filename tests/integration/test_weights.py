@@ -15,7 +15,7 @@ import psgdsim
 from psgdsim import checkpoint
 from psgdsim.base import trees
 from psgdsim.base.xla.jit import jit_of
-from psgdsim.errors import ScenarioError
+from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.runs import dry_run
 from psgdsim.runs.export import save_model
 from psgdsim.runs.results.identity import identify
@@ -265,7 +265,7 @@ def test_adapters_of_a_model_without_values_set_its_bytes(tiny, tmp_path):
 
 @pytest.mark.real
 def test_real_processes_train_the_same_adapters(tiny, tmp_path):
-    scenario = changed(tiny, lora=LORA) | {"world_size": 2}
+    scenario = changed(tiny, lora=LORA | {"freeze_a": True}) | {"world_size": 2}
     sim, real = (psgdsim.run(scenario, mode=mode, out=tmp_path / mode).summary for mode in ("sim", "real"))
     assert (real["params_sha256"], real["final"]) == (sim["params_sha256"], sim["final"])
 
@@ -291,3 +291,35 @@ def test_a_model_without_these_keys_is_saved_as_it_is(tiny, tmp_path):
     result = psgdsim.run(tiny, out=tmp_path / "run")
     save_model(result.folder, tmp_path / "m.safetensors")
     assert trees.digest(load_file(tmp_path / "m.safetensors")) == trees.digest(result.params)
+
+
+def test_the_best_model_is_saved_on_request(tiny, tmp_path):
+    worsening = {"optimizer": {"kind": "sgd", "learning_rate": 100}, "max_steps": 2}
+    evaluate = {"every": "1 step", "at_start": True, "keep_best": "test_loss"}
+    result = psgdsim.run(tiny | worsening | {"evaluate": evaluate}, out=tmp_path / "run")
+    save_model(result.folder, tmp_path / "best", best=True)
+    assert trees.digest(load_file(tmp_path / "best")) == trees.digest(result.best_params) != trees.digest(result.params)
+    (result.folder / "checkpoints" / "best.safetensors").unlink()
+    with pytest.raises(PsgdsimError, match=r"expected a run with evaluate\.keep_best"):
+        save_model(result.folder, tmp_path / "other", best=True)
+
+
+def test_a_run_brings_its_weights_and_its_frozen_a(tiny, arrays, file, tmp_path):
+    lora, first = LORA | {"freeze_a": True}, tmp_path / "first"
+    result = psgdsim.run(changed(tiny, weights=file, lora=lora), out=first)
+    assert list(result.params) == ["layers/0/weight/lora_b"]
+    psgdsim.run(changed(tiny, weights=str(first), lora=lora) | {"seed": 5, "max_steps": 0}, out=tmp_path / "second")
+    for source in (tmp_path / "second", first / "params.npz"):
+        task = task_of(tiny, weights=str(source), lora=LORA)
+        loss = task.evaluate(task.init.function(0, None).params)["test_loss"]
+        assert loss == pytest.approx(result.summary["final"]["test_loss"], abs=1e-6)
+    with pytest.raises(
+        ScenarioError, match=r"expected lora with rank: 2, alpha: 6\.0, as in that run; got rank: 2, alpha"
+    ):
+        task_of(tiny, weights=str(first), lora=lora | {"alpha": 1})
+    np.savez(tmp_path / "alone.npz", **arrays, **result.params)
+    with pytest.raises(ScenarioError, match=r"expected layers\.0\.weight\.lora_a beside"):
+        task_of(tiny, weights=str(tmp_path / "alone.npz"), lora=lora)
+    np.savez(file, **{name: 2 * array for name, array in arrays.items()})
+    with pytest.raises(ScenarioError, match=r"frozen parameters of that run: its input .*start\.npz has changed"):
+        task_of(tiny, weights=str(tmp_path / "second"), lora=lora)

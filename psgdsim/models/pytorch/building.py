@@ -195,7 +195,8 @@ def _facts(network: Network, host: Host) -> Prepared:
     threads = f", with {host.num_threads} thread(s) per gradient; OMP_NUM_THREADS sets that" * (host.device == "cpu")
     notes = (*network.notes, f"PyTorch computes on {host.device}{threads}")
     writers = {name: writer(write) for name, write in network.writers().items()}
-    return Prepared(trained, total - trained, notes, writers, is_opaque=True, module=module, host=host, work=work)
+    facts = Prepared(trained, total - trained, notes, writers, is_opaque=True, module=module, host=host, work=work)
+    return replace(facts, frozen=network.frozen)
 
 
 def _state_batches(module: Any, otherwise: int) -> int:

@@ -7,14 +7,17 @@ import functools
 import math
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from psgdsim.base.lazy import np
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Problem
 from psgdsim.models.pytorch import devices
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, like, to_numpy, to_tensor, torch
-from psgdsim.models.tuning import Lora, Tuning, dotted, matching
+from psgdsim.models.tuning import Lora, Tuning, dotted, listed, matching
+
+_RANDOM_FACTORS: Final = (".lora_a", ".lora_A.weight", ".lora_embedding_B")
+"""The factor of an adapter that starts at random; for an embedding, peft calls it B."""
 
 
 class Network:
@@ -110,6 +113,9 @@ class Network:
     def translate(self, arrays: dict[str, Any], _shapes: weights.Shapes, _folder: Path) -> dict[str, Any]:
         """Rename the arrays of a `state_dict` or of a run to those of this network."""
         names = {dotted(name): name.partition("/")[2] for name in self.state} | self._tied
+        for name, first in self._tied.items():
+            if name != first and {name, first} <= arrays.keys() and not np.array_equal(arrays[name], arrays[first]):
+                raise ValueError(f"expected {name} to equal {first}, to which the model ties it")
         return {names.get(name, name): array for name, array in arrays.items()}
 
     def writers(self) -> dict[str, Callable[[Path], None]]:
@@ -127,17 +133,24 @@ class Network:
         self.parameters |= adapters
         if tuning.freezes:
             for name, parameter in self.parameters.items():
-                parameter.requires_grad_(name in adapters or name in named)
+                is_fixed = tuning.lora is not None and tuning.lora.freeze_a and name.endswith(_RANDOM_FACTORS)
+                parameter.requires_grad_((name in adapters and not is_fixed) or name in named)
         if tuning.weights not in (None, weights.ZEROS):
             frozen = self.parameters.keys() - self.trained  # a module may have loaded them itself
-            self._load(str(tuning.weights), [*named, *adapters, *frozen, *self.optional()])
+            self._load(tuning, [*named, *adapters, *frozen, *self.optional()])
 
-    def _load(self, source: str, optional: list[str]) -> None:
+    def _load(self, tuning: Tuning, optional: list[str]) -> None:
         buffers = [
             name for name in (*self._saved, *(name.partition("/")[2] for name in self.state)) if name not in self._tied
         ]
         shapes = {name: tuple(self.tensor(name).shape) for name in (*self.parameters, *buffers)}
-        arrays, notes = weights.load(source, shapes, [*optional, *buffers], self.translate)
+        arrays, notes = weights.load(tuning, shapes, [*optional, *buffers], self.translate)
+        bases = set(self._tied.values()) - arrays.keys() - self.trained.keys() - set(self.optional())
+        if bases and any(".lora_" in name for name in arrays):
+            self.warnings.append(
+                f"weights: {tuning.weights} has adapters without the frozen {listed(sorted(bases), 3)}; unless the "
+                "module loads these itself, give the folder of the run"
+            )
         self.assign(arrays)
         self.notes += notes
 
@@ -159,6 +172,12 @@ class Network:
         return (
             self.parameters[name] if name in self.parameters else getattr(*self._owners[name.removeprefix(f"{STATE}/")])
         )
+
+    def frozen(self) -> dict[str, Any]:
+        """Return the arrays that training does not change."""
+        buffers = [name for name in self._saved if name not in self._tied and f"{STATE}/{name}" not in self.state]
+        tensors = {name: self.tensor(name) for name in (*self.parameters, *buffers) if name not in self.trained}
+        return {name: to_numpy(each) for name, each in tensors.items() if each.layout == torch.strided}
 
     def _save_state_dict(self, path: Path) -> None:
         self.merge_adapters()

@@ -1,70 +1,37 @@
-"""The files that a scenario reads, plugins included, and hashes of their content."""
+"""The files that a scenario reads, plugins included."""
 
 from __future__ import annotations
 
 import ast
 import glob
-import hashlib
 import importlib.util
 import os
 import re
-import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.io.hashes import Files, named
 from psgdsim.data.files import is_visible
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.model_building import model_files
 from psgdsim.scenario.spec import DataSpec, PartSpec
-
-SETTLED: Final = 2.0
-"""Seconds after which another change to a file is sure to change its time stamps, on any file system."""
 
 _PATH_KEY: Final = re.compile(r"(.*_)?(path|file|folder|dir|directory|tokenizer)s?")
 _IMPORTED: Final = re.compile(rb"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+\S+|import[ \t](?:.*\\\r?\n)*.*)")
 _RESULTS: Final = frozenset({"fingerprint.json", "link_series.csv", "sweep.csv"})
 """Files that mark a folder as results rather than input, even inside the data folder."""
 
-Files = Mapping[str, Path]
-"""The files of one input, by their names within it."""
-
 
 def input_files(scenario: Scenario) -> dict[str, Files]:
     """Return the files of each input, keyed by its path as written in the scenario or by `plugin NAME`."""
     specs = list(_specs([*dict(scenario).values(), scenario.evaluate.metrics]))
     paths = {path: _files(path) for spec in specs for path in _paths(spec)}
-    paths |= {name: _named(name, files) for name, files in model_files(scenario).items()}
+    paths |= {name: named(name, files) for name, files in model_files(scenario).items()}
     modules = {module.partition(".")[0] for module in (*scenario.plugins, *(spec.part.module for spec in specs))}
     plugins = {f"plugin {module}": _sources(module) for module in sorted(modules - {"psgdsim", "__main__"})}
     return {**dict(sorted(paths.items())), **plugins}
-
-
-def content_hash(files: Files) -> str:
-    """Return a hash of the names and the content of some files."""
-    found = hashlib.sha256()
-    for name, file in sorted(files.items()):
-        found.update(os.fsencode(f"{name}\0{file_hash(file)}\0"))
-    return found.hexdigest()
-
-
-def file_hash(file: Path) -> str:
-    """Return the SHA-256 of a file, empty if it cannot be read; an unchanged file is read once per process."""
-    try:
-        status = file.stat()
-        is_settled = time.time() - max(status.st_mtime, status.st_ctime) > SETTLED
-        stamp = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
-        return (_file_hash if is_settled else _file_hash.__wrapped__)(file.absolute(), stamp)
-    except OSError:
-        return ""
-
-
-@lru_cache(maxsize=2**16)
-def _file_hash(file: Path, _stamp: tuple[int, ...]) -> str:
-    with file.open("rb") as stream:
-        return hashlib.file_digest(stream, "sha256").hexdigest()
 
 
 def plugin_folders(scenario: Scenario) -> dict[str, str]:
@@ -105,10 +72,6 @@ def _files(text: str) -> Files:
         return {"": Path(path)}
     matches = [] if "\0" in path else map(Path, glob.glob(path))  # noqa: PTH207 - the pattern may be absolute
     return {file.name: file for file in matches if file.is_file()}
-
-
-def _named(text: str, files: Sequence[Path]) -> Files:
-    return {"" if file == Path(text) else file.name: file for file in files}
 
 
 def _walk(top: Path) -> Iterator[Path]:

@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.models.base import models
+from psgdsim.models.weights import run_of
 from psgdsim.runs.results.progress import scenario_data
 
 MEANINGS: Final = {
     "model.outputs_last=true": "with the last axis of each array as its outputs",
     "strategy.local_state=false": "and averages the running means of its local layers",
+    "model.legacy_loading=true": "with its model loaded as by psgdsim 0.4",
 }
 
 _CORRECTED: Final = {
@@ -43,6 +45,7 @@ def old_overrides(folder: Path) -> list[str]:
     are_used = (
         model.get("outputs_last", is_foreign and has_matrices),
         has_local_layers and not strategy.get("local_state", not is_foreign),
+        model.get("legacy_loading", model.get("kind") == "hugging_face" or run_of(model.get("weights")) is not None),
     )
     used = [override for override, is_used in zip(MEANINGS, are_used, strict=True) if is_used]
     return [*used, *_corrected(data, folder)]

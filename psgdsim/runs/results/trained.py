@@ -8,31 +8,45 @@ from typing import Any
 from psgdsim import scenario
 from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.io.hashes import content_hash
 from psgdsim.base.log import logger
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models import weights
-from psgdsim.runs.results.identity import OBJECT, read_identity
-from psgdsim.runs.results.inputs import content_hash, input_files
+from psgdsim.runs.results.identity import OBJECT, Identity, read_identity
+from psgdsim.runs.results.inputs import input_files
 from psgdsim.runs.results.old_settings import old_overrides
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.model_building import model_files
 from psgdsim.scenario.objects import Objects, WithObjects, objects_of
 
 
-def task_of(folder: Path, objects: Objects) -> Task:
-    """Build a run's task again; its frozen parameters must be those that it was trained with."""
+def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task:
+    """Build a run's task again; its frozen parameters must be those that it was trained with.
+
+    With `needs_data`, the data's tokenizer and class names must be those of the run, too.
+    """
     began = read_identity(folder)
     if began is not None:
         began.import_plugins()
     resolved = scenario.read(WithObjects(folder / "scenario.yaml", objects), old_overrides(folder))
-    for name in model_files(resolved):
-        if began is not None and began.inputs.get(name) != content_hash(input_files(resolved)[name]):
-            raise ScenarioError(f"{folder}: the input {name} has changed since the run began")
+    if began is not None:
+        _check_inputs(folder, began, resolved, needs_data=needs_data)
     for key, given in objects_of(resolved).items():
         if began is not None and not began.inputs.get(f"{OBJECT}{key}", given.digest).endswith(given.digest):
             logger.warning(f"{folder}: {OBJECT}{key} has changed since the run began")
     return build(resolved, is_timed=False).task
+
+
+def _check_inputs(folder: Path, began: Identity, resolved: scenario.Scenario, *, needs_data: bool) -> None:
+    of_model, tokenizer = model_files(resolved), resolved.data.parameters.get("tokenizer")
+    for name, files in input_files(resolved).items():
+        is_of_data = needs_data and bool(files) and name in began.inputs and not name.startswith("plugin ")
+        if (name in of_model or is_of_data) and began.inputs.get(name) != content_hash(files):
+            message = f"{folder}: the input {name} has changed since the run began"
+            if name in of_model or (name == tokenizer and Path(name).is_file()):  # a folder may have other files
+                raise ScenarioError(message)
+            logger.warning(f"{message}; the export has the tokenizer and the class names that the data has now")
 
 
 def with_state(folder: Path, task: Task, params: Params) -> Params:

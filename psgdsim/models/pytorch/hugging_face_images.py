@@ -1,0 +1,99 @@
+"""The preprocessing of images for a checkpoint of `transformers`, in training and as an exported image processor."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.lazy import np
+from psgdsim.base.log import logger
+from psgdsim.models import hub
+from psgdsim.models.base import Problem
+from psgdsim.models.pytorch.tensors import Tensor, channels_first, to_tensor, torch
+
+_BILINEAR: Final = 2
+"""Pillow's number for this filter."""
+
+
+class Images:
+    """Brings images into the form that a checkpoint was trained on; the whole image is resized, never cropped."""
+
+    def __init__(self, folder: Path, config: Any, *, is_on: bool) -> None:
+        file = folder / hub.PREPROCESSOR
+        told = json.loads(file.read_bytes()) if is_on and file.is_file() else {}
+        size = (told.get("do_center_crop") and told.get("crop_size")) or told.get("size")
+        size = size or (getattr(config, "image_size", None) if is_on else None)
+        if isinstance(size, dict):
+            size = (size["height"], size["width"]) if "height" in size else size.get("shortest_edge")
+        self._size = (size, size) if isinstance(size, int) else size
+        self._channels = getattr(config, "num_channels", 3)
+        self._moments = [
+            told[key] for key in ("image_mean", "image_std") if key in told and told.get("do_normalize", True)
+        ]
+        steps = [f"resized to {self._size[0]} x {self._size[1]}"] if self._size else []
+        steps += ["normalised from [0, 1]"] * (len(self._moments) == 2)
+        self.notes = [f"images are {' and '.join(steps)}; preprocess: false leaves them as they are"] if steps else []
+
+    def prepared(self, images: Tensor) -> Tensor:
+        """Convert `(samples, channels, height, width)`; grey images are repeated in each channel."""
+        if self._size and tuple(images.shape[2:]) != tuple(self._size):
+            resized = torch.nn.functional.interpolate(
+                images.float(), tuple(self._size), mode="bilinear", antialias=True
+            )
+            images = resized.to(images.dtype)
+        if images.shape[1] == 1:
+            images = images.expand(-1, self._channels, -1, -1)
+        if len(self._moments) == 2:
+            mean, spread = (images.new_tensor(each).reshape(-1, 1, 1) for each in self._moments)
+            images = (images - mean) / spread
+        return images
+
+    def save(self, folder: Path, problem: Problem) -> None:
+        """Write the settings of a processor that does to an image file what the data and `prepared` did.
+
+        It is ViT's for every model, because those of others always crop.
+        """
+        height, width = self._size or problem.inputs.shape[1:3]
+        (shift, scale), (mean, spread) = problem.pixel_moments, self._moments if len(self._moments) == 2 else (0, 1)
+        ones = np.ones(self._channels)
+        told = {
+            "image_processor_type": "ViTImageProcessor",
+            "do_convert_rgb": self._channels == 3,
+            "do_resize": True,
+            "size": {"height": height, "width": width},
+            "resample": _BILINEAR,
+            "do_rescale": True,
+            "rescale_factor": 1 / 255,
+            "do_normalize": True,
+            "image_mean": (ones * shift + ones * scale * mean).tolist(),
+            "image_std": (ones * scale * spread).tolist(),
+        }
+        (folder / hub.PREPROCESSOR).write_text(json.dumps(told, indent=2) + "\n", encoding="utf-8")
+
+    def check(self, load: Any, problem: Problem) -> bool:
+        """Compare the processor that `load()` returns with training; return whether that was possible.
+
+        Raises:
+            ValueError: they differ by more than the rounding of pixels to bytes.
+        """
+        shift, scale = problem.pixel_moments
+        pixels = np.round(255 * (np.asarray(problem.inputs, np.float32) * scale + shift))
+        if pixels.min() < 0 or pixels.max() > 255:
+            logger.warning("the image processor scales pixels to [0, 1], unlike the run's data; scale images yourself")
+            return False
+        try:
+            from PIL import Image
+
+            processor = load()
+        except ImportError as error:
+            logger.warning(f"the image processor is not checked: {' '.join(str(error).split())}")
+            return False
+        files = [
+            Image.fromarray(each.squeeze(-1) if each.shape[2:] == (1,) else each) for each in pixels.astype(np.uint8)
+        ]
+        got = processor(files, return_tensors="pt")["pixel_values"]
+        expected = self.prepared(channels_first(to_tensor((pixels / 255 - shift) / scale).float()))
+        if got.shape != expected.shape or (got - expected).abs().max() > 2 / 255 / min(processor.image_std):
+            raise ValueError("its image processor does not prepare images as the training did")
+        return True

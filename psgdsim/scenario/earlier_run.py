@@ -1,0 +1,89 @@
+"""A run as a model's `weights`: it saved only what it trained, so the rest comes from building its model again."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.hashes import content_hash, named
+from psgdsim.models import weights
+from psgdsim.models.base import Model, models
+from psgdsim.models.tuning import Tuning
+from psgdsim.scenario.spec import PartSpec, parameters_model
+from psgdsim.scenario.yaml.reader import parse
+
+Build = Callable[[PartSpec, int, Path], Model]
+"""`(spec, seed, folder) -> model`, builds the model of the run in a folder for the present data."""
+
+
+def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
+    """Return a model's tuning with all that the run in its `weights` began with; any other tuning as it is.
+
+    Raises:
+        ValueError: that run's frozen parameters cannot be restored, or its adapters have another scale.
+    """
+    folder = None if tuning.legacy_loading else weights.run_of(tuning.weights)
+    if folder is None:
+        return tuning
+    counts, has_frozen = _json(folder / "summary.json").get("parameters", {}), True
+    try:
+        data = parse((folder / weights.SCENARIO).read_text(encoding="utf-8"), weights.SCENARIO).data
+        keys = {"legacy_loading": True, **data["model"]}  # only runs of 0.4 and earlier lack the key
+        has_frozen = bool(counts.get("frozen") or keys.get("lora") or keys.get("trainable"))
+        is_default_start = data["model"].get("weights") is None and keys["kind"] == "hugging_face"
+        if not has_frozen and (is_default_start or spec.build().setup.prepare is None):  # no buffers of its own
+            return tuning
+        earlier = _rebuilt(folder, _spec_of(keys, spec), data["seed"], counts, build)
+    except (OSError, LookupError, TypeError, ValueError, PsgdsimError) as error:
+        if not has_frozen:  # at most constant buffers are missing, and the run lists them
+            return tuning
+        reason = str(error).partition("\n")[0]
+        raise ValueError(
+            f"weights: {folder}: cannot restore the frozen parameters of that run: {reason}; give the file of "
+            "`psgdsim export RUN --to safetensors` instead"
+        ) from None
+    began, prepared = earlier.setup.tuning, earlier.setup.prepared
+    had, got = (lora and f"rank: {lora.rank}, alpha: {lora.alpha!r}" for lora in (began.lora, tuning.lora))
+    if had and had != got:
+        raise ValueError(
+            f"weights: {folder}: expected lora with {had}, as in that run; got {got or 'none'}. To train in another "
+            "way, start from its export, in which the adapters are merged"
+        )
+    return replace(
+        tuning,
+        inherited={} if prepared is None else prepared.frozen(),
+        origin=None if began.legacy_loading else began.origin or began.weights,
+    )
+
+
+def _spec_of(keys: dict[str, Any], present: PartSpec) -> PartSpec:
+    """Return a stored model's spec; an object or a plugin that is not known by its old name is the present one."""
+    kind = keys["kind"]
+    part = models[kind] if kind != present.kind and kind in models else present.part
+    parameters = {key: value for key, value in keys.items() if key != "kind"}
+    return PartSpec(part, dict(parameters_model(part).model_validate(parameters)))
+
+
+def _rebuilt(folder: Path, spec: PartSpec, seed: int, counts: dict[str, int], build: Build) -> Model:
+    hashes = _json(folder / "fingerprint.json").get("inputs", {})
+    for name, find in spec.build(seed).setup.sources.items():
+        if name in hashes and hashes[name] != content_hash(named(name, find())):
+            raise ValueError(f"its input {name} has changed since it began")
+    model = build(spec, seed, folder)
+    # A checkpoint does not depend on the data, but random numbers depend on all shapes.
+    if counts and spec.kind != "hugging_face" and (prepared := model.setup.prepared) is not None:
+        had, got = (counts["trained"], counts["frozen"]), (prepared.num_trained, prepared.num_frozen)
+        if had != got:
+            raise ValueError(f"it had {had[0]:,} trained and {had[1]:,} frozen ones, not {got[0]:,} and {got[1]:,}")
+    return model
+
+
+def _json(file: Path) -> dict[str, Any]:
+    try:
+        return dict(json.loads(file.read_bytes()))
+    except (OSError, TypeError, ValueError):
+        return {}
