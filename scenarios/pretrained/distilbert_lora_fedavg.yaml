@@ -4,7 +4,10 @@
 name: distilbert-lora-fedavg
 seed: 1
 world_size: 4
-model: {kind: hugging_face, name: distilbert/distilbert-base-uncased, lora: {rank: 4, alpha: 16}}
+model:
+  kind: hugging_face
+  name: distilbert/distilbert-base-uncased
+  lora: {rank: 4, alpha: 16, targets: [q_lin, v_lin]}
 data:
   kind: table
   path: scenarios/pretrained/requests.csv

@@ -130,7 +130,7 @@ def test_a_pipeline_answers_with_the_names_of_the_data(name, data, keys, torch, 
     assert "warning: model" not in said
     card = {}
     exec(Path("peft/README.md").read_text(encoding="utf-8").split("```")[1].removeprefix("python"), card)
-    settings = {"model_kwargs": card["settings"]}
+    settings = {"model_kwargs": card["settings"], "tokenizer": "peft"}
     dataset, is_rough = from_dict(given).data.load(from_dict(given).seed), "dtype" in keys
     for folder, keywords in (("hugging_face", {}), ("peft", settings)):
         pipeline = transformers.pipeline("text-classification", folder, **keywords)

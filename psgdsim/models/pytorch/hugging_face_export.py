@@ -29,7 +29,7 @@ settings = {keywords!r}
 model = peft.{auto}.from_pretrained({folder!r}, **settings)
 ```
 
-`transformers.pipeline(task, {folder!r}, model_kwargs=settings)` takes them, too.
+Or call `transformers.pipeline(task, {folder!r}, {reader}={folder!r}, model_kwargs=settings)`.
 """
 """An adapter's `README.md`; the libraries would take a `config.json` in its folder for a whole model."""
 
@@ -82,10 +82,10 @@ def save_adapter(network: Pretrained, folder: Path) -> None:
         keywords, task = _base_keywords(network), checkpoint.task
         auto = getattr(peft, f"AutoPeftModelFor{task.name}" if task.peft_type else "AutoPeftModel")
         _check(network, folder, expected, auto.__name__, lambda: auto.from_pretrained(str(folder), **keywords))
-    if keywords:
-        card = _CARD.format(keywords=keywords, auto=auto.__name__, folder=folder.name)
-        (folder / "README.md").write_text(card, encoding="utf-8")
-        logger.info(f"load it with the base model's {', '.join(keywords)} as in its README.md, also in a pipeline")
+    reader = "image_processor" if network.problem.has_images else "tokenizer"  # or `pipeline` takes the base model's
+    card = _CARD.format(keywords=keywords, auto=auto.__name__, folder=folder.name, reader=reader)
+    (folder / "README.md").write_text(card, encoding="utf-8")
+    logger.info(f"load it as its README.md shows, or its base model keeps its own {', '.join([*keywords, reader])}")
 
 
 def _is_within(name: str, layer: str) -> bool:

@@ -47,7 +47,7 @@ def save_tokenizer(folder: Path, problem: Problem, config: Any, *, is_classifier
 def check_tokenizer(folder: Path, problem: Problem) -> None:
     """Raise `ValueError` unless `AutoTokenizer` gives the tokens of the training for some texts."""
     backend, loaded = _backend(problem), transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
-    texts = [backend.decode([each for each in row.tolist() if each >= 0]) for row in problem.inputs]
+    texts = [backend.decode([each for each in row.T.ravel().tolist() if each >= 0]) for row in problem.inputs]
     for text in (*texts, _TEXT):
         try:
             expected = backend.encode(text).ids
