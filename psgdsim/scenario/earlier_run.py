@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.hashes import content_hash, named
+from psgdsim.base.io.hashes import hash_of, named
 from psgdsim.models import weights
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning
@@ -71,7 +71,7 @@ def _spec_of(keys: dict[str, Any], present: PartSpec) -> PartSpec:
 def _rebuilt(folder: Path, spec: PartSpec, seed: int, counts: dict[str, int], build: Build) -> Model:
     hashes = _json(folder / "fingerprint.json").get("inputs", {})
     for name, find in spec.build(seed).setup.sources.items():
-        if name in hashes and hashes[name] != content_hash(named(name, find())):
+        if name in hashes and hashes[name] != hash_of(named(name, find())):
             raise ValueError(f"its input {name} has changed since it began")
     model = build(spec, seed, folder)
     # A checkpoint does not depend on the data, but random numbers depend on all shapes.

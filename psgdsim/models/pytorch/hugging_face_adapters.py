@@ -49,12 +49,12 @@ class SavedAdapter:
         self._file = file
         try:
             self._told = told = {**json.loads(read_text(file, 2**24))}
-            self._lora = Lora(rank=told.get("r", 8), alpha=told.get("lora_alpha", 8))
+            self._lora = Lora(rank=told.get("r", 8), alpha=told.get("lora_alpha", 8), targets=None)
         except (TypeError, ValueError):
             raise ValueError(f"weights: {file}: expected a JSON object with a positive r and lora_alpha") from None
         defaults = json.loads(json.dumps(peft.LoraConfig().to_dict(), default=str))
         for key, value in sorted(told.items(), key=lambda item: item[0] != "peft_type"):
-            allowed = _PLAIN_STARTS if key == "init_lora_weights" else [defaults.get(key, False), None, {}, []]
+            allowed: Any = _PLAIN_STARTS if key == "init_lora_weights" else [defaults.get(key, False), None, {}, []]
             if key not in (*_APPLIED, *_KNOWN) and value not in allowed:
                 raise ValueError(
                     f"weights: {file}: {key}: {json.dumps(value)} is not supported; merge the adapter with peft, and "

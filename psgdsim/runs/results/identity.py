@@ -17,8 +17,7 @@ from pydantic import BaseModel
 
 from psgdsim._version import __version__
 from psgdsim.base.io.atomic import write_whole
-from psgdsim.base.io.hashes import content_hash
-from psgdsim.runs.results.inputs import input_files, plugin_folders
+from psgdsim.runs.results.inputs import content_hash, input_files, plugin_folders
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.families import import_plugin
 from psgdsim.scenario.objects import homes, objects_of

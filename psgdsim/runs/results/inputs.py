@@ -1,4 +1,4 @@
-"""The files that a scenario reads, plugins included."""
+"""The files that a scenario reads, plugins included, and hashes of their content."""
 
 from __future__ import annotations
 
@@ -7,16 +7,21 @@ import glob
 import importlib.util
 import os
 import re
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.io.hashes import Files, named
+from psgdsim.base.io.hashes import Files, hash_of, named, sha256
 from psgdsim.data.files import is_visible
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.model_building import model_files
 from psgdsim.scenario.spec import DataSpec, PartSpec
+
+SETTLED: Final = 2.0
+"""Seconds after which another change to a file is sure to change its time stamps, on any file system."""
 
 _PATH_KEY: Final = re.compile(r"(.*_)?(path|file|folder|dir|directory|tokenizer)s?")
 _IMPORTED: Final = re.compile(rb"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+\S+|import[ \t](?:.*\\\r?\n)*.*)")
@@ -32,6 +37,27 @@ def input_files(scenario: Scenario) -> dict[str, Files]:
     modules = {module.partition(".")[0] for module in (*scenario.plugins, *(spec.part.module for spec in specs))}
     plugins = {f"plugin {module}": _sources(module) for module in sorted(modules - {"psgdsim", "__main__"})}
     return {**dict(sorted(paths.items())), **plugins}
+
+
+def content_hash(files: Files) -> str:
+    """Return a hash of the names and the content of some files."""
+    return hash_of(files, file_hash)
+
+
+def file_hash(file: Path) -> str:
+    """Return the SHA-256 of a file, empty if it cannot be read; an unchanged file is read once per process."""
+    try:
+        status = file.stat()
+        is_settled = time.time() - max(status.st_mtime, status.st_ctime) > SETTLED
+        stamp = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+        return (_file_hash if is_settled else _file_hash.__wrapped__)(file.absolute(), stamp)
+    except OSError:
+        return ""
+
+
+@lru_cache(maxsize=2**16)
+def _file_hash(file: Path, _stamp: tuple[int, ...]) -> str:
+    return sha256(file)
 
 
 def plugin_folders(scenario: Scenario) -> dict[str, str]:

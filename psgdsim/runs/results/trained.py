@@ -8,13 +8,12 @@ from typing import Any
 from psgdsim import scenario
 from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.io.hashes import content_hash
 from psgdsim.base.log import logger
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.runs.results.identity import OBJECT, Identity, read_identity
-from psgdsim.runs.results.inputs import input_files
+from psgdsim.runs.results.inputs import content_hash, input_files
 from psgdsim.runs.results.old_settings import old_overrides
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.model_building import model_files

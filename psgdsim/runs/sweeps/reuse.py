@@ -18,10 +18,9 @@ from typing import Any
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.hashes import file_hash
 from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.identity import device_kinds, identify, read_identity
-from psgdsim.runs.results.inputs import input_files
+from psgdsim.runs.results.inputs import file_hash, input_files
 from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.sweeps.plan import Job, distinct
 from psgdsim.runs.sweeps.table import RECORD, Record, read_records
