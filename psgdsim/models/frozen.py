@@ -128,7 +128,8 @@ class _Parts:
         if tuning.weights == weights.ZEROS:
             return {name: np.zeros(it.shape, it.dtype) for name, it in self._own.items() if name not in self.state}, []
         shapes = {name: leaf.shape for name, leaf in self.shapes.items()}
-        arrays, notes = weights.load(tuning, shapes, [*self._named, *self._adapters, *self.state], self._translate)
+        optional = [*self._named, *self._adapters, *self.state]
+        arrays, notes = weights.load(tuning.weights, shapes, optional, self._translate, tuning.inherited)
         return {name: array.astype(self.shapes[name].dtype, copy=False) for name, array in arrays.items()}, notes
 
     def _translate(self, arrays: dict[str, Any], shapes: weights.Shapes, folder: Path) -> dict[str, Any]:

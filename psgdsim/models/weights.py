@@ -11,7 +11,7 @@ from typing import Any, Final
 from psgdsim.base import trees
 from psgdsim.base.lazy import np
 from psgdsim.models import hub, torch_files
-from psgdsim.models.tuning import Tuning, dotted, hint, listed
+from psgdsim.models.tuning import dotted, hint, listed
 
 ZEROS: Final = "zeros"
 HUB: Final = "hf://"
@@ -86,20 +86,25 @@ def run_of(weights: object) -> Path | None:
 
 
 def load(
-    tuning: Tuning, shapes: Shapes, optional: Collection[str], translate: Translate | None = None
+    weights: str,
+    shapes: Shapes,
+    optional: Collection[str],
+    translate: Translate | None = None,
+    inherited: Mapping[str, Any] | None = None,
 ) -> tuple[dict[str, Any], list[str]]:
     """Return the numpy arrays of some files by the model's names, and what to tell the user about them.
 
     Args:
-        tuning: has the key `weights`, and the arrays that a run there did not save.
+        weights: the value of the key `weights`.
         shapes: the shape of each array of the model.
         optional: the arrays that the files need not have.
         translate: converts from another naming.
+        inherited: the arrays that a run in `weights` did not save.
 
     Raises:
         ValueError: the files cannot be read, or do not fit the model.
     """
-    weights, names = str(tuning.weights), {dotted(name): name for name in shapes}
+    names = {dotted(name): name for name in shapes}
     wanted = {each: shapes[name] for each, name in names.items()}
     try:
         files = weight_files(weights)
@@ -109,7 +114,7 @@ def load(
     arrays = {dotted(name): array for some, _ in contents for name, array in some.items()}
     prefix = _added_prefix(arrays, wanted)
     arrays = {name.removeprefix(prefix): array for name, array in arrays.items()}
-    inherited = {dotted(name): array for name, array in tuning.inherited.items() if dotted(name) not in arrays}
+    inherited = {dotted(name): array for name, array in (inherited or {}).items() if dotted(name) not in arrays}
     arrays = inherited | arrays
     try:
         arrays = arrays if translate is None else translate(arrays, wanted, files[0].parent)

@@ -37,7 +37,12 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
         is_default_start = data["model"].get("weights") is None and keys["kind"] == "hugging_face"
         if not has_frozen and (is_default_start or spec.build().setup.prepare is None):  # no buffers of its own
             return tuning
-        earlier = _rebuilt(folder, _spec_of(keys, spec), data["seed"], counts, build)
+        hashes = _json(folder / "fingerprint.json").get("inputs", {})
+        stored = _spec_of(keys, spec, hashes)
+        _check_inputs(stored, hashes)
+        earlier = build(stored, data["seed"], folder)
+        if stored.kind != "hugging_face":  # a checkpoint does not depend on the data, but random numbers do
+            _check_counts(earlier, counts)
     except (OSError, LookupError, TypeError, ValueError, PsgdsimError) as error:
         if not has_frozen:  # at most constant buffers are missing, and the run lists them
             return tuning
@@ -60,26 +65,34 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
     )
 
 
-def _spec_of(keys: dict[str, Any], present: PartSpec) -> PartSpec:
+def _spec_of(keys: dict[str, Any], present: PartSpec, hashes: dict[str, str]) -> PartSpec:
     """Return a stored model's spec; an object or a plugin that is not known by its old name is the present one."""
     kind = keys["kind"]
     part = models[kind] if kind != present.kind and kind in models else present.part
     parameters = {key: value for key, value in keys.items() if key != "kind"}
+    if kind == present.kind == "hugging_face":  # the same checkpoint may be elsewhere now, and the device another
+        name = present.parameters["name"]
+        is_moved = name != keys["name"] and hashes.get(keys["name"]) == _hash(present.build(), name)
+        parameters |= {key: present.parameters[key] for key in ("device", *("name", "revision") * is_moved)}
     return PartSpec(part, dict(parameters_model(part).model_validate(parameters)))
 
 
-def _rebuilt(folder: Path, spec: PartSpec, seed: int, counts: dict[str, int], build: Build) -> Model:
-    hashes = _json(folder / "fingerprint.json").get("inputs", {})
-    for name, find in spec.build(seed).setup.sources.items():
-        if name in hashes and hashes[name] != hash_of(named(name, find())):
+def _check_inputs(spec: PartSpec, hashes: dict[str, str]) -> None:
+    model = spec.build()
+    for name in model.setup.sources:
+        if name in hashes and hashes[name] != _hash(model, name):
             raise ValueError(f"its input {name} has changed since it began")
-    model = build(spec, seed, folder)
-    # A checkpoint does not depend on the data, but random numbers depend on all shapes.
-    if counts and spec.kind != "hugging_face" and (prepared := model.setup.prepared) is not None:
+
+
+def _hash(model: Model, name: str) -> str:
+    return hash_of(named(name, model.setup.sources[name]()))
+
+
+def _check_counts(model: Model, counts: dict[str, int]) -> None:
+    if counts and (prepared := model.setup.prepared) is not None:
         had, got = (counts["trained"], counts["frozen"]), (prepared.num_trained, prepared.num_frozen)
         if had != got:
             raise ValueError(f"it had {had[0]:,} trained and {had[1]:,} frozen ones, not {got[0]:,} and {got[1]:,}")
-    return model
 
 
 def _json(file: Path) -> dict[str, Any]:

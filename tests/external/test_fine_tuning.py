@@ -7,6 +7,7 @@ import re
 import shutil
 from pathlib import Path
 
+import jax
 import numpy as np
 import pytest
 from safetensors.numpy import load_file, save_file
@@ -202,20 +203,16 @@ def test_the_image_processor_does_what_training_did(preprocess, torch, transform
     told = {"size": {"shortest_edge": 16}, "crop_pct": 0.5, "image_mean": [0.1, 0.2, 0.3], "image_std": [0.5] * 3}
     Path("resnet", hub.PREPROCESSOR).write_text(json.dumps(told), encoding="utf-8")
     data, lora = {"kind": "digits", "standardize": not preprocess}, {"rank": 2, "targets": ["convolution"]}
-    loss, said = exported(scenario("resnet", data, preprocess=preprocess, lora=lora), "hugging_face", "peft")
+    given = scenario("resnet", data, preprocess=preprocess, lora=lora) | {"evaluate": {"every": None, "max_rows": 4}}
+    _, said = exported(given, "hugging_face", "peft")
     assert said.count("AutoImageProcessor gives the same pixels") == 2
-    plain = from_dict(scenario("resnet", {"kind": "digits"}))
-    digits, pipeline = plain.data.load(plain.seed), transformers.pipeline("image-classification", "hugging_face")
-    answers = pipeline(
-        [image.fromarray(np.round(255 * each).astype(np.uint8)) for each in digits.test_inputs], top_k=10
+    task, plain = task_of(given), from_dict(given | {"data": {"kind": "digits"}})
+    expected = jax.nn.softmax(task.model.apply(psgdsim.load_run("run").params, task.dataset.test_inputs[:1]))[0]
+    file = image.fromarray(np.round(255 * plain.data.load(plain.seed).test_inputs[0]).astype(np.uint8))
+    answers = transformers.pipeline("image-classification", "hugging_face")(file, top_k=10)
+    assert [each["score"] for each in sorted(answers, key=lambda each: each["label"])] == pytest.approx(
+        expected, abs=1e-3
     )
-    scores = [
-        each["score"]
-        for some, y in zip(answers, digits.test_targets, strict=True)
-        for each in some
-        if each["label"] == str(y)
-    ]
-    assert -np.log(scores).mean() == pytest.approx(loss, abs=2e-3)
 
 
 # --- what a run begins with -----------------------------------------------------------------------------------------
@@ -282,7 +279,9 @@ def test_a_run_brings_its_checkpoint_and_its_frozen_a(here):
     assert loss_at_start(scenario("other", TEXT, lora=lora, weights="run") | {"seed": 7}) == pytest.approx(
         loss, abs=1e-5
     )
+    shutil.copytree("gpt", "moved")
     shutil.copyfile("other/model.safetensors", "gpt/model.safetensors")
+    assert loss_at_start(scenario("moved", TEXT, lora=lora, weights="run")) == pytest.approx(loss, abs=1e-5)
     with pytest.raises(ScenarioError, match="frozen parameters of that run: its input gpt has changed"):
         task_of(scenario("gpt", TEXT, lora=lora, weights="run"))
 

@@ -136,7 +136,12 @@ class Drawer:
         return ({"strategy": strategy | each} for each in self.random.sample(options, len(options)))
 
     def fine_tunings(self, model: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        options = [{"weights": "zeros"}, {"trainable": ["*bias"]}, {"lora": {"rank": 1}}]
+        options = [
+            {"weights": "zeros"},
+            {"trainable": ["*bias"]},
+            {"lora": {"rank": 1}},
+            {"lora": {"rank": 1, "freeze_a": True}},
+        ]
         return ({"model": model | each} for each in self.random.sample(options, len(options)))
 
 

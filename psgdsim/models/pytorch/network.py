@@ -144,7 +144,9 @@ class Network:
             name for name in (*self._saved, *(name.partition("/")[2] for name in self.state)) if name not in self._tied
         ]
         shapes = {name: tuple(self.tensor(name).shape) for name in (*self.parameters, *buffers)}
-        arrays, notes = weights.load(tuning, shapes, [*optional, *buffers], self.translate)
+        arrays, notes = weights.load(
+            str(tuning.weights), shapes, [*optional, *buffers], self.translate, tuning.inherited
+        )
         bases = set(self._tied.values()) - arrays.keys() - self.trained.keys() - set(self.optional())
         if bases and any(".lora_" in name for name in arrays):
             self.warnings.append(
