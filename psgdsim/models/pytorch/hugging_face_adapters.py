@@ -50,8 +50,10 @@ class SavedAdapter:
         try:
             self._told = told = {**json.loads(read_text(file, 2**24))}
             self._lora = Lora(rank=told.get("r", 8), alpha=told.get("lora_alpha", 8), targets=None)
+        except json.JSONDecodeError as error:
+            raise ValueError(f"weights: {file}: expected JSON: {error}") from None
         except (TypeError, ValueError):
-            raise ValueError(f"weights: {file}: expected a JSON object with a positive r and lora_alpha") from None
+            raise ValueError(f"weights: {file}: expected an object with a whole r and a lora_alpha above 0") from None
         defaults = json.loads(json.dumps(peft.LoraConfig().to_dict(), default=str))
         for key, value in sorted(told.items(), key=lambda item: item[0] != "peft_type"):
             allowed: Any = _PLAIN_STARTS if key == "init_lora_weights" else [defaults.get(key, False), None, {}, []]
