@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from operator import itemgetter
@@ -150,9 +150,9 @@ class Evaluator:
 
     def _rows_per_call(self, params: Params, inputs: Array, targets: np.ndarray) -> int:
         num = EVALUATION_ROWS
-        if self.model.facts.is_language:
+        if self.model.facts.is_language or self.model.facts.classifies_texts:
             width = max(self.dataset.num_outputs, math.isqrt(_num_values(params)))  # roughly the widest layer
-            num = min(num, MAX_OUTPUTS // (width * targets.shape[1]))
+            num = min(num, MAX_OUTPUTS // (width * max(inputs.shape[1:2] + targets.shape[1:2])))
         if self.dataset.has_images and any(leaf.ndim == 4 for leaf in jax.tree.leaves(params)):
             num = min(num, MAX_PIXELS // math.prod(inputs.shape[1:3]))
         if isinstance(inputs, Streamed):
@@ -203,11 +203,16 @@ class Evaluator:
             return [np.asarray(leaf, float) for leaf in jax.tree.leaves(jax.grad(expected)(params))]
         batches = self._gradient_batches(params, self._ids(inputs).astype(np.int32))
         total: list[np.ndarray] = []
+        whole = sum(map(self._weight, batches))
         for part in batches:
             leaves = self._batch_gradient(params, inputs[part], targets[part], part)
-            shares = [np.asarray(leaf, float) * (len(part) / sum(map(len, batches))) for leaf in leaves]
+            shares = [np.asarray(leaf, float) * (self._weight(part) / whole) for leaf in leaves]
             total = [np.add(*pair) for pair in zip(total, shares, strict=True)] if total else shares
         return total
+
+    def _weight(self, ids: np.ndarray) -> int:
+        """Return the number of terms in the mean loss of some training samples."""
+        return len(ids)
 
     def _gradient_batches(self, params: Params, ids: np.ndarray) -> list[np.ndarray]:
         num = self._rows_per_call(params, self.dataset.train_inputs, self.dataset.train_targets) // BACKWARD_FACTOR
@@ -267,9 +272,13 @@ class Evaluator:
                 return None
             if replicas:
                 return self._predict(self.with_state(replicas[worker]), own)
-            return found.of(np.searchsorted(ids, own))
+            return self._share(found, ids, own)
 
         return row | measures.score_workers([share(*each) for each in enumerate(self._evaluated_shards)])
+
+    def _share(self, found: Predictions, ids: np.ndarray, own: np.ndarray, /) -> Predictions:
+        """Return the predictions for `own` among those for `ids`."""
+        return found.of(np.searchsorted(ids, own))
 
     @cached_property
     def _evaluated_shards(self) -> list[np.ndarray]:
@@ -280,10 +289,8 @@ class Evaluator:
     def _predict(self, params: Params, ids: np.ndarray) -> Predictions:
         """Return the predictions for some test samples, at least one."""
         inputs, targets = self.dataset.test_inputs, self.dataset.test_targets
-        num, batches = self._rows_per_call(params, inputs, targets), []
-        for at in range(0, len(ids), num):
-            part = ids[at : at + num]
-            padded = np.resize(part, min(num, 1 << (len(part) - 1).bit_length()))  # so that few sizes are compiled
+        batches = []
+        for part, padded in in_parts(ids, self._rows_per_call(params, inputs, targets)):
             found = self._predict_batch(params, inputs[padded], targets[padded])
             outputs, columns = jax.tree.map(itemgetter(slice(len(part))), jax.device_get(found))
             batches.append(columns | self.measures.reduce(outputs, targets[part]))
@@ -304,6 +311,13 @@ class Evaluator:
             return first.astype(jnp.promote_types(first.dtype, jnp.float32)), columns
 
         return jit_of(model, predict)
+
+
+def in_parts(ids: np.ndarray, num: int) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+    """Yield the samples of each call, and the same repeated up to a power of two, so that few sizes are compiled."""
+    for at in range(0, len(ids), num):
+        part = ids[at : at + num]
+        yield part, np.resize(part, min(num, 1 << (len(part) - 1).bit_length()))
 
 
 def _num_values(params: Params) -> int:

@@ -24,6 +24,7 @@ from psgdsim.core.accumulation import accumulating
 from psgdsim.core.backward import FORWARD_SHARE, Backward
 from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
 from psgdsim.core.evaluation import Evaluator, Measures
+from psgdsim.core.masked import MaskedEvaluator
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.own_loss import OwnLossEvaluator
@@ -417,7 +418,8 @@ class Task:
     @_shared
     def evaluator(self) -> Evaluator:
         """The evaluator of this task's models."""
-        kind = Evaluator if self.model.own_loss is None else OwnLossEvaluator
+        usual = MaskedEvaluator if self.dataset.has_masks else Evaluator
+        kind = usual if self.model.own_loss is None else OwnLossEvaluator
         return kind(self.model, self.dataset, self.evaluated_rows, self.measures)
 
     @_shared

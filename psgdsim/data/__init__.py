@@ -10,6 +10,7 @@ from psgdsim.data.base import datasets as datasets
 from psgdsim.data.base import partitions as partitions
 from psgdsim.data.base import register_dataset as register_dataset
 from psgdsim.data.base import register_partition as register_partition
+from psgdsim.data.chat import chat as chat
 from psgdsim.data.cifar import cifar10 as cifar10
 from psgdsim.data.digits import digits as digits
 from psgdsim.data.images import images as images

@@ -33,6 +33,8 @@ class Dataset:
         reader: how PyTorch's samples are read in training.
         tokenizer: the tokenizer that made the inputs, as the scenario names it; None for bytes and for other data.
         pixel_moments: the mean and the standard deviation of each channel, with which the images were standardized.
+        has_masks: whether the targets are tokens of which those that are -1 do not count; -1 in the inputs is padding.
+            Inputs of shape `(rows, length, 2)` are for text to text: the tokens of the prompt and of the answer.
     """
 
     train_inputs: np.ndarray
@@ -50,6 +52,7 @@ class Dataset:
     reader: Reader | None = None
     tokenizer: str | None = None
     pixel_moments: tuple[np.ndarray | float, np.ndarray | float] = (0.0, 1.0)
+    has_masks: bool = False
 
     @property
     def class_names(self) -> tuple[str, ...]:

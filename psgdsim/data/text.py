@@ -16,13 +16,14 @@ from psgdsim.base.errors import DatasetError
 from psgdsim.base.io.files import encoding_of
 from psgdsim.base.lazy import np
 from psgdsim.base.settings import ColumnName, DataPath
-from psgdsim.base.tables.cells import Options
+from psgdsim.base.tables.cells import Options, as_texts, of_values
 from psgdsim.base.tables.formats import binary_name
 from psgdsim.base.tables.lines import Lines, unpacked_begin
 from psgdsim.base.tables.reading import read_texts
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.files import is_documentation, listed_files
 from psgdsim.data.memory import within_memory
+from psgdsim.data.messages import messages_in, text_of
 from psgdsim.data.partition import NUM_RANGES
 from psgdsim.data.published import COMPRESSED, Splits, files_by_split, warn_of_test_file
 from psgdsim.data.source import Source
@@ -56,6 +57,7 @@ def text(
     header: bool | None = None,
     quoting: bool | None = None,
     end_of_text: bool | str = False,
+    raw_cells: bool = False,
 ) -> DatasetPart:
     """Cut a text into rows of tokens, for models that predict the next one, such as `transformer`.
 
@@ -78,6 +80,7 @@ def text(
         quoting: with `column`, as in `table`.
         end_of_text: end each file or cell with a token instead of a line break: `true` for the tokenizer's usual one
             (the byte 0 without a tokenizer), or the token itself.
+        raw_cells: with `column`, whether to read lists and objects with their syntax, instead of the texts in them.
     """
     if path is None and test_path is not None:
         raise ValueError("test_path: expected a path to train on, too")
@@ -95,7 +98,8 @@ def text(
             elif column is None:
                 train, test = _in_files(path, test_path, tokenizer, source)
             else:
-                train, test = _in_column(path, test_path, column, source, header=header, quoting=quoting)
+                options = Options(header=header, quoting=quoting, keeps_values=not raw_cells)
+                train, test = _in_column(path, test_path, column, source, options)
             (tokens, ends), (held_out, _) = (_tokens(texts, vocabulary, end) for texts in (train, test))
         except ValueError as error:
             raise DatasetError(f"data text: {error}") from None
@@ -151,27 +155,36 @@ def _story_documents(*, are_apart: bool) -> list[list[str]]:
     return [[story] for story in whole.splitlines()] if are_apart else [[whole]]
 
 
-def _in_column(
-    path: str,
-    test_path: str | None,
-    column: str,
-    source: Source,
-    *,
-    header: bool | None,
-    quoting: bool | None = None,
-) -> tuple[_Texts, _Texts]:
+def _in_column(path: str, test_path: str | None, column: str, source: Source, options: Options) -> tuple[_Texts, _Texts]:
     """Return the cells of a table's column as one text to train on, and one to test with if there is a split."""
-    if header is None and not column.isdigit():  # the name of a column can only come from a header
-        header = True
+    options = replace(options, guess=source.guesses.append, drop=source.drop)
+    if options.header is None and not column.isdigit():  # the name of a column can only come from a header
+        options = replace(options, header=True)
 
     def documents(files: Sequence[TableFile]) -> Iterator[list[str]]:
-        options = Options(header=header, quoting=quoting, guess=source.guesses.append, drop=source.drop)
-        cells = (cell for file in files for cell in read_texts(file.path, column, replace(options, parts=file.parts)))
-        return ([cell] for cell in cells)
+        for file in files:
+            cells = read_texts(file.path, column, replace(options, parts=file.parts))
+            place = f"{file}: {column}"
+            yield from ([_contents(cell, place, source) if options.keeps_values else cell] for cell in cells)
 
     splits = find_tables(path, test_path, source)
     test = splits.test(source)
     return [documents(splits.train)], [documents(test)] if test else []
+
+
+def _contents(cell: Any, place: str, source: Source) -> str:
+    """Return a cell as a text; of messages and of other lists, the texts in them."""
+    try:
+        messages = messages_in(cell)
+        if messages is None and not isinstance(cell, list | dict):
+            return cell if isinstance(cell, str) else as_texts(dict(of_values("", [cell]))[""])[0]
+        whole = text_of(cell if messages is None else [each["content"] for each in messages])
+    except ValueError as error:
+        raise ValueError(f"{place}: {error}; raw_cells: true reads it with its syntax") from None
+    advice = "; data `chat` applies a chat template, and learns only the answers" if messages else ""
+    if (guess := f"{place} has lists, whose texts are joined by line breaks{advice}") not in source.guesses:
+        source.guesses.append(guess)
+    return whole
 
 
 def _in_files(path: str, test_path: str | None, tokenizer: str | None, source: Source) -> tuple[_Texts, _Texts]:

@@ -38,6 +38,7 @@ class Vocabulary:
 
     Attributes:
         size: one more than the largest token.
+        tokenizer: the `tokenizers.Tokenizer`; None for bytes.
 
     Raises:
         ValueError: the tokenizer cannot be read, or cannot encode a text.
@@ -45,23 +46,23 @@ class Vocabulary:
 
     def __init__(self, name: str | None, source: Source) -> None:
         self._name, self._source = name, source
-        self._tokenizer: Any = None if name is None else load_tokenizer(name, source)
-        tokens = range(NUM_BYTES) if self._tokenizer is None else self._tokenizer.get_vocab().values()
+        self.tokenizer: Any = None if name is None else load_tokenizer(name, source)
+        tokens = range(NUM_BYTES) if self.tokenizer is None else self.tokenizer.get_vocab().values()
         self.size: int = 1 + max(tokens, default=0)
 
     def encode(self, pieces: Iterable[str]) -> Iterator[np.ndarray]:
         """Yield the tokens of one text that comes in pieces, without special tokens."""
-        if self._tokenizer is None:
+        if self.tokenizer is None:
             return (np.frombuffer(piece.encode(), np.uint8) for piece in pieces)
         return _in_chunks(functools.partial(self._encoded, add_special_tokens=False), self._source, pieces)
 
     def rows(self, texts: Sequence[str], length: int) -> np.ndarray:
         """Return each text as a row of int32 with the special tokens of a classifier, cut or padded with `PADDING`."""
         rows, num_cut = np.full((len(texts), length), PADDING, np.int32), 0
-        if self._tokenizer is not None:
-            self._tokenizer.enable_truncation(length)
+        if self.tokenizer is not None:
+            self.tokenizer.enable_truncation(length)
         for row, text in zip(rows, texts, strict=True):
-            whole = None if self._tokenizer is None else self._encoded(text)
+            whole = None if self.tokenizer is None else self._encoded(text)
             tokens = list(text.encode()) if whole is None else whole.ids
             row[: len(tokens)] = tokens[:length]
             num_cut += len(tokens) > length or bool(whole and whole.overflowing)
@@ -71,9 +72,9 @@ class Vocabulary:
 
     def end_of_text(self, token: str | None) -> int:
         """Return the number of the token between documents: the given one, or else the usual one."""
-        if self._tokenizer is None and token is None:
+        if self.tokenizer is None and token is None:
             return 0
-        number = _byte if self._tokenizer is None else self._tokenizer.token_to_id
+        number = _byte if self.tokenizer is None else self.tokenizer.token_to_id
         for each in END_OF_TEXT if token is None else [token]:
             if (found := number(each)) is not None:
                 self._source.guesses += [f"documents end with the token {each}"] if token is None else []
@@ -83,7 +84,7 @@ class Vocabulary:
 
     def _encoded(self, text: str, *, add_special_tokens: bool = True) -> Any:
         try:
-            return self._tokenizer.encode(text, add_special_tokens=add_special_tokens)
+            return self.tokenizer.encode(text, add_special_tokens=add_special_tokens)
         except Exception as error:  # the library has no class of its own for that
             raise ValueError(f"tokenizer: {self._name}: cannot encode the text: {error}") from None
 

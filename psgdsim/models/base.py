@@ -88,6 +88,7 @@ class Problem(NamedTuple):
     tokenizer: str | None = None
     read_tokenizer: Callable[[], Any] = lambda: None
     pixel_moments: tuple[Any, Any] = (0.0, 1.0)
+    has_masks: bool = False
 
     @property
     def has_batches(self) -> bool:
@@ -131,6 +132,8 @@ class Prepared:
         work: `() -> multiplications` of each trained parameter by name, in the order of the forward pass, if jax cannot
             count them.
         frozen: `() -> arrays`, the frozen parameters and the constant buffers by name, which a run does not save.
+        token_scores: `(params, inputs, targets) -> (losses, hits)` of each target that is not -1, in the targets'
+            shape; it needs less memory than the outputs.
     """
 
     num_trained: int
@@ -145,6 +148,7 @@ class Prepared:
     host: Host | None = None
     work: Callable[[], Mapping[str, int]] | None = None
     frozen: Callable[[], Mapping[str, Any]] = dict
+    token_scores: Callable[[Params, jax.Array, jax.Array], tuple[jax.Array, jax.Array]] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -166,6 +170,7 @@ class Facts:
             wrote to the model's names and shapes.
         has_own_loss: whether it will have an `OwnLoss`, whose metrics are known only once it is built for its data.
         layout: the axis of the outputs in each array, if it is not the last, and which arrays are embeddings.
+        classifies_texts: whether it computes on each token of a sample, as a language model does, to predict one class.
     """
 
     expected_loss: Callable[[Params], jax.Array] | None = None
@@ -178,6 +183,7 @@ class Facts:
     translate: Translate | None = None
     has_own_loss: bool = False
     layout: Layout = field(default_factory=Layout)
+    classifies_texts: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -194,6 +200,7 @@ class Setup:
         notes: the training flags that it has guessed, one line each.
         warnings: the signs that it has missed a training flag, one line each.
         is_outputs_last: the scenario's `outputs_last`.
+        as_classifier: `(num_tokens) -> model`, replaces a language model for texts with one class each.
     """
 
     augment: Callable[[jax.Array, jax.Array, jax.Array], jax.Array] | None = None
@@ -205,6 +212,7 @@ class Setup:
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     is_outputs_last: bool = False
+    as_classifier: Callable[[int], Model] | None = None
 
 
 _RELEASED: Final = {

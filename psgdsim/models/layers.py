@@ -207,6 +207,12 @@ def share_right(outputs: jax.Array, targets: jax.Array) -> jax.Array:
     return is_argmax(outputs, targets).mean(axis=-1)
 
 
+def masked_token_loss(outputs: jax.Array, targets: jax.Array) -> jax.Array:
+    """Return a term for each sample, such that their mean is the mean cross-entropy of all targets but -1 [nat]."""
+    counts = targets >= 0
+    return jnp.where(counts, cross_entropy(outputs, targets), 0).sum(axis=-1) / counts.sum(axis=-1).mean()
+
+
 def dropped(values: jax.Array, rate: float, key: jax.Array) -> jax.Array:
     """Apply dropout: zero a random fraction of the values and rescale the rest to preserve the mean.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, Any, Final
@@ -12,10 +13,10 @@ from pydantic import Field
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Key, Params
-from psgdsim.models.base import Facts, Model, register_model
+from psgdsim.models.base import Facts, Model, Setup, register_model
 from psgdsim.models.fast_layers import causal_attention, product
 from psgdsim.models.gpt2 import from_gpt2
-from psgdsim.models.layers import Dropout, dropped, share_right, token_loss
+from psgdsim.models.layers import Dropout, cross_entropy, dropped, is_argmax, share_right, token_loss
 from psgdsim.models.precision import Precision, in_precision
 
 SPREAD: Final = 0.02
@@ -35,12 +36,13 @@ def transformer(
     *,
     biases: bool = False,
 ) -> Model:
-    """Predict each token of a text from those before it; needs `data: {kind: text}`.
+    """Predict each token of a text from those before it, with data `text` or `chat`, or the class of a table's `text`.
 
     A decoder like GPT-2: learned position embeddings, `depth` blocks of causal attention and an MLP four times as wide
     (GELU) with layer normalisation before each, and an output layer tied to the embedding. The loss of a sample is the
     mean over its tokens [nat]; `test_accuracy` is the fraction of correctly predicted tokens. There are about 12 depth
-    width^2 parameters besides the embeddings.
+    width^2 parameters besides the embeddings. A class is predicted from the last token before the padding, by a layer
+    `head` of its own.
 
     Source: Radford et al., "Language Models are Unsupervised Multitask Learners", OpenAI 2019.
 
@@ -61,18 +63,27 @@ def transformer(
             raise ScenarioError(f"model 'transformer' needs rows of tokens, as data 'text' has; got {input_shape}")
         return _Start(key, width, depth, biases).params(input_shape[0], num_outputs)
 
-    def apply(params: Params, inputs: jax.Array, key: Key = None) -> jax.Array:
+    def hidden(params: Params, inputs: jax.Array, key: Key) -> jax.Array:
         if not jnp.issubdtype(inputs.dtype, jnp.integer):
             raise ScenarioError(f"model 'transformer' needs rows of tokens, as data 'text' has; got {inputs.dtype}")
 
-        def kept(values: jax.Array, place: int) -> jax.Array:
-            return values if key is None else dropped(values, dropout, jax.random.fold_in(key, place))
-
+        kept = partial(_kept, dropout, key)
         values = kept(params["tokens"][inputs] + params["positions"], 0)
         for i, block in enumerate(params["blocks"]):
             values = values + kept(_attend(block["attention"], values, heads), 2 * i + 1)
             values = values + kept(_perceive(block["perceptron"], values), 2 * i + 2)
-        return product(_normalised(params["norm"], values), params["tokens"].T)
+        return _normalised(params["norm"], values)
+
+    def apply(params: Params, inputs: jax.Array, key: Key = None) -> jax.Array:
+        return product(hidden(params, inputs, key), params["tokens"].T)
+
+    def as_classifier(num_tokens: int) -> Model:
+        def with_head(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
+            return init(key, input_shape, num_tokens) | {"head": _Start(key, width, depth, biases).head(num_outputs)}
+
+        classify = partial(_classify, hidden)
+        noisy_apply = classify if dropout else None
+        return in_precision(Model(with_head, classify, cross_entropy, is_argmax, noisy_apply=noisy_apply), dtype)
 
     model = Model(
         init,
@@ -85,6 +96,7 @@ def transformer(
             is_language=True,
             translate=partial(from_gpt2, {"width": width, "depth": depth, "heads": heads}),
         ),
+        setup=Setup(as_classifier=as_classifier),
     )
     return in_precision(model, dtype)
 
@@ -106,6 +118,10 @@ class _Start:
             "blocks": [self._block(2 + 4 * i) for i in range(self.depth)],
             "norm": self._norm(),
         }
+
+    def head(self, num_classes: int) -> dict[str, Any]:
+        """Return the output layer of a classifier."""
+        return {"weight": self._draw(2 + 4 * self.depth, self.width, num_classes), "bias": jnp.zeros(num_classes)}
 
     def _block(self, place: int) -> dict[str, Any]:
         width, share = self.width, 1 / math.sqrt(2 * self.depth)  # keeps the blocks' total variance constant
@@ -133,6 +149,17 @@ class _Start:
 
     def _draw(self, place: int, *shape: int, scale: float = 1.0) -> Any:
         return SPREAD * scale * jax.random.normal(jax.random.fold_in(self.key, place), shape)
+
+
+def _kept(dropout: float, key: Key, values: jax.Array, place: int) -> jax.Array:
+    return values if key is None else dropped(values, dropout, jax.random.fold_in(key, place))
+
+
+def _classify(hidden: Callable[..., jax.Array], params: Params, inputs: jax.Array, key: Key = None) -> jax.Array:
+    """Return the logits of each text's class from its last token; attention is causal, so padding has no effect."""
+    last = hidden(params, inputs, key)[jnp.arange(len(inputs)), jnp.maximum((inputs >= 0).sum(axis=1) - 1, 0)]
+    logits: jax.Array = last @ params["head"]["weight"] + params["head"]["bias"]
+    return logits
 
 
 def _normalised(norm: dict[str, Any], values: jax.Array) -> jax.Array:

@@ -14,8 +14,10 @@ from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.partition import per_worker
 from psgdsim.data.source import Source
 from psgdsim.data.splits import fixed_permutation
+from psgdsim.data.streams import Streamed
 from psgdsim.data.tokenizer_files import load_tokenizer
-from psgdsim.models import hub
+from psgdsim.data.tokens import Vocabulary
+from psgdsim.models import hub, layers
 from psgdsim.models.base import Model, Problem
 from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
@@ -87,7 +89,36 @@ def _built(scenario: Scenario, dataset: Dataset, later: tuple[Path, ...] = ()) -
     return replace(model, setup=replace(model.setup, tuning=replace(tuning, inherited={})))  # frees a copy
 
 
+def _for_tokens(model: Model, data: Dataset) -> Model:
+    """Return a language model as a classifier if the data has texts with one class each."""
+    inputs, targets = data.train_inputs, data.train_targets
+    if data.has_masks and len(data.input_shape) > 1 and model.setup.prepare is None:
+        raise ValueError("text to text needs an encoder-decoder model of hugging_face; set data.text_to_text: false")
+    if model.setup.as_classifier is None or inputs.dtype.kind not in "iu" or len(targets.shape) > 1:
+        return model
+    if targets.dtype.kind == "f":
+        raise ValueError("expected a class for each text, or data 'text'; got numbers to predict")
+    largest = 0 if isinstance(inputs, Streamed) else max(inputs.max(), data.test_inputs[:].max(initial=0))
+    classifier = model.setup.as_classifier(max(Vocabulary(data.tokenizer, Source()).size, int(largest) + 1))
+    facts = replace(model.facts, is_language=False, classifies_texts=True)
+    return replace(classifier, facts=facts, setup=model.setup)
+
+
+def _with_masks(model: Model) -> Model:
+    if model.loss is not layers.token_loss:
+        raise ValueError(
+            "expected a language model that can leave out targets: transformer, hugging_face, or a module with "
+            "predict='token'"
+        )
+    return replace(model, loss=layers.masked_token_loss)
+
+
 def _fitted(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
+    model = _prepared(scenario, _for_tokens(model, dataset), dataset)
+    return _with_masks(model) if dataset.has_masks and model.own_loss is None else model
+
+
+def _prepared(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
     if model.setup.prepare is None:
         if dataset.has_batches:
             raise ValueError("expected a PyTorch model, from from_torch, for data with collate_fn")
@@ -122,7 +153,7 @@ def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
     inputs, targets = data.train_inputs[ids], data.train_targets[ids]
     facts = data.num_outputs, data.has_images, scenario.seed, data.reader, data.drop_last
     problem = Problem(inputs, targets, *facts, is_binary, data.class_names, data.tokenizer)
-    return problem._replace(read_tokenizer=read_tokenizer, pixel_moments=data.pixel_moments)
+    return problem._replace(read_tokenizer=read_tokenizer, pixel_moments=data.pixel_moments, has_masks=data.has_masks)
 
 
 def _refusal(scenario: Scenario, error: ValueError) -> ScenarioError:

@@ -72,7 +72,8 @@ def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) ->
     if compute.flop_rate is None or (compute.tokens is None and large is None and task.model.facts.has_values):
         return scenario, None
     rows = compute.rows or max(1, round(task.global_rows / scenario.world_size))
-    tokens = compute.tokens or rows * (task.dataset.input_shape[0] if task.model.facts.is_language else 1)
+    has_tokens = task.model.facts.is_language or task.model.facts.classifies_texts
+    tokens = compute.tokens or rows * (task.dataset.input_shape[0] if has_tokens else 1)
     parameters = _num_parameters(task) if large is None else large.parameters
     seconds = FLOPS_PER_TOKEN * parameters * tokens / compute.flop_rate
     constant = read_spec(FAMILIES["compute"], {"kind": "constant", "time": TIME.format(seconds), "rows": rows})

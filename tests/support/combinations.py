@@ -23,6 +23,8 @@ QUANTITIES = {
 GIVEN = {
     ("text", "path"): str(Path(__file__).parents[2] / "LICENSE"),
     ("text", "context"): 8,
+    ("chat", "path"): str(Path(__file__).parents[2] / "scenarios" / "pretrained" / "help_desks.jsonl"),
+    ("chat", "length"): 96,
     ("none", "num_samples"): 600,
 }
 LEARNING_RATE = 0.01

@@ -29,7 +29,9 @@ def pieces(path: Path, options: Options) -> Iterator[Piece]:
     def piece(batch: Any) -> Piece:
         columns: dict[str, Cells] = {}
         for name, column in zip(batch.schema.names, batch.columns, strict=True):
-            if not name.startswith("__index_level_"):
+            if options.keeps_values and options.is_wanted(name):
+                columns[name] = column.to_pylist()
+            elif not name.startswith("__index_level_"):
                 columns |= _of_column(name, column, first_of) if options.is_wanted(name) else [(name, ())]
         return Piece(columns)
 

@@ -84,6 +84,7 @@ class Options:
             `bulk.Irregular` and pyarrow's errors, by reading again without it.
         quoting: whether quotes enclose cells; None to guess for a tab-separated file.
         text: the column with sentences, if any.
+        keeps_values: whether JSON and Arrow give their cells as Python's values, lists and objects included.
     """
 
     is_wanted: Wanted = bool
@@ -95,6 +96,7 @@ class Options:
     is_numeric: Wanted | None = None
     quoting: bool | None = None
     text: str | None = None
+    keeps_values: bool = False
 
 
 def bare(text: str) -> str:

@@ -58,6 +58,9 @@ def _pieces(records: _Records, options: Options) -> Iterator[Piece]:
         columns: dict[str, Cells] = {}
         for name, first in firsts.items():
             values = [each.get(name) for each in some]
+            if options.keeps_values:
+                columns[name] = values
+                continue
             columns |= of_values(name, values, first) if options.is_wanted(name) else [(name, ())]
         yield Piece(columns)
 

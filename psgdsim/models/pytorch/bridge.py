@@ -36,12 +36,19 @@ class Bridge:
         trained, state = jax.tree.map(lambda each: shape_of(each.shape, each.dtype), (self.trained, self.state))
         weak = weakref.proxy(host)  # jax keeps compiled functions, and their callbacks, after a run
         self._runs = [_run(weak, mode, trained, state, network.output_shape) for mode in ("", "training ")]
-        self._loss = _loss(weak, trained, state)
+        self._loss, self._host = _loss(weak, trained, state), weak
 
     def run(self, params: Params, inputs: Array, key: Key) -> tuple[Any, Any]:
         """Return the outputs and the next state; the key is None in an evaluation."""
         trained, state = split_state(params)
         return self._runs[key is not None](trained, state | {".inputs": inputs, ".seed": _seed(key)})  # type: ignore[no-any-return]
+
+    def token_scores(self, params: Params, inputs: Array, targets: Array) -> tuple[Any, Any]:
+        """Return the loss of each target in an evaluation, and whether it is predicted."""
+        shapes = dict.fromkeys((".losses", ".hits"), shape_of(targets.shape))
+        batch = {".inputs": inputs, ".targets": targets, ".seed": _seed(None)}
+        found = _call(self._host, "token scores", shapes, params | batch)
+        return found[".losses"], found[".hits"]
 
     def mean_loss(self, params: Params, inputs: Array, targets: Array, ids: Array, key: Key) -> tuple[Any, Any]:
         """Return the mean training loss and the next state."""
@@ -96,7 +103,8 @@ def _call(host: Host, function: str, shapes: Arrays, inputs: Arrays) -> Any:
             view = torch.from_dlpack if is_cuda else np.asarray
             outputs, given = ({name: view(each) for name, each in some.items()} for some in buffers)
             calls = _of_each_rank(Call(function, given, outputs))
-            host.run([part for call in calls for part in (_in_parts(call) if function == "outputs" else [call])])
+            is_evaluation = function in ("outputs", "token scores")
+            host.run([part for call in calls for part in (_in_parts(call) if is_evaluation else [call])])
 
     return buffer_callback(callback, shapes, vmap_method="expand_dims")(inputs)
 
@@ -113,10 +121,14 @@ def _of_each_rank(call: Call) -> Iterator[Call]:
 
 def _in_parts(call: Call) -> Iterator[Call]:
     """Split an evaluation into calls of nearly equal numbers of samples."""
-    inputs, outputs = call.inputs[".inputs"], call.outputs[".outputs"]
-    for part in np.array_split(np.arange(len(inputs)), math.ceil(len(inputs) / ROWS)):
+    batch, num = (
+        {name: call.inputs[name] for name in call.inputs.keys() & {".inputs", ".targets"}},
+        len(call.inputs[".inputs"]),
+    )
+    for part in np.array_split(np.arange(num), math.ceil(num / ROWS)):
         rows = slice(part[0], part[-1] + 1)
-        yield Call(call.function, call.inputs | {".inputs": inputs[rows]}, {".outputs": outputs[rows]})
+        inputs, outputs = ({name: each[rows] for name, each in some.items()} for some in (batch, call.outputs))
+        yield Call(call.function, call.inputs | inputs, outputs)
 
 
 def _seed(key: Key) -> Any:

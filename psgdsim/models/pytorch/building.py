@@ -140,7 +140,7 @@ def _with_functions(model: Model, network: Network, host: Host) -> Model:
         model = replace(model, is_correct=None)
     else:
         run = bridge.run
-        facts = replace(facts, mean_loss=network.loss_of and bridge.mean_loss)
+        facts = replace(facts, mean_loss=network.loss_of and bridge.mean_loss, token_scores=bridge.token_scores)
     layout = model.facts.layout if model.facts.layout.outputs else layout_of(network.module, network.trained)
     state_batches = _state_batches(network.module, model.facts.state_batches)
     warnings = (*model.setup.warnings, *network.warnings, *_warnings(model, network))

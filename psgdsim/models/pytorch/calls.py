@@ -12,6 +12,7 @@ from typing import Any, Final
 from psgdsim.base.errors import DatasetError, PsgdsimError, told
 from psgdsim.models.host import Call
 from psgdsim.models.pytorch.devices import computing
+from psgdsim.models.pytorch.masks import token_scores
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.tensors import Tensors, input_of, torch, view_of
 
@@ -80,5 +81,6 @@ _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
     "training outputs": functools.partial(_outputs, is_training=True),
     "pull back": functools.partial(_pull_back, is_training=False),
     "training pull back": functools.partial(_pull_back, is_training=True),
+    "token scores": token_scores,
     "scores": lambda network, given: network.scores(given[".inputs"], given[".targets"], int(given[".first"])),
 }

@@ -16,7 +16,7 @@ from psgdsim.base.errors import closest
 from psgdsim.base.lazy import LazyModule
 from psgdsim.models import hub
 from psgdsim.models.base import Problem
-from psgdsim.models.pytorch.hugging_face_tasks import Task, check_vocabulary
+from psgdsim.models.pytorch.hugging_face_tasks import Task, check_encoder, check_vocabulary
 from psgdsim.models.pytorch.tensors import Tensor, torch
 
 transformers: Any = LazyModule("transformers")
@@ -68,6 +68,7 @@ class Checkpoint(NamedTuple):
 
     def _config(self, problem: Problem) -> Any:
         config = self.own_config()
+        check_encoder(config, problem)
         known = [key for key in config.to_dict() if not key.startswith("_")]
         for key, value in self.changes.items():
             if key not in known:

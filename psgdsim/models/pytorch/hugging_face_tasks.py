@@ -36,11 +36,23 @@ def task_of(problem: Problem) -> Task:
     predict: Predict = "number" if problem.targets.dtype.kind == "f" else "class"
     if problem.has_images:
         return Task("ImageClassification", None, predict, _images)
+    if problem.has_masks and problem.inputs.ndim == 3:
+        return Task("Seq2SeqLM", "SEQ_2_SEQ_LM", "token", _text_to_text)
     if problem.inputs.ndim != 2 or problem.inputs.dtype.kind not in "iu":
-        raise ValueError("expected tokens or images: data 'text', 'images', or a table with text and tokenizer")
+        raise ValueError("expected tokens or images: data 'text', 'chat', 'images', or a table with text and tokenizer")
     if predict == "class" and problem.targets.ndim == 2:
         return Task("CausalLM", "CAUSAL_LM", "token", _next_tokens)
     return Task("SequenceClassification", "SEQ_CLS", predict, _padded_texts)
+
+
+def check_encoder(config: Any, problem: Problem) -> None:
+    """Raise `ValueError` unless conversations are in the form for an encoder-decoder exactly if the model is one."""
+    has_encoder = bool(getattr(config, "is_encoder_decoder", False))
+    if problem.has_masks and has_encoder != (problem.inputs.ndim == 3):
+        raise ValueError(
+            f"it is {'an' if has_encoder else 'no'} encoder-decoder model: expected its own tokenizer as "
+            f"data.tokenizer, or data.text_to_text: {str(has_encoder).lower()}"
+        )
 
 
 def check_vocabulary(config: Any, num: int) -> None:
@@ -55,11 +67,29 @@ def _images(_config: Any, inputs: Tensor) -> dict[str, Any]:
 
 def _next_tokens(config: Any, inputs: Tensor) -> dict[str, Any]:
     check_vocabulary(config, 1 + int(inputs.max()))
-    return {"input_ids": inputs, "use_cache": False}
+    return (_unpadded(inputs, 0) if inputs.min() < 0 else {"input_ids": inputs}) | {"use_cache": False}
+
+
+def _text_to_text(config: Any, inputs: Tensor) -> dict[str, Any]:
+    """Return the prompts for the encoder, and the answers for the decoder, shifted as `transformers` shifts labels."""
+    check_vocabulary(config, 1 + int(inputs.max()))
+    padding = getattr(config, "pad_token_id", None) or 0
+    answers = _unpadded(inputs[..., 1], padding)
+    shifted = answers["input_ids"].roll(1, 1)
+    if config.model_type in ("mbart", "plbart"):  # they begin with the last token, which names the language
+        shifted[:, :1] = answers["input_ids"].gather(1, answers["attention_mask"].sum(1, keepdim=True) - 1)
+    else:
+        starts = (getattr(config, name, None) for name in ("decoder_start_token_id", "bos_token_id"))
+        shifted[:, 0] = next((each for each in starts if each is not None), padding)
+    return _unpadded(inputs[..., 0], padding) | {"decoder_input_ids": shifted, "use_cache": False}
 
 
 def _padded_texts(config: Any, inputs: Tensor) -> dict[str, Any]:
-    """Return rows of tokens in which -1 is padding, cut to the longest."""
     check_vocabulary(config, 1 + int(inputs.max()))
+    return _unpadded(inputs, config.pad_token_id)
+
+
+def _unpadded(inputs: Tensor, padding: int) -> dict[str, Any]:
+    """Return rows of tokens in which -1 is padding, cut to the longest."""
     inputs = inputs[:, : max(1, int((inputs >= 0).sum(1).max()))]
-    return {"input_ids": inputs.masked_fill(inputs < 0, config.pad_token_id), "attention_mask": (inputs >= 0).long()}
+    return {"input_ids": inputs.masked_fill(inputs < 0, padding), "attention_mask": (inputs >= 0).long()}

@@ -12,7 +12,7 @@ from typing import Any, Final
 from psgdsim.base.lazy import np
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Problem
-from psgdsim.models.pytorch import devices
+from psgdsim.models.pytorch import devices, masks
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, like, to_numpy, to_tensor, torch
 from psgdsim.models.tuning import Lora, Tuning, dotted, listed, matching
 
@@ -77,10 +77,14 @@ class Network:
             assert self.problem.reader is not None
             drawn = self.problem.reader.read(to_numpy(ids))
             inputs, targets = (to_tensor(b) if a is None else a for a, b in zip((inputs, targets), drawn, strict=True))
+        if self.problem.has_masks:
+            logits = masks.counted_logits(self, inputs, targets >= 0, is_training=True)
+            return self.loss_of(logits, targets[targets >= 0].to(self.device))
         return self.loss_of(self.outputs(inputs, is_training=True), targets.to(self.device))
 
     def forward(self, inputs: Tensor) -> Any:
         """Call the module on a batch in psgdsim's layout."""
+        inputs = inputs.clamp(min=0) if self.problem.has_masks and inputs.ndim == 2 else inputs
         return self.module(channels_first(inputs) if self.problem.has_images else inputs)
 
     def add_adapters(self, lora: Lora) -> Tensors:
@@ -227,6 +231,8 @@ class Network:
             raise ValueError(
                 f"expected the module to return one tensor with {len(inputs)} rows; got {got}; other modules need loss="
             )
+        if self.problem.has_masks and outputs.ndim == 3 and outputs.shape[1] < self.problem.targets.shape[1]:
+            outputs = torch.nn.functional.pad(outputs, (0, 0, 0, self.problem.targets.shape[1] - outputs.shape[1]))
         return (outputs[:, None] if outputs.ndim == 1 else outputs).float()
 
     def gradient(self, loss: Tensor) -> Tensors:

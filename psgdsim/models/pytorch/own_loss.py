@@ -14,6 +14,7 @@ from psgdsim.models.base import OwnLoss, Problem
 from psgdsim.models.host import Call, Host
 from psgdsim.models.pytorch import devices
 from psgdsim.models.pytorch.calls import ROWS
+from psgdsim.models.pytorch.losses import IGNORED
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, to_numpy, to_tensor, torch
 
@@ -119,6 +120,8 @@ class WithOwnLoss(Network):
     def _batch(self, inputs: Tensor, targets: Tensor) -> Any:
         problem = self.problem
         if problem.reader is None or not problem.has_batches:
+            if problem.has_masks:  # as PyTorch's embeddings and cross-entropy expect them
+                inputs, targets = inputs.clamp(min=0), targets.masked_fill(targets < 0, IGNORED)
             inputs = self.converted(inputs)
             return [channels_first(inputs) if problem.has_images else inputs, self.converted(targets)]
         batch = problem.reader.read(to_numpy(inputs))

@@ -18,6 +18,7 @@ MEANINGS: Final = {
     "model.outputs_last=true": "with the last axis of each array as its outputs",
     "strategy.local_state=false": "and averages the running means of its local layers",
     "model.legacy_loading=true": "with its model loaded as by psgdsim 0.4",
+    "data.raw_cells=true": "and reads any lists or objects in its column with their syntax",
 }
 
 _CORRECTED: Final = {
@@ -42,10 +43,12 @@ def old_overrides(folder: Path) -> list[str]:
         str(part.get("kind")) for _, part in _parts(data)
     )
     has_local_layers = strategy.get("kind") == "fedavg" and strategy.get("local_parameters")
+    texts = found if isinstance(found := data.get("data"), Mapping) and found.get("kind") == "text" else {}
     are_used = (
         model.get("outputs_last", is_foreign and has_matrices),
         has_local_layers and not strategy.get("local_state", not is_foreign),
         model.get("legacy_loading", model.get("kind") == "hugging_face" or run_of(model.get("weights")) is not None),
+        texts.get("column") is not None and "raw_cells" not in texts,
     )
     used = [override for override, is_used in zip(MEANINGS, are_used, strict=True) if is_used]
     return [*used, *_corrected(data, folder)]

@@ -1,0 +1,106 @@
+"""Data `chat` in bytes, where a sample can be read; `external/test_chat_models.py` has tokenizers and templates."""
+
+from __future__ import annotations
+
+import gzip
+import json
+
+import pytest
+
+from psgdsim.data import chat, report, text
+from psgdsim.errors import PsgdsimError
+from psgdsim.runs.results.old_settings import old_overrides
+
+HI, HELLO = {"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}
+CALL = {"role": "assistant", "content": None, "tool_calls": [{"function": {"name": "f", "arguments": '{"a": 1}'}}]}
+TALK = "user: Hi\nassistant: Hello", " Hello\0"
+
+
+def written(file, rows):
+    file.write_text("".join(json.dumps(row) + "\n" for row in rows), encoding="utf-8")
+    return str(file)
+
+
+def read(row):
+    return bytes(row[row >= 0].tolist()).decode()
+
+
+@pytest.mark.parametrize(
+    ("row", "inputs", "targets"),
+    [
+        ({"messages": [HI, HELLO]}, *TALK),
+        ({"messages": [HI, HELLO, HI]}, *TALK),
+        ({"messages": json.dumps([HI, HELLO])}, *TALK),
+        ({"messages": str([HI, HELLO])}, *TALK),
+        ({"messages": [HI | {"content": [{"type": "text", "text": "Hi"}]}, HELLO]}, *TALK),
+        ({"conversations": [{"from": "human", "value": "Hi"}, {"from": "gpt", "value": "Hello"}]}, *TALK),
+        ({"prompt": [HI], "completion": [HELLO]}, *TALK),
+        ({"system": "Nod", "messages": [HI, HELLO]}, f"system: Nod\n{TALK[0]}", TALK[1]),
+        ({"messages": [HI, HELLO, HI, HELLO]}, f"{TALK[0]}\0{TALK[0]}", 2 * TALK[1]),
+        ({"messages": [HI, HELLO | {"weight": 0}, HI, HELLO]}, f"{TALK[0]}\0{TALK[0]}", TALK[1]),
+        ({"prompt": [HI, HELLO, HI], "completion": [HELLO]}, f"{TALK[0]}\0{TALK[0]}", TALK[1]),
+        (
+            {"messages": [CALL]},
+            'assistant: {"name": "f", "arguments": {"a": 1}}',
+            ' {"name": "f", "arguments": {"a": 1}}\0',
+        ),
+        ({"prompt": "2 + 2 =", "completion": " 4"}, "2 + 2 = 4", " 4\0"),
+        ({"Question": "False?", "Answer": 0}, "False?\n0", "0\0"),
+        ({"instruction": "Add", "input": "1 2", "output": "3"}, "Add\n\n1 2\n3", "3\0"),
+        ({"instruction": "Nod", "context": "", "response": "Yes", "category": "a"}, "Nod\nYes", "Yes\0"),
+    ],
+)
+def test_the_targets_are_the_answers(row, inputs, targets, tmp_path):
+    data = chat(written(tmp_path / "a.jsonl", [row])).load(0)
+    assert (read(data.train_inputs[0]), read(data.train_targets[0])) == (inputs, targets)
+
+
+def test_splits_groups_and_formats(tmp_path):
+    (tmp_path / "train.csv.gz").write_bytes(gzip.compress(b'who;q;a\nx;"1;\n2";NA\ny;3;007\nx;4;\n'))
+    (tmp_path / "test.json").write_text(json.dumps([{"who": "y", "q": "5", "a": "6"}]), encoding="utf-8")
+    data = chat(str(tmp_path), prompt="q", completion="a", group="who").load(0)
+    assert [*map(read, data.train_inputs), *map(read, data.test_inputs)] == ["1;\n2\nNA", "3\n007", "5\n6"]
+    assert (data.train_groups.tolist(), data.test_groups.tolist()) == ([0, 1], [1])
+    assert data.source.dropped == {"no answer": 1}
+
+
+def test_cut_and_dropped_samples_and_guesses_are_reported(tmp_path):
+    rows = [{"prompt": "p" * num, "completion": "abc"} for num in (1, 3, 5)]
+    data = chat(written(tmp_path / "a.jsonl", rows), length=6, test_share=0).load(0)
+    assert sorted(map(read, data.train_targets)) == ["ab", "abc\0"]
+    assert report.warnings(data) == ["data: 1 of 2 samples are cut to length: 6"]
+    assert "data: dropped, no token of an answer within length: 1" in report.lines(data)
+    assert data.source.guesses[:2] == ["prompt: [prompt]", "completion: completion"]
+
+
+@pytest.mark.parametrize(
+    ("row", "keys", "message"),
+    [
+        ({"a": "1", "b": "2"}, {}, "expected messages, or prompt and completion, to name some of a, b"),
+        ({"messages": "Hi"}, {}, "row 1: messages: expected messages with role and content; got 'Hi'"),
+        ({"messages": [HI]}, {}, "expected samples with an answer; 1 have no answer"),
+        ({"messages": [HI | {"role": "usr"}]}, {}, "row 1: unknown role 'usr'; did you mean 'user'"),
+        ({"messages": [HI | {"content": [{"type": "image"}]}]}, {}, "row 1: expected a text"),
+        ({"messages": [HI, HELLO]}, {"group": "who"}, "unknown column 'who'"),
+        ({"prompt": "1", "output": "2"}, {"prompt": ("prompt", "inptu")}, "unknown column 'inptu'"),
+    ],
+)
+def test_bad_rows_are_refused(row, keys, message, tmp_path):
+    with pytest.raises(PsgdsimError, match=message):
+        chat(written(tmp_path / "a.jsonl", [row]), **keys).load(0)
+
+
+@pytest.mark.parametrize("cell", [[HI, HELLO], json.dumps([HI, HELLO]), ["Hi", "Hello"]])
+def test_data_text_reads_the_texts_in_lists(cell, tmp_path):
+    file = written(tmp_path / "a.jsonl", [{"c": cell}] * 2)
+    data, raw = (text(file, 9, 0, "c", raw_cells=each).load(0) for each in (False, True))
+    assert read(data.train_inputs[0]) == "Hi\nHello\n"
+    assert read(raw.train_inputs[0]) == str(cell)[:9]
+
+
+def test_data_text_refuses_objects_but_stored_runs_keep_them(tmp_path):
+    with pytest.raises(PsgdsimError, match="raw_cells: true reads it with its syntax"):
+        text(written(tmp_path / "a.jsonl", [{"c": {"a": 1}}]), column="c").load(0)
+    stored = {"model": {"kind": "transformer"}, "strategy": {}, "data": {"kind": "text", "column": "c"}}
+    (tmp_path / "scenario.yaml").write_text(json.dumps(stored), encoding="utf-8")
+    assert old_overrides(tmp_path) == ["data.raw_cells=true"]
