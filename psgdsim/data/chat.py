@@ -198,7 +198,8 @@ def _dataset(train: Sequence[_Row], test: Sequence[_Row], num_tokens: int, *, ha
     """Pad the samples to the longest."""
     inputs, targets, _ = zip(*(sample for row in (*train, *test) for sample in row.samples), strict=True)
     splits = np.split(np.arange(len(inputs)), [sum(len(row.samples) for row in train)])
-    data = Dataset(*(_padded(rows, ids) for ids in splits for rows in (inputs, targets)), num_tokens, has_masks=True)
+    first, second = ((_padded(inputs, ids), _padded(targets, ids)) for ids in splits)
+    data = Dataset(*first, *second, num_tokens, has_masks=True)
     if not has_groups:
         return data
     codes: dict[str, int] = {}

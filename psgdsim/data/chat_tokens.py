@@ -42,6 +42,7 @@ class Encoder:
         self, name: str | None, length: int, source: Source, *, template: bool, text_to_text: bool | None
     ) -> None:
         self._vocabulary, self._length, self._source = Vocabulary(name, source), length, source
+        self._tokenizer: Any
         self._tokenizer, is_encoder_decoder = (None, False) if name is None else _load(name, self._vocabulary)
         self.size = max(self._vocabulary.size, 0 if name is None else len(self._tokenizer))
         self._is_text_to_text = is_encoder_decoder if text_to_text is None else text_to_text

@@ -180,6 +180,11 @@ def test_the_data_must_have_the_form_for_the_model(tiny, folders, model, tokeniz
         build(from_dict(scenario_of(tiny, folders, model, tokenizer)))
 
 
+def test_t5_is_pointed_from_a_plain_text_to_pairs(tiny, folders):
+    with pytest.raises(ScenarioError, match="encoder-decoder model: expected data 'chat'"):
+        build(from_dict(scenario_of(tiny, folders, "t5", "t5") | {"data": {"kind": "text"}}))
+
+
 @pytest.mark.parametrize("has_own_loss", [False, True])
 def test_any_module_leaves_out_the_same_targets(torch, tiny, folders, has_own_loss, tmp_path):
     def loss(module, batch):

@@ -57,7 +57,7 @@ def _pieces(records: _Records, options: Options) -> Iterator[Piece]:
     for some in in_pieces(records()):
         columns: dict[str, Cells] = {}
         for name, first in firsts.items():
-            values = [each.get(name) for each in some]
+            values: list[Any] = [each.get(name) for each in some]
             if options.keeps_values:
                 columns[name] = values
                 continue

@@ -46,13 +46,17 @@ def task_of(problem: Problem) -> Task:
 
 
 def check_encoder(config: Any, problem: Problem) -> None:
-    """Raise `ValueError` unless conversations are in the form for an encoder-decoder exactly if the model is one."""
+    """Raise `ValueError` unless the data is for an encoder-decoder exactly if the model is one."""
+    from transformers import MODEL_FOR_CAUSAL_LM_MAPPING as DECODERS
+
     has_encoder = bool(getattr(config, "is_encoder_decoder", False))
     if problem.has_masks and has_encoder != (problem.inputs.ndim == 3):
         raise ValueError(
             f"it is {'an' if has_encoder else 'no'} encoder-decoder model: expected its own tokenizer as "
             f"data.tokenizer, or data.text_to_text: {str(has_encoder).lower()}"
         )
+    if has_encoder and task_of(problem).name == "CausalLM" and type(config) not in DECODERS:
+        raise ValueError("it is an encoder-decoder model: expected data 'chat', with prompts and completions")
 
 
 def check_vocabulary(config: Any, num: int) -> None:
