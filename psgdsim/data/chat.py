@@ -130,7 +130,10 @@ def _chosen(file: TableFile, given: _Columns, source: Source, *, has_messages: b
         if not completion and (completion := "".join(first(_COMPLETIONS))):
             source.guesses.append(f"completion: {completion}")
         if not prompt or not completion:
-            raise ValueError(f"{file}: expected messages, or prompt and completion, to name some of {listed([*names])}")
+            raise ValueError(
+                f"{file}: expected a column of messages, or of prompts and of completions; got "
+                f"{listed([*names])}: set messages, or prompt and completion"
+            )
     return _Columns(prompt, completion, given.group, "".join(first(_SYSTEMS)) or None)
 
 
@@ -153,6 +156,9 @@ def _rows(file: TableFile, columns: _Columns, encoder: Encoder, source: Source) 
             samples = list(encoder.samples(talk)) if talk.answers else []
         except ValueError as error:
             raise ValueError(f"{file}: row {number}: {error}") from None
+        if talk.is_pair and talk.answers == [0]:
+            source.drop("no prompt", 1)
+            continue
         kept = [each for each in samples if (each.targets != PADDING).any()]
         source.drop("no answer", not samples)
         source.drop("no token of an answer within length", len(samples) - len(kept))

@@ -71,7 +71,7 @@ def without_nulls(value: Any) -> Any:
 
 
 def _message(given: Message) -> Message:
-    role = str(given.pop("role", None) or given.pop("from", None))
+    role = str(given.pop("role", None) or given.pop("from", None)).strip()
     if role.lower() not in _ROLES:
         raise ValueError(f"unknown role {shown(role)}; {nearest(role, sorted({*_ROLES.values()}))}")
     calls = given.pop("tool_calls", None) or (

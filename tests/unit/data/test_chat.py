@@ -56,12 +56,12 @@ def test_the_targets_are_the_answers(row, inputs, targets, tmp_path):
 
 
 def test_splits_groups_and_formats(tmp_path):
-    (tmp_path / "train.csv.gz").write_bytes(gzip.compress(b'who;q;a\nx;"1;\n2";NA\ny;3;007\nx;4;\n'))
+    (tmp_path / "train.csv.gz").write_bytes(gzip.compress(b'who;q;a\nx;"1;\n2";NA\ny;3;007\nx;4;\nx;;5\n'))
     (tmp_path / "test.json").write_text(json.dumps([{"who": "y", "q": "5", "a": "6"}]), encoding="utf-8")
     data = chat(str(tmp_path), prompt="q", completion="a", group="who").load(0)
     assert [*map(read, data.train_inputs), *map(read, data.test_inputs)] == ["1;\n2\nNA", "3\n007", "5\n6"]
     assert (data.train_groups.tolist(), data.test_groups.tolist()) == ([0, 1], [1])
-    assert data.source.dropped == {"no answer": 1}
+    assert data.source.dropped == {"no answer": 1, "no prompt": 1}
 
 
 def test_cut_and_dropped_samples_and_guesses_are_reported(tmp_path):
@@ -76,7 +76,7 @@ def test_cut_and_dropped_samples_and_guesses_are_reported(tmp_path):
 @pytest.mark.parametrize(
     ("row", "keys", "message"),
     [
-        ({"a": "1", "b": "2"}, {}, "expected messages, or prompt and completion, to name some of a, b"),
+        ({"a": "1", "b": "2"}, {}, "got a, b: set messages, or prompt and completion"),
         ({"messages": "Hi"}, {}, "row 1: messages: expected messages with role and content; got 'Hi'"),
         ({"messages": [HI]}, {}, "expected samples with an answer; 1 have no answer"),
         ({"messages": [HI | {"role": "usr"}]}, {}, "row 1: unknown role 'usr'; did you mean 'user'"),
