@@ -26,6 +26,7 @@ def export(
     ],
     out: Annotated[Path | None, typer.Option(metavar="PATH", help="The file or folder to save a model in.")] = None,
     best: Annotated[bool, typer.Option("--best", help="Save the model of evaluate.keep_best, not the last.")] = False,
+    client: Annotated[int | None, typer.Option(metavar="RANK", help="Save this client's personal model.")] = None,
 ) -> None:
     """Add runs to a tracker, or save a trained model.
 
@@ -36,10 +37,10 @@ def export(
     from psgdsim.runs.export import export as export_run
     from psgdsim.runs.export import save_model
 
-    if out is not None or best or set(to) & set(FORMATS.split("|")):
+    if out is not None or best or client is not None or set(to) & set(FORMATS.split("|")):
         if out is None or len(folders) > 1 or len(to) > 1:
             raise ScenarioError("to save a model, expected one run folder, one format and --out")
-        save_model(folders[0], out, to[0], best=best, announce=typer.echo)
+        save_model(folders[0], out, to[0], best=best, client=client, announce=typer.echo)
         typer.echo(f"wrote {out}")
         return
     for folder in folders:

@@ -31,12 +31,13 @@ _SYSTEMS: Final = ("system", "system_prompt")
 
 
 class _Columns(NamedTuple):
-    """The columns that are read; a conversation is in `completion` alone if there is no `prompt`."""
+    """The columns to read, and how; a conversation is in `completion` alone if there is no `prompt`."""
 
     prompt: tuple[str, ...]
     completion: str | None
     group: str | None
     system: str | None = None
+    quoting: bool | None = None
 
 
 class _Row(NamedTuple):
@@ -44,7 +45,7 @@ class _Row(NamedTuple):
     group: str
 
 
-@register_dataset("chat")
+@register_dataset("chat", gives_way=True)
 def chat(
     path: DataPath,
     tokenizer: DataPath | None = None,
@@ -58,6 +59,7 @@ def chat(
     test_path: DataPath | None = None,
     template: bool = True,
     text_to_text: bool | None = None,
+    quoting: bool | None = None,
 ) -> DatasetPart:
     """Read conversations, or prompts with completions, from any file or folder that `table` reads.
 
@@ -79,10 +81,12 @@ def chat(
         template: whether to apply the tokenizer's chat template, if it has one.
         text_to_text: whether the samples are for an encoder-decoder model, such as T5; null if the `config.json`
             beside the tokenizer says so. Prompt and answer then have up to `length` tokens each.
+        quoting: as in `table`.
     """
     if messages is not None and (prompt or completion):
         raise ValueError("messages: expected either this column, or prompt and completion; got both")
     given = _Columns((prompt,) if isinstance(prompt, str) else prompt or (), messages or completion, group)
+    given = given._replace(quoting=quoting)
 
     @within_memory(f"data chat: {path}")
     def load(_seed: int) -> Dataset:
@@ -114,7 +118,8 @@ def chat(
 
 def _chosen(file: TableFile, given: _Columns, source: Source, *, has_messages: bool) -> _Columns:
     """Return the given columns, and for the others those with the usual names."""
-    names = next(read_pieces(file.path, lambda _: False, Options(header=True, parts=file.parts))).columns
+    options = Options(header=True, parts=file.parts, quoting=given.quoting)
+    names = next(read_pieces(file.path, lambda _: False, options)).columns
     free = {name.lower(): name for name in names if name not in (*given.prompt, given.completion, given.group)}
 
     def first(usual: Collection[str]) -> tuple[str, ...]:
@@ -134,11 +139,12 @@ def _chosen(file: TableFile, given: _Columns, source: Source, *, has_messages: b
                 f"{file}: expected a column of messages, or of prompts and of completions; got "
                 f"{listed([*names])}: set messages, or prompt and completion"
             )
-    return _Columns(prompt, completion, given.group, "".join(first(_SYSTEMS)) or None)
+    return given._replace(prompt=prompt, completion=completion, system="".join(first(_SYSTEMS)) or None)
 
 
 def _records(file: TableFile, columns: _Columns, source: Source) -> Iterator[dict[str, Any]]:
     options = Options(header=True, parts=file.parts, guess=source.guesses.append, drop=source.drop, keeps_values=True)
+    options = replace(options, quoting=columns.quoting, text=columns.completion)
     # Of several columns of a prompt, only the first must be there: Alpaca's `input` may be absent from a whole file.
     needed = [*filter(None, (*columns.prompt[:1], columns.completion, columns.group))]
     wanted = {*needed, *columns.prompt, columns.system, "tools"}

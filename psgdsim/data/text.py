@@ -155,7 +155,9 @@ def _story_documents(*, are_apart: bool) -> list[list[str]]:
     return [[story] for story in whole.splitlines()] if are_apart else [[whole]]
 
 
-def _in_column(path: str, test_path: str | None, column: str, source: Source, options: Options) -> tuple[_Texts, _Texts]:
+def _in_column(
+    path: str, test_path: str | None, column: str, source: Source, options: Options
+) -> tuple[_Texts, _Texts]:
     """Return the cells of a table's column as one text to train on, and one to test with if there is a split."""
     options = replace(options, guess=source.guesses.append, drop=source.drop)
     if options.header is None and not column.isdigit():  # the name of a column can only come from a header

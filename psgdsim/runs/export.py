@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
-from psgdsim.base.log import messages_to
+from psgdsim.base.log import logger, messages_to
 from psgdsim.base.types import Params
 from psgdsim.models import weights
 from psgdsim.models.base import Model
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import RunResult, load_run, personal
 from psgdsim.runs.results.trained import task_of, with_state
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE
@@ -66,6 +66,7 @@ def save_model(
     model: Model | None = None,
     data: Data | None = None,
     best: bool = False,
+    client: int | None = None,
     announce: Callable[[str], None] | None = None,
 ) -> None:
     """Save the final model of a run, with its frozen parameters and the running means that it was evaluated with.
@@ -83,6 +84,7 @@ def save_model(
         model: the object that the run was given, if that cannot be imported.
         data: likewise.
         best: whether to save the best evaluated model instead; the run needs `evaluate.keep_best`.
+        client: the rank whose personal model to save instead; the run needs `strategy.local_parameters`.
         announce: called with each line about what was checked, and how to load the export.
 
     Raises:
@@ -98,7 +100,8 @@ def save_model(
     run, path = load_run(folder), Path(out)
     if path.exists():
         raise ScenarioError(f"{path}: exists; an export never overwrites: choose another --out or remove it")
-    params = _chosen_params(run, best=best)
+    with messages_to(announce):
+        params = _chosen_params(run, client, best=best)
     task = task_of(run.folder, given_objects(model, data), needs_data=to != "safetensors")
     prepared = task.model.setup.prepared
     writers = {"safetensors": lambda arrays, file: weights.save(file, arrays)} if prepared is None else prepared.writers
@@ -113,6 +116,12 @@ def save_model(
         raise PsgdsimError(f"{path}: cannot be written: {getattr(error, 'strerror', None) or error}") from None
 
 
-def _chosen_params(run: RunResult, *, best: bool) -> Params:
+def _chosen_params(run: RunResult, client: int | None, *, best: bool) -> Params:
     """Return the parameters to export."""
+    if client is not None and best:
+        raise ScenarioError("expected either the best model or a client's; a run keeps only the last personal models")
+    if client is not None:
+        return run.client_params(client)
+    if (run.folder / personal.FILE).exists():
+        logger.warning("the server's model has the initial values of local_parameters; --client saves a personal one")
     return run.best_params if best else run.params

@@ -36,7 +36,7 @@ from psgdsim.runs.results.identity import (
     settings_of,
 )
 from psgdsim.runs.results.inputs import input_files
-from psgdsim.runs.results.old_settings import meaning_of, old_overrides, with_override
+from psgdsim.runs.results.old_settings import old_meanings, with_override
 from psgdsim.runs.results.progress import scenario_data, step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
@@ -270,7 +270,7 @@ def _continuation(
     if began is not None:
         began.import_plugins()
     source = WithObjects(run.folder / "scenario.yaml", _as_stored(run.folder, objects))
-    old = old_overrides(run.folder)
+    old = old_meanings(run.folder)
     before, now = (scenario.read(source, [*old, *changes]) for changes in ((), overrides))
     for key in type(now).model_fields:
         if key not in CHANGEABLE and getattr(now, key) != getattr(before, key):
@@ -286,7 +286,7 @@ def _continuation(
         _refuse_if_late(run, state, now)
     identity = identify(now, run.summary["mode"])
     warnings = [*_schedule_warnings(before, now)]
-    warnings += [f"{each.partition('=')[0]}: the run continues as it began, {meaning_of(each)}" for each in old]
+    warnings += [f"{each.partition('=')[0]}: the run continues as it began, {old[each]}" for each in old]
     for override in old if began is not None else ():
         assert began is not None
         section, changed = override.partition(".")[0], with_override({**began.settings, **began.derived}, override)

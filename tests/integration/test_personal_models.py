@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 from by_hand import CLASSES, SCENARIO
 from run_folders import retimed
+from safetensors.numpy import load_file
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
@@ -63,6 +64,17 @@ def test_a_client_that_never_trained_or_has_crashed_has_the_initial_values(resta
     run = psgdsim.run(PERSONAL | changes, out=tmp_path / "run")
     assert sum(bias == run.params["bias"].tolist() for bias in biases(run)) == 2
     assert biases(run)[0] == run.params["bias"].tolist()
+
+
+def test_a_personal_model_is_exported(whole, tmp_path):
+    said = []
+    psgdsim.save_model(whole.folder, tmp_path / "own", client=1, announce=said.append)
+    psgdsim.save_model(whole.folder, tmp_path / "shared", announce=said.append)
+    np.testing.assert_equal(load_file(tmp_path / "own"), whole.client_params(1))
+    np.testing.assert_equal(load_file(tmp_path / "shared"), whole.params)
+    assert ["--client saves a personal one" in line for line in said] == [True]
+    with pytest.raises(PsgdsimError, match="either the best model or a client's"):
+        psgdsim.save_model(whole.folder, tmp_path / "best", client=1, best=True)
 
 
 def test_only_clients_of_a_personal_run_have_models(whole, tmp_path):

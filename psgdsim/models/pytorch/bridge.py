@@ -121,10 +121,8 @@ def _of_each_rank(call: Call) -> Iterator[Call]:
 
 def _in_parts(call: Call) -> Iterator[Call]:
     """Split an evaluation into calls of nearly equal numbers of samples."""
-    batch, num = (
-        {name: call.inputs[name] for name in call.inputs.keys() & {".inputs", ".targets"}},
-        len(call.inputs[".inputs"]),
-    )
+    batch = {name: call.inputs[name] for name in call.inputs.keys() & {".inputs", ".targets"}}
+    num = len(batch[".inputs"])
     for part in np.array_split(np.arange(num), math.ceil(num / ROWS)):
         rows = slice(part[0], part[-1] + 1)
         inputs, outputs = ({name: each[rows] for name, each in some.items()} for some in (batch, call.outputs))

@@ -5,6 +5,7 @@ Its `scenario.yaml` lacks their keys, which all later runs write.
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -14,19 +15,7 @@ from psgdsim.models.base import models
 from psgdsim.models.weights import run_of
 from psgdsim.runs.results.progress import scenario_data
 
-MEANINGS: Final = {
-    "model.outputs_last=true": "with the last axis of each array as its outputs",
-    "strategy.local_state=false": "and averages the running means of its local layers",
-    "model.legacy_loading=true": "with its model loaded as by psgdsim 0.4",
-    "data.raw_cells=true": "and reads any lists or objects in its column with their syntax",
-}
-
-_CORRECTED: Final = {
-    "guess_positive=false": "with the second class as the positive one",
-    "line_search=false": "with Weiszfeld's steps from 0",
-    "quoting=true": "with quotes around cells",
-}
-"""The same for the keys of parts that may be anywhere in a scenario."""
+_Meanings = Iterator[tuple[str, str]]
 
 _ON_MATRICES: Final = frozenset({"power_sgd", "one_bit", "muon", "demo", "sparse_loco"})
 """The parts of those releases that depend on the layout."""
@@ -34,29 +23,15 @@ _ON_MATRICES: Final = frozenset({"power_sgd", "one_bit", "muon", "demo", "sparse
 
 def old_overrides(folder: Path) -> list[str]:
     """Return the overrides that a stored run was trained with."""
+    return list(old_meanings(folder))
+
+
+def old_meanings(folder: Path) -> dict[str, str]:
+    """Return each of `old_overrides` with its meaning, which continues "the run continues as it began"."""
     data = scenario_data(folder)
-    model, strategy = data.get("model"), data.get("strategy")
-    if not (isinstance(model, Mapping) and isinstance(strategy, Mapping)):  # reading the scenario reports this
-        return []
-    is_foreign = _is_foreign(str(model.get("kind")))
-    has_matrices = model.get("lora") is not None or not _ON_MATRICES.isdisjoint(
-        str(part.get("kind")) for _, part in _parts(data)
-    )
-    has_local_layers = strategy.get("kind") == "fedavg" and strategy.get("local_parameters")
-    texts = found if isinstance(found := data.get("data"), Mapping) and found.get("kind") == "text" else {}
-    are_used = (
-        model.get("outputs_last", is_foreign and has_matrices),
-        has_local_layers and not strategy.get("local_state", not is_foreign),
-        model.get("legacy_loading", model.get("kind") == "hugging_face" or run_of(model.get("weights")) is not None),
-        texts.get("column") is not None and "raw_cells" not in texts,
-    )
-    used = [override for override, is_used in zip(MEANINGS, are_used, strict=True) if is_used]
-    return [*used, *_corrected(data, folder)]
-
-
-def meaning_of(override: str) -> str:
-    """Return one of `old_overrides` in words."""
-    return MEANINGS.get(override) or _CORRECTED[override.rpartition(".")[2]]
+    if not all(isinstance(data.get(key), Mapping) for key in ("model", "strategy")):  # reading it reports this
+        return {}
+    return dict(itertools.chain(_of_model(data), _of_data(data.get("data"), folder), _of_parts(data, folder)))
 
 
 def with_override(settings: Any, override: str) -> Any:
@@ -69,19 +44,39 @@ def with_override(settings: Any, override: str) -> Any:
     return {**settings, key: with_override(settings[key], rest)}
 
 
-def _corrected(data: Mapping[str, Any], folder: Path) -> Iterator[str]:
+def _of_model(data: Mapping[str, Any]) -> _Meanings:
+    model, strategy = data["model"], data["strategy"]
+    is_foreign, kinds = _is_foreign(str(model.get("kind"))), {str(part.get("kind")) for _, part in _parts(data)}
+    if model.get("outputs_last", is_foreign and (model.get("lora") is not None or kinds & _ON_MATRICES)):
+        yield "model.outputs_last=true", "with the last axis of each array as its outputs"
+    has_local_layers = strategy.get("kind") == "fedavg" and strategy.get("local_parameters")
+    if has_local_layers and not strategy.get("local_state", not is_foreign):
+        yield "strategy.local_state=false", "and averages the running means of its local layers"
+    if model.get("legacy_loading", model.get("kind") == "hugging_face" or run_of(model.get("weights")) is not None):
+        yield "model.legacy_loading=true", "with its model loaded as by psgdsim 0.4"
+
+
+def _of_data(spec: Any, folder: Path) -> _Meanings:
+    kind = spec.get("kind") if isinstance(spec, Mapping) else None
+    has_column = kind == "text" and spec.get("column") is not None
+    if has_column and "raw_cells" not in spec:
+        yield "data.raw_cells=true", "and reads any lists or objects in its column with their syntax"
+    if (has_column or kind == "table") and "quoting" not in spec:
+        guesses = _read_data(folder).get("guesses")
+        if guesses is None or any(guess.startswith(r"cells are separated by '\t'") for guess in guesses):
+            yield "data.quoting=true", "with quotes around cells"
+
+
+def _of_parts(data: Mapping[str, Any], folder: Path) -> _Meanings:
+    """Yield the settings of parts that may be anywhere in a scenario."""
     for path, part in _parts(data):
         kind = part.get("kind")
         if kind == "geometric_median" and "line_search" not in part:
-            yield f"{path}line_search=false"
+            yield f"{path}line_search=false", "with Weiszfeld's steps from 0"
         elif kind == "f1" and "guess_positive" not in part and part.get("average") == "auto":
             classes = _read_data(folder).get("classes", {"count": 2, "names": []})
             if classes["count"] == 2 and classes["names"] != ["0", "1"]:
-                yield f"{path}guess_positive=false"
-        elif path == "data." and "quoting" not in part and (kind == "table" or (kind == "text" and part.get("column"))):
-            guesses = _read_data(folder).get("guesses")
-            if guesses is None or any(guess.startswith(r"cells are separated by '\t'") for guess in guesses):
-                yield "data.quoting=true"
+                yield f"{path}guess_positive=false", "with the second class as the positive one"
 
 
 def _read_data(folder: Path) -> Mapping[str, Any]:

@@ -148,7 +148,7 @@ class RunResult:
             expected = "a completed run of psgdsim 0.5.0 or later with strategy.local_parameters"
             raise MissingFile(f"{self.folder / personal.FILE}: no such file; expected {expected}") from None
 
-    def module(self, *, model: Model | None = None, data: Data | None = None) -> Any:
+    def module(self, *, model: Model | None = None, data: Data | None = None, client: int | None = None) -> Any:
         """Return the trained PyTorch module, in eval mode; each call builds a new one.
 
         It has its frozen parameters, and the running means that it was evaluated with. As for `save_model`, the run's
@@ -157,6 +157,7 @@ class RunResult:
         Args:
             model: the object that the run was given, if it cannot be imported and this result is from `load_run`.
             data: likewise.
+            client: the rank whose personal model to return, as in `client_params`.
 
         Raises:
             PsgdsimError: the model is not a PyTorch module or cannot be built, or the run has no single final model.
@@ -169,7 +170,8 @@ class RunResult:
         from psgdsim.scenario.objects import given_objects
 
         held = {key: replace(given) for key, given in self._objects.items()}  # they may have changed: hash them again
-        return module_of(self.folder, self.params, held | given_objects(model, data))
+        params = self.params if client is None else self.client_params(client)
+        return module_of(self.folder, params, held | given_objects(model, data))
 
     def to_pandas(self) -> dict[str, pd.DataFrame]:
         """Return the available tables as data frames, by name: `steps`, `evals`, `links` and so on.
