@@ -145,6 +145,19 @@ def test_a_pipeline_answers_with_the_names_of_the_data(name, data, keys, torch, 
         assert pipeline.model.config.id2label == dict(enumerate(dataset.class_names))
 
 
+def test_a_client_of_a_private_run_is_exported_with_its_own_head(torch, transformers, here):
+    strategy = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1, "local_parameters": ["classifier"]}
+    given = scenario("bert", TABLE, lora={"rank": 2, "freeze_a": True})
+    given |= {"world_size": 2, "strategy": strategy | {"privacy": {"clip": 1, "noise": 0.1}}}
+    run = psgdsim.run(given, out="run")
+    psgdsim.save_model("run", "own", "hugging_face", client=1)
+    loaded = transformers.AutoModelForSequenceClassification.from_pretrained("own")
+    heads = [run.client_params(client)["classifier.weight"] for client in range(2)]
+    np.testing.assert_array_equal(loaded.classifier.weight.detach(), heads[1])
+    assert not np.allclose(*heads)
+    assert loss_of(torch, loaded, given) == pytest.approx(loss_of(torch, run.module(client=1), given), rel=1e-4)
+
+
 def test_a_regression_is_exported_without_a_softmax(torch, transformers, here):
     exported(scenario("bert", TABLE | {"target": "score", "predict": "number"}), "hugging_face")
     pipeline = transformers.pipeline("text-classification", "hugging_face")
