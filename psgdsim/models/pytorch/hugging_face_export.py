@@ -85,7 +85,7 @@ def save_adapter(network: Pretrained, folder: Path) -> None:
     reader = "image_processor" if network.problem.has_images else "tokenizer"  # or `pipeline` takes the base model's
     card = _CARD.format(keywords=keywords, auto=auto.__name__, folder=folder.name, reader=reader)
     (folder / "README.md").write_text(card, encoding="utf-8")
-    logger.info(f"load it as its README.md shows, or its base model keeps its own {', '.join([*keywords, reader])}")
+    logger.info(f"load it as its README.md shows; the libraries take the settings and the {reader} of the base model")
 
 
 def _is_within(name: str, layer: str) -> bool:

@@ -103,4 +103,4 @@ def test_data_text_refuses_objects_but_stored_runs_keep_them(tmp_path):
         text(written(tmp_path / "a.jsonl", [{"c": {"a": 1}}]), column="c").load(0)
     stored = {"model": {"kind": "transformer"}, "strategy": {}, "data": {"kind": "text", "column": "c"}}
     (tmp_path / "scenario.yaml").write_text(json.dumps(stored), encoding="utf-8")
-    assert old_overrides(tmp_path) == ["data.raw_cells=true"]
+    assert old_overrides(tmp_path) == ["data.raw_cells=true", "data.quoting=true"]
