@@ -35,6 +35,7 @@ class Dataset:
         pixel_moments: the mean and the standard deviation of each channel, with which the images were standardized.
         has_masks: whether the targets are tokens of which those that are -1 do not count; -1 in the inputs is padding.
             Inputs of shape `(rows, length, 2)` are for text to text: the tokens of the prompt and of the answer.
+        ignores_template: whether conversations were written without the tokenizer's chat template.
     """
 
     train_inputs: np.ndarray
@@ -53,6 +54,7 @@ class Dataset:
     tokenizer: str | None = None
     pixel_moments: tuple[np.ndarray | float, np.ndarray | float] = (0.0, 1.0)
     has_masks: bool = False
+    ignores_template: bool = False
 
     @property
     def class_names(self) -> tuple[str, ...]:

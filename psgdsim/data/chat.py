@@ -27,6 +27,7 @@ _MESSAGES: Final = ("messages", "conversations", "conversation")
 _PROMPTS: Final = ("instruction", "prompt", "question", "query", "input", "inputs", "source", "article", "document")
 _CONTEXTS: Final = ("input", "context")
 _COMPLETIONS: Final = ("completion", "response", "output", "answer", "target", "targets", "summary", "highlights")
+_RATINGS: Final = ("chosen", "label")
 _SYSTEMS: Final = ("system", "system_prompt")
 
 
@@ -108,10 +109,11 @@ def chat(
                 dropped = "".join(f"; {num:,} have {reason}" for reason, num in source.dropped.items())
                 raise DatasetError(f"data chat: {name}: expected samples with an answer{dropped}")
         source.inputs = [*filter(None, (columns.system, *columns.prompt, columns.completion))]
-        source.target = f"the answers, in {encoder.size:,} tokens ({tokenizer or 'bytes'})"
+        num = sum(int((each.targets != PADDING).sum()) for row in train for each in row.samples)
+        source.target = f"{num:,} tokens of answers to train on, each one of {encoder.size:,} ({tokenizer or 'bytes'})"
         source.target += f"; groups by {group}" if group else ""
         data = _dataset(train, test, encoder.size, has_groups=group is not None)
-        return replace(data, source=source, tokenizer=tokenizer)
+        return replace(data, source=source, tokenizer=tokenizer, ignores_template=not template)
 
     return DatasetPart(load)
 
@@ -139,6 +141,11 @@ def _chosen(file: TableFile, given: _Columns, source: Source, *, has_messages: b
                 f"{file}: expected a column of messages, or of prompts and of completions; got "
                 f"{listed([*names])}: set messages, or prompt and completion"
             )
+    if ratings := [name for name in _RATINGS if name in free]:
+        source.warnings.append(
+            f"every answer is learnt, whatever the column {ratings[0]} says; for pairs of preferences, set prompt, and "
+            "completion: chosen"
+        )
     return given._replace(prompt=prompt, completion=completion, system="".join(first(_SYSTEMS)) or None)
 
 

@@ -142,12 +142,13 @@ class Encoder:
 
     def _span(self, talk: Conversation, place: int, text: str) -> tuple[int, int]:
         """Return where an answer begins in the text of a conversation, and where its turn ends."""
-        before = talk.messages[:place]
+        before, start = talk.messages[:place], None
         if before:
             prompt = self._apply(talk, before, add_generation_prompt=True)
-            turn = self._apply(talk, talk.messages[: place + 1])
-            if text.startswith(turn) and turn.startswith(prompt) and not self._apply(talk, before).startswith(prompt):
-                return len(prompt), len(turn)
+            if text.startswith(prompt) and not self._apply(talk, before).startswith(prompt):
+                start, turn = len(prompt), self._apply(talk, talk.messages[: place + 1])
+                if text.startswith(turn) and len(turn) >= start:
+                    return start, len(turn)
         # Some templates write a turn differently when others follow it, and some have no generation prompt.
         marked = [*before, {"role": "assistant", "content": _MARK}]
         head, mark, tail = self._apply(talk, marked + talk.messages[place + 1 :]).rpartition(_MARK)
@@ -155,13 +156,19 @@ class Encoder:
             raise ValueError("the chat template leaves out an answer; template: false uses none")
         end = len(text) - _num_alike(text[::-1], tail[::-1])
         closing = self._apply(talk, marked).rpartition(_MARK)[2]
-        return _num_alike(text, head), end + _num_alike(text[end:], closing)
+        # Some templates end the last turn with another special token than the earlier ones.
+        special = [len(token) for token in self._tokenizer.get_added_vocab() if closing and text.startswith(token, end)]
+        start = _num_alike(text, head) if start is None else start
+        return start, end + max([_num_alike(text[end:], closing), *special])
 
     def _apply(self, talk: Conversation, messages: list[Message], **options: bool) -> Any:
         try:
             return self._tokenizer.apply_chat_template(messages, tools=talk.tools, **{"tokenize": False, **options})
         except Exception as error:  # a template can raise anything
-            raise ValueError(f"the chat template refuses it: {' '.join(str(error).split())}") from None
+            reason = " ".join(str(error).split())
+            raise ValueError(
+                f"the chat template refuses it: {reason}; remove the row, or set template: false"
+            ) from None
 
 
 def _num_alike(first: str, second: str) -> int:

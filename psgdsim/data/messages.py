@@ -74,9 +74,7 @@ def _message(given: Message) -> Message:
     role = str(given.pop("role", None) or given.pop("from", None)).strip()
     if role.lower() not in _ROLES:
         raise ValueError(f"unknown role {shown(role)}; {nearest(role, sorted({*_ROLES.values()}))}")
-    calls = given.pop("tool_calls", None) or (
-        [{"function": given["function_call"]}] if "function_call" in given else []
-    )
+    calls = given.pop("tool_calls", None) or _calls_in(given, role)
     key = next((key for key in ("content", "value", "text", "parts") if key in given), "")
     if not key and not calls and given:
         raise ValueError(f"expected a message with content; got the keys {', '.join(given)}")
@@ -85,6 +83,19 @@ def _message(given: Message) -> Message:
         with contextlib.suppress(ValueError, LookupError, TypeError):
             call["function"]["arguments"] = json.loads(call["function"]["arguments"])
     return {"role": _ROLES[role.lower()], "content": content, **given, **({"tool_calls": calls} if calls else {})}
+
+
+def _calls_in(given: Message, role: str) -> list[Any]:
+    """Remove and return the tool calls in OpenAI's older `function_call`, or in ShareGPT's turn of that name."""
+    if "function_call" in given:
+        return [{"function": given.pop("function_call")}]
+    with contextlib.suppress(ValueError, LookupError, TypeError):
+        found = json.loads(given["value"]) if role.lower() == "function_call" else []
+        functions = found if isinstance(found, list) else [found]
+        if functions and all(each["name"] for each in functions):
+            del given["value"]
+            return [{"type": "function", "function": each} for each in functions]
+    return []
 
 
 def text_of(value: Any) -> str:

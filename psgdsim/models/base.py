@@ -89,6 +89,7 @@ class Problem(NamedTuple):
     read_tokenizer: Callable[[], Any] = lambda: None
     pixel_moments: tuple[Any, Any] = (0.0, 1.0)
     has_masks: bool = False
+    ignores_template: bool = False
 
     @property
     def has_batches(self) -> bool:

@@ -30,7 +30,8 @@ def folder_of(name: str, revision: str | None = None) -> Path:
     """
     folder = _found(name, revision, (*FILES, GENERATION))
     if not (folder / CONFIG).is_file():
-        raise ValueError(f"{name}: expected a model of transformers, with a {CONFIG}")
+        hint = "; an adapter goes into weights, and its base model into name" * any(folder.glob("adapter_*"))
+        raise ValueError(f"{name}: expected a model of transformers, with a {CONFIG}{hint}")
     if not any(folder.glob(WEIGHTS)):
         raise ValueError(f"{name}: expected weights in model.safetensors; other formats can hold code and are not read")
     return folder

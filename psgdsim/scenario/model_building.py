@@ -152,8 +152,10 @@ def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
 
     inputs, targets = data.train_inputs[ids], data.train_targets[ids]
     facts = data.num_outputs, data.has_images, scenario.seed, data.reader, data.drop_last
-    problem = Problem(inputs, targets, *facts, is_binary, data.class_names, data.tokenizer)
-    return problem._replace(read_tokenizer=read_tokenizer, pixel_moments=data.pixel_moments, has_masks=data.has_masks)
+    texts = data.class_names, data.tokenizer, read_tokenizer
+    return Problem(
+        inputs, targets, *facts, is_binary, *texts, data.pixel_moments, data.has_masks, data.ignores_template
+    )
 
 
 def _refusal(scenario: Scenario, error: ValueError) -> ScenarioError:

@@ -131,6 +131,11 @@ def test_training_equals_a_plain_loop(torch, transformers, tiny, folders, name, 
     ("template", "inputs", "targets"),
     [
         (TEMPLATE, WHOLE, "a b <end> d <end>"),
+        (
+            TEMPLATE.replace("<end>", "{{ '</s>' if loop.last and m.role == 'assistant' else '<end>' }}"),
+            WHOLE,
+            "a b <end> d </s>",
+        ),
         (TEMPLATE.replace(ASK, ""), WHOLE, "a b <end> d <end>"),
         (
             TEMPLATE.replace("{{ m.content", "{{ 'think ' if loop.last and m.role == 'assistant' }}{{ m.content"),
@@ -150,7 +155,7 @@ def test_training_equals_a_plain_loop(torch, transformers, tiny, folders, name, 
         ),
         (None, "<s> user <unk> a assistant <unk> a b </s> user <unk> c assistant <unk> d", "a b </s> d </s>"),
     ],
-    ids=["usual", "no generation prompt", "last turn differs", "end differs", "markers", "none"],
+    ids=["usual", "last end differs", "no generation prompt", "last turn differs", "end differs", "markers", "none"],
 )  # fmt: skip
 def test_the_answers_are_found_in_any_template(transformers, template, inputs, targets, tmp_path):
     tokenizer_of(transformers, "<s> $A", template).save_pretrained(tmp_path / "tokenizer")
@@ -216,3 +221,12 @@ def test_smollm2_has_the_loss_of_transformers(torch, transformers, monkeypatch):
         module = transformers.AutoModelForCausalLM.from_pretrained(name, dtype=torch.float32)
         expected = module(**batch_of(torch, samples)).loss.item()
     assert task.evaluate(task.init.function(0, None).params)["test_loss"] == pytest.approx(expected, abs=1e-4)
+
+
+@pytest.mark.parametrize(("template", "ends"), [(True, [1, 3]), (False, 1)])
+def test_an_export_stops_where_the_answers_did(template, ends, transformers, tiny, folders, tmp_path):
+    scenario = scenario_of(tiny, folders, "llama", "llama") | {"max_steps": 0}
+    scenario["data"]["template"] = template
+    psgdsim.save_model(psgdsim.run(scenario, out=tmp_path / "run").folder, tmp_path / "out", "hugging_face")
+    assert transformers.GenerationConfig.from_pretrained(tmp_path / "out").eos_token_id == ends
+    assert bool(transformers.AutoTokenizer.from_pretrained(tmp_path / "out").chat_template) == template

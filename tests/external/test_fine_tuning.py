@@ -131,10 +131,9 @@ def test_a_pipeline_answers_with_the_names_of_the_data(name, data, keys, torch, 
     assert "warning: model" not in said
     card = {}
     exec(Path("peft/README.md").read_text(encoding="utf-8").split("```")[1].removeprefix("python"), card)
-    settings = {"model_kwargs": card["settings"], "tokenizer": "peft"}
     dataset, is_rough = from_dict(given).data.load(from_dict(given).seed), "dtype" in keys
-    for folder, keywords in (("hugging_face", {}), ("peft", settings)):
-        pipeline = transformers.pipeline("text-classification", folder, **keywords)
+    for model, keywords in (("hugging_face", {}), (card["model"], {"tokenizer": "peft"})):
+        pipeline = transformers.pipeline("text-classification", model, **keywords)
         assert pipeline.model.dtype == getattr(torch, keys.get("dtype", "float32"))
         assert loss_of(torch, pipeline.model, given) == pytest.approx(loss, rel=0.05 if is_rough else 1e-4)
         tokens = pipeline.tokenizer("Warm tea " * 4, truncation=True)["input_ids"]

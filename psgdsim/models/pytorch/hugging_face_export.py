@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import json
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
 from psgdsim.models import hub, weights
 from psgdsim.models.pytorch.hugging_face_adapters import name_in_file
 from psgdsim.models.pytorch.hugging_face_loading import collecting, peft, transformers
-from psgdsim.models.pytorch.hugging_face_tokenizer import check_tokenizer, save_tokenizer
+from psgdsim.models.pytorch.hugging_face_tokenizer import check_tokenizer, ends_of_answers, save_tokenizer
 from psgdsim.models.pytorch.tensors import Tensor, to_numpy, to_tensor, torch
 
 if TYPE_CHECKING:
@@ -29,7 +31,7 @@ settings = {keywords!r}
 model = peft.{auto}.from_pretrained({folder!r}, **settings)
 ```
 
-Or call `transformers.pipeline(task, {folder!r}, {reader}={folder!r}, model_kwargs=settings)`.
+Then call `transformers.pipeline(task, model, {reader}={folder!r})`.
 """
 """An adapter's `README.md`; the libraries would take a `config.json` in its folder for a whole model."""
 
@@ -140,6 +142,18 @@ def _save_inputs(network: Pretrained, folder: Path) -> None:
         save_tokenizer(folder, network.problem, network.module.config, is_classifier=not is_generative)
     if is_generative and (file := network.checkpoint.folder / hub.GENERATION).is_file():
         shutil.copyfile(file, folder / hub.GENERATION)
+    if is_generative:
+        _stop_after_answers(folder / hub.GENERATION, network)
+
+
+def _stop_after_answers(file: Path, network: Pretrained) -> None:
+    """Let generation end where the training's answers did; a base model does not know its chat template's tokens."""
+    own = {"eos_token_id": getattr(network.module.config, "eos_token_id", None)}
+    told = own | (json.loads(file.read_bytes()) if file.is_file() else {})
+    known = [] if told["eos_token_id"] is None else np.ravel(told["eos_token_id"]).tolist()
+    if added := [token for token in ends_of_answers(network.problem) if token not in known]:
+        file.write_text(json.dumps(told | {"eos_token_id": known + added}, indent=2) + "\n", encoding="utf-8")
+        logger.info(f"generation also stops at the token {added[0]}, which ends the answers in the data")
 
 
 def _prepared(network: Pretrained, merge: Callable[[], None]) -> Tensor:

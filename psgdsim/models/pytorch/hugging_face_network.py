@@ -138,8 +138,11 @@ class Pretrained(Network):
             untie(self.module)
             self.parameters |= {name: getattr(*self._owners[name]) for name in self._tied}
             self._tied = {name: name for name in self._tied}
-        with collecting([]):
-            self.adapted.merge_and_unload()
+        try:
+            with collecting([]):
+                self.adapted.merge_and_unload()
+        except RuntimeError as error:  # such as lora_bias on a layer without a bias
+            raise ValueError(f"peft cannot merge the adapters ({str(error).rstrip('.')}); use --to peft") from None
         self.adapted = None
 
     def is_tied(self, layer: str) -> bool:

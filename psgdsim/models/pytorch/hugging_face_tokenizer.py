@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from pathlib import Path
 from typing import Any, Final
 
@@ -32,14 +33,16 @@ def save_tokenizer(folder: Path, problem: Problem, config: Any, *, is_classifier
             roles["pad_token"] = token if token in special else tokenizers.AddedToken(token, single_word=True)
         elif token in special:
             roles.setdefault(f"{role}_token", token)
-    if "eos_token" in roles:
-        roles.setdefault("pad_token", roles["eos_token"])
+    if "eos_token" in roles or problem.tokenizer is None:
+        roles.setdefault("pad_token", roles.get("eos_token", backend.id_to_token(0)))
+    if problem.ignores_template and getattr(own, "chat_template", None):
+        logger.info("the run had data.template: false, so the exported tokenizer has no chat template")
     longest = getattr(config, "max_position_embeddings", None) if own is None else own.model_max_length
     transformers.PreTrainedTokenizerFast(
         tokenizer_object=backend,
         model_max_length=problem.inputs.shape[1] if is_classifier else longest,
         model_input_names=["input_ids", "attention_mask"],
-        chat_template=getattr(own, "chat_template", None),
+        chat_template=None if problem.ignores_template else getattr(own, "chat_template", None),
         **roles,
     ).save_pretrained(folder)
 
@@ -54,11 +57,25 @@ def check_tokenizer(folder: Path, problem: Problem) -> None:
         except Exception:  # noqa: S112 - a vocabulary without an unknown token; the library has no class for that
             continue
         if (got := loaded(text)["input_ids"]) != expected:
-            raise ValueError(f"its tokenizer turns {text[:40]!r} into {got[:8]}; the training's into {expected[:8]}")
+            at = next(i for i, pair in enumerate(itertools.zip_longest(got, expected)) if pair[0] != pair[1])
+            raise ValueError(
+                f"AutoTokenizer reads {text[:40]!r} differently from token {at} on: {got[at : at + 4]} instead of "
+                f"{expected[at : at + 4]}; it applies this kind of model's own rules: train with that model's tokenizer"
+            )
+
+
+def ends_of_answers(problem: Problem) -> list[int]:
+    """Return the special tokens with which the answers of conversations end."""
+    special = {0} if problem.tokenizer is None else _backend(problem).get_added_tokens_decoder()
+    # A template may put a line break after that token; an answer that was cut has none.
+    tails = [row[row >= 0][-2:].tolist() for row in problem.targets] if problem.has_masks else []
+    return sorted({ends[-1] for tail in tails if (ends := [token for token in tail if token in special])})
 
 
 def _backend(problem: Problem) -> Any:
     """Return the data's `tokenizers.Tokenizer`, or one whose tokens are the bytes."""
+    if problem.has_masks and (own := _of_transformers(problem.tokenizer)) is not None:  # as data `chat` loads it
+        return own.backend_tokenizer
     if (found := problem.read_tokenizer()) is None:
         vocabulary = {f"<0x{number:02X}>": number for number in range(256)}
         found = tokenizers.Tokenizer(tokenizers.models.BPE(vocabulary, [], byte_fallback=True))

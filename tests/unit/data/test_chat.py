@@ -8,6 +8,7 @@ import json
 import pytest
 
 from psgdsim.data import chat, report, text
+from psgdsim.data.messages import messages_in
 from psgdsim.errors import PsgdsimError
 from psgdsim.runs.results.old_settings import old_overrides
 
@@ -53,6 +54,17 @@ def read(row):
 def test_the_targets_are_the_answers(row, inputs, targets, tmp_path):
     data = chat(written(tmp_path / "a.jsonl", [row])).load(0)
     assert (read(data.train_inputs[0]), read(data.train_targets[0])) == (inputs, targets)
+
+
+def test_a_function_call_of_sharegpt_is_a_tool_call():
+    function = {"name": "f", "arguments": {"a": 1}}
+    [found] = messages_in([{"from": "function_call", "value": json.dumps(function)}])
+    assert found == {"role": "assistant", "content": "", "tool_calls": [{"type": "function", "function": function}]}
+
+
+def test_ratings_that_are_not_used_are_named(tmp_path):
+    data = chat(written(tmp_path / "a.jsonl", [{"messages": [HI, HELLO], "label": False}])).load(0)
+    assert "whatever the column label says" in report.warnings(data)[0]
 
 
 def test_splits_groups_and_formats(tmp_path):
