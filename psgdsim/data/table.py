@@ -80,7 +80,7 @@ def table(
         test_path: the file or folder to test with; null for a split in `path`, or else `test_share`.
         header: whether the first row holds the titles of the columns; null to guess.
         standardize: scale numbers to mean 0 and variance 1; `false` leaves them as they are.
-        text: a column of sentences or documents; its tokens are the only input, as for a `hugging_face` classifier.
+        text: a column of sentences or documents; its tokens are the only input, for `hugging_face` or `transformer`.
         tokenizer: with `text`: a model's name on the Hugging Face hub, its folder, or its `tokenizer.json`; null for
             bytes.
         length: with `text`: tokens per sample; longer texts are cut, and shorter ones padded with -1.
