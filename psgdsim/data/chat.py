@@ -165,11 +165,11 @@ def _records(file: TableFile, columns: _Columns, source: Source) -> Iterator[dic
 def _rows(file: TableFile, columns: _Columns, encoder: Encoder, source: Source) -> Iterator[_Row]:
     for number, record in enumerate(_records(file, columns, source), start=1):
         try:
-            talk = _conversation(record, columns)
-            samples = list(encoder.samples(talk)) if talk.answers else []
+            conversation = _conversation(record, columns)
+            samples = list(encoder.samples(conversation)) if conversation.answers else []
         except ValueError as error:
             raise ValueError(f"{file}: row {number}: {error}") from None
-        if talk.is_pair and talk.answers == [0]:
+        if conversation.is_pair and conversation.answers == [0]:
             source.drop("no prompt", 1)
             continue
         kept = [each for each in samples if (each.targets != PADDING).any()]

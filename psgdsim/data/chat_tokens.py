@@ -55,17 +55,19 @@ class Encoder:
         if "strftime_now" in self._template:
             source.warnings.append("the chat template may write today's date, so that the samples change every day")
 
-    def samples(self, talk: Conversation) -> Iterator[Sample]:
+    def samples(self, conversation: Conversation) -> Iterator[Sample]:
         """Yield one sample, or for text to text one per answer."""
-        if "tool_calls" not in self._template and any("tool_calls" in each for each in talk.messages):
+        if "tool_calls" not in self._template and any("tool_calls" in each for each in conversation.messages):
             self._say("tool calls are written as JSON, because no chat template has a form for them")
-            talk = talk._replace(messages=[*map(with_calls_as_text, talk.messages)])
-        if talk.tools and "tools" not in self._template:
+            conversation = conversation._replace(messages=[*map(with_calls_as_text, conversation.messages)])
+        if conversation.tools and "tools" not in self._template:
             self._say("the column tools is left out, because no chat template has a place for it")
         if self._is_text_to_text:
-            yield from (self._text_to_text(talk, place) for place in talk.answers)
+            yield from (self._text_to_text(conversation, place) for place in conversation.answers)
             return
-        tokens, is_answer = map(np.array, self._templated(talk) if self._template else self._plain(talk))
+        tokens, is_answer = map(
+            np.array, self._templated(conversation) if self._template else self._plain(conversation)
+        )
         needed = 1 + np.flatnonzero(is_answer).max(initial=0)
         end = min(needed, self._length)
         yield Sample(tokens[: end - 1], np.where(is_answer, tokens, PADDING)[1:end], bool(needed > end))
@@ -81,36 +83,36 @@ class Encoder:
 
     # --- without a template -----------------------------------------------------------------------------------
 
-    def _plain(self, talk: Conversation) -> tuple[list[int], list[bool]]:
+    def _plain(self, conversation: Conversation) -> tuple[list[int], list[bool]]:
         tokenizer = self._tokenizer
         end = getattr(tokenizer, "eos_token_id", None)
         end = self._vocabulary.end_of_text(None) if end is None else end
         first = [] if tokenizer is None else tokenizer.encode("a")[:1]
         tokens = first if first and first[0] in tokenizer.all_special_ids and first != self._tokens("a")[:1] else []
         is_answer = [False] * len(tokens)
-        for text, place in self._pieces(talk):
-            has_end = place is not None and talk.messages[place]["role"] == "assistant"
+        for text, place in self._pieces(conversation):
+            has_end = place is not None and conversation.messages[place]["role"] == "assistant"
             tokens += self._tokens(text) + [end] * has_end
-            is_answer += [place in talk.answers] * (len(tokens) - len(is_answer))
+            is_answer += [place in conversation.answers] * (len(tokens) - len(is_answer))
         return tokens, is_answer
 
-    def _pieces(self, talk: Conversation) -> Iterator[tuple[str, int | None]]:
+    def _pieces(self, conversation: Conversation) -> Iterator[tuple[str, int | None]]:
         """Yield the texts that are tokenized apart, each with its place if it is the assistant's."""
-        if talk.is_pair:
+        if conversation.is_pair:
             self._say("without a chat template, a sample is the prompt, a line break, the answer and the end of text")
-            prompt, answer = _prompt(talk, talk.answers[0]), talk.messages[-1]["content"]
+            prompt, answer = _prompt(conversation, conversation.answers[0]), conversation.messages[-1]["content"]
             is_apart = not prompt or prompt[-1].isspace() or answer[0].isspace()
-            yield from ((prompt if is_apart else f"{prompt}\n", None), (answer, talk.answers[0]))
+            yield from ((prompt if is_apart else f"{prompt}\n", None), (answer, conversation.answers[0]))
             return
         self._say("without a chat template, a message is a line `role: content`, and the end of text follows an answer")
-        for place, message in enumerate(talk.messages):
+        for place, message in enumerate(conversation.messages):
             if message["role"] == "assistant":
                 yield from (("assistant:", None), (f" {message['content']}", place))
             else:
                 yield f"{message['role']}: {message['content']}\n", None
 
-    def _text_to_text(self, talk: Conversation, place: int) -> Sample:
-        texts = {"text": _prompt(talk, place), "text_target": talk.messages[place]["content"]}
+    def _text_to_text(self, conversation: Conversation, place: int) -> Sample:
+        texts = {"text": _prompt(conversation, place), "text_target": conversation.messages[place]["content"]}
 
         def encoded(key: str, length: int) -> list[int]:
             if self._tokenizer is None:
@@ -127,43 +129,47 @@ class Encoder:
 
     # --- with a template --------------------------------------------------------------------------------------
 
-    def _templated(self, talk: Conversation) -> tuple[list[int], list[bool]]:
-        has_all = len(talk.answers) == sum(each["role"] == "assistant" for each in talk.messages)
+    def _templated(self, conversation: Conversation) -> tuple[list[int], list[bool]]:
+        has_all = len(conversation.answers) == sum(each["role"] == "assistant" for each in conversation.messages)
         if has_all and _GENERATION.search(self._template):
-            found = self._apply(talk, talk.messages, tokenize=True, return_dict=True, return_assistant_tokens_mask=True)
+            found = self._apply(
+                conversation, conversation.messages, tokenize=True, return_dict=True, return_assistant_tokens_mask=True
+            )
             return found["input_ids"], found["assistant_masks"]
-        text = self._apply(talk, talk.messages)
-        spans = [self._span(talk, place, text) for place in talk.answers]
+        text = self._apply(conversation, conversation.messages)
+        spans = [self._span(conversation, place, text) for place in conversation.answers]
         found = self._tokenizer(text, add_special_tokens=False, return_offsets_mapping=True, verbose=False)
         is_answer = [
             any(a < end and (end <= b or start < a) for a, b in spans) for start, end in found["offset_mapping"]
         ]
         return found["input_ids"], is_answer
 
-    def _span(self, talk: Conversation, place: int, text: str) -> tuple[int, int]:
+    def _span(self, conversation: Conversation, place: int, text: str) -> tuple[int, int]:
         """Return where an answer begins in the text of a conversation, and where its turn ends."""
-        before, start = talk.messages[:place], None
+        before, start = conversation.messages[:place], None
         if before:
-            prompt = self._apply(talk, before, add_generation_prompt=True)
-            if text.startswith(prompt) and not self._apply(talk, before).startswith(prompt):
-                start, turn = len(prompt), self._apply(talk, talk.messages[: place + 1])
+            prompt = self._apply(conversation, before, add_generation_prompt=True)
+            if text.startswith(prompt) and not self._apply(conversation, before).startswith(prompt):
+                start, turn = len(prompt), self._apply(conversation, conversation.messages[: place + 1])
                 if text.startswith(turn) and len(turn) >= start:
                     return start, len(turn)
         # Some templates write a turn differently when others follow it, and some have no generation prompt.
         marked = [*before, {"role": "assistant", "content": _MARK}]
-        head, mark, tail = self._apply(talk, marked + talk.messages[place + 1 :]).rpartition(_MARK)
+        head, mark, tail = self._apply(conversation, marked + conversation.messages[place + 1 :]).rpartition(_MARK)
         if not mark:
             raise ValueError("the chat template leaves out an answer; template: false uses none")
         end = len(text) - _num_alike(text[::-1], tail[::-1])
-        closing = self._apply(talk, marked).rpartition(_MARK)[2]
+        closing = self._apply(conversation, marked).rpartition(_MARK)[2]
         # Some templates end the last turn with another special token than the earlier ones.
         special = [len(token) for token in self._tokenizer.get_added_vocab() if closing and text.startswith(token, end)]
         start = _num_alike(text, head) if start is None else start
         return start, end + max([_num_alike(text[end:], closing), *special])
 
-    def _apply(self, talk: Conversation, messages: list[Message], **options: bool) -> Any:
+    def _apply(self, conversation: Conversation, messages: list[Message], **options: bool) -> Any:
         try:
-            return self._tokenizer.apply_chat_template(messages, tools=talk.tools, **{"tokenize": False, **options})
+            return self._tokenizer.apply_chat_template(
+                messages, tools=conversation.tools, **{"tokenize": False, **options}
+            )
         except Exception as error:  # a template can raise anything
             reason = " ".join(str(error).split())
             raise ValueError(
@@ -177,9 +183,9 @@ def _num_alike(first: str, second: str) -> int:
     return next((i for i, (a, b) in pairs if a != b), min(len(first), len(second)))
 
 
-def _prompt(talk: Conversation, place: int) -> str:
+def _prompt(conversation: Conversation, place: int) -> str:
     """Return the messages before an answer as one text; with roles if the assistant has spoken."""
-    before = talk.messages[:place]
+    before = conversation.messages[:place]
     if any(each["role"] == "assistant" for each in before):
         return "\n".join(f"{each['role']}: {each['content']}" for each in before)
     return "\n\n".join(each["content"] for each in before)

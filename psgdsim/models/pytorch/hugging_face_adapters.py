@@ -48,21 +48,21 @@ class SavedAdapter:
     def __init__(self, source: str, file: Path) -> None:
         self._file = file
         try:
-            self._told = told = {**json.loads(read_text(file, 2**24))}
-            self._lora = Lora(rank=told.get("r", 8), alpha=told.get("lora_alpha", 8), targets=None)
+            self._config = stored = {**json.loads(read_text(file, 2**24))}
+            self._lora = Lora(rank=stored.get("r", 8), alpha=stored.get("lora_alpha", 8), targets=None)
         except json.JSONDecodeError as error:
             raise ValueError(f"weights: {file}: expected JSON: {error}") from None
         except (TypeError, ValueError):
             raise ValueError(f"weights: {file}: expected an object with a whole r and a lora_alpha above 0") from None
         defaults = json.loads(json.dumps(peft.LoraConfig().to_dict(), default=str))
-        for key, value in sorted(told.items(), key=lambda item: item[0] != "peft_type"):
+        for key, value in sorted(stored.items(), key=lambda item: item[0] != "peft_type"):
             allowed: Any = _PLAIN_STARTS if key == "init_lora_weights" else [defaults.get(key, False), None, {}, []]
             if key not in (*_APPLIED, *_KNOWN) and value not in allowed:
                 raise ValueError(
                     f"weights: {file}: {key}: {json.dumps(value)} is not supported; merge the adapter with peft, and "
                     "give that model as name"
                 )
-        self.settings = {key: told[key] for key in _APPLIED if told.get(key)}
+        self.settings = {key: stored[key] for key in _APPLIED if stored.get(key)}
         arrays = [own_name(name) for name in weights.names_in(source)]
         self.layers = list(dict.fromkeys(name.partition(".lora_")[0] for name in arrays if ".lora_" in name))
 
@@ -75,7 +75,7 @@ class SavedAdapter:
 
     def also_trained(self, parameters: Collection[str]) -> list[str]:
         """Return the parameters that peft trains beside the adapters."""
-        layers = [f".{each}." for each in self._told.get("modules_to_save") or ()]
+        layers = [f".{each}." for each in self._config.get("modules_to_save") or ()]
         bias = self.settings.get("bias")
         return [
             name
@@ -86,7 +86,7 @@ class SavedAdapter:
 
     def warnings(self, checkpoint: Checkpoint) -> list[str]:
         """Return a warning if the adapter names another base model."""
-        name, revision = self._told.get("base_model_name_or_path") or "", self._told.get("revision")
+        name, revision = self._config.get("base_model_name_or_path") or "", self._config.get("revision")
         is_other = bool(name) and Path(name).name != Path(checkpoint.name).resolve().name
         if not is_other and revision in (None, checkpoint.revision, checkpoint.folder.name):
             return []

@@ -149,10 +149,10 @@ def _save_inputs(network: Pretrained, folder: Path) -> None:
 def _stop_after_answers(file: Path, network: Pretrained) -> None:
     """Let generation end where the training's answers did; a base model does not know its chat template's tokens."""
     own = {"eos_token_id": getattr(network.module.config, "eos_token_id", None)}
-    told = own | (json.loads(file.read_bytes()) if file.is_file() else {})
-    known = [] if told["eos_token_id"] is None else np.ravel(told["eos_token_id"]).tolist()
+    stored = own | (json.loads(file.read_bytes()) if file.is_file() else {})
+    known = [] if stored["eos_token_id"] is None else np.ravel(stored["eos_token_id"]).tolist()
     if added := [token for token in ends_of_answers(network.problem) if token not in known]:
-        file.write_text(json.dumps(told | {"eos_token_id": known + added}, indent=2) + "\n", encoding="utf-8")
+        file.write_text(json.dumps(stored | {"eos_token_id": known + added}, indent=2) + "\n", encoding="utf-8")
         logger.info(f"generation also stops at the token {added[0]}, which ends the answers in the data")
 
 

@@ -21,15 +21,15 @@ class Images:
 
     def __init__(self, folder: Path, config: Any, *, is_on: bool) -> None:
         file = folder / hub.PREPROCESSOR
-        told = json.loads(file.read_bytes()) if is_on and file.is_file() else {}
-        size = (told.get("do_center_crop") and told.get("crop_size")) or told.get("size")
+        stored = json.loads(file.read_bytes()) if is_on and file.is_file() else {}
+        size = (stored.get("do_center_crop") and stored.get("crop_size")) or stored.get("size")
         size = size or (getattr(config, "image_size", None) if is_on else None)
         if isinstance(size, dict):
             size = (size["height"], size["width"]) if "height" in size else size.get("shortest_edge")
         self._size = (size, size) if isinstance(size, int) else size
         self._channels = getattr(config, "num_channels", 3)
         self._moments = [
-            told[key] for key in ("image_mean", "image_std") if key in told and told.get("do_normalize", True)
+            stored[key] for key in ("image_mean", "image_std") if key in stored and stored.get("do_normalize", True)
         ]
         steps = [f"resized to {self._size[0]} x {self._size[1]}"] if self._size else []
         steps += ["normalised from [0, 1]"] * (len(self._moments) == 2)
@@ -57,7 +57,7 @@ class Images:
         height, width = self._size or problem.inputs.shape[1:3]
         (shift, scale), (mean, spread) = problem.pixel_moments, self._moments if len(self._moments) == 2 else (0, 1)
         ones = np.ones(self._channels)
-        told = {
+        stored = {
             "image_processor_type": "ViTImageProcessor",
             "do_convert_rgb": self._channels == 3,
             "do_resize": True,
@@ -69,7 +69,7 @@ class Images:
             "image_mean": (ones * shift + ones * scale * mean).tolist(),
             "image_std": (ones * scale * spread).tolist(),
         }
-        (folder / hub.PREPROCESSOR).write_text(json.dumps(told, indent=2) + "\n", encoding="utf-8")
+        (folder / hub.PREPROCESSOR).write_text(json.dumps(stored, indent=2) + "\n", encoding="utf-8")
 
     def check(self, load: Any, problem: Problem) -> bool:
         """Compare the processor that `load()` returns with training; return whether that was possible.

@@ -40,14 +40,14 @@ class Pretrained(Network):
         self.checkpoint, self._tuning = checkpoint, tuning
         self.adapted: Any = None
         self.targets: list[str] = []
-        source, said = tuning.origin or tuning.weights, list[str]()
+        source, warnings = tuning.origin or tuning.weights, list[str]()
         file = None if tuning.legacy_loading else weights.adapter_of(source)
         self._adapter = None if file is None else SavedAdapter(str(source), file)
-        with collecting(said):
-            module, new = self._module(problem, said)
+        with collecting(warnings):
+            module, new = self._module(problem, warnings)
             self.images = Images(checkpoint.folder, module.config, is_on=preprocess and problem.has_images)
             super().__init__(module, problem, device)
-        self.warnings += said
+        self.warnings += warnings
         self.new = [each for each in self.parameters if each in new]
         self.notes += [f"{checkpoint.name} as {type(module).__name__}", *self.images.notes]
         if self.new:
@@ -58,7 +58,7 @@ class Pretrained(Network):
                 "data.tokenizer to the model's"
             )
 
-    def _module(self, problem: Problem, said: list[str]) -> tuple[Any, set[str]]:
+    def _module(self, problem: Problem, warnings: list[str]) -> tuple[Any, set[str]]:
         """Load the checkpoint in the form that it is trained in."""
         checkpoint = self.checkpoint
         module, new = checkpoint.load(problem)
@@ -68,11 +68,11 @@ class Pretrained(Network):
             if "is_decoder" in checkpoint.changes or getattr(module.config, "is_decoder", True):
                 raise ValueError(f"expected a causal model for this data; {checkpoint.name} sees later tokens")
             self.checkpoint = checkpoint._replace(changes={**checkpoint.changes, "is_decoder": True})
-            said.append(f"{checkpoint.name} is an encoder; is_decoder is set, so that it does not see later tokens")
-            return self._module(problem, said)
+            warnings.append(f"{checkpoint.name} is an encoder; is_decoder is set, so that it does not see later tokens")
+            return self._module(problem, warnings)
         everything = dict(module.named_parameters(remove_duplicate=False))
         if self._adapter is not None:
-            said += self._adapter.warnings(checkpoint)
+            warnings += self._adapter.warnings(checkpoint)
             saved = {id(everything[name]) for name in self._adapter.also_trained(everything)}
             if sum(id(each) in saved for each in everything.values()) > len(saved):
                 untie(module)  # peft trains a copy of each layer in modules_to_save
