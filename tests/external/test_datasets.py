@@ -269,7 +269,7 @@ def test_bounds_are_in_the_signature():
 
 
 def test_every_data_set_explains_itself():
-    names = ["cifar10", "digits", "fashion_mnist", "images", "mnist", "none", "synthetic_classification"]
+    names = ["chat", "cifar10", "digits", "fashion_mnist", "images", "mnist", "none", "synthetic_classification"]
     names += ["synthetic_linear", "table", "text"]
     built_in = [part for part in datasets if part.module.startswith("psgdsim.")]
     assert [part.name for part in built_in] == names
@@ -280,7 +280,7 @@ def test_every_data_set_explains_itself():
 def test_listing_and_building_data_sets_imports_no_numerics():
     code = (
         "import sys; from psgdsim.data import datasets, partitions; "
-        "needed = {'images': {'path': 'a'}, 'table': {'path': 'a'}}; "
+        "needed = dict.fromkeys(['chat', 'images', 'table'], {'path': 'a'}); "
         "[part.build(**needed.get(part.name, {})) for part in datasets]; "
         "[part.parameters for part in [*datasets, *partitions]]; "
         "print(sorted({'numpy', 'jax'} & set(sys.modules)))"

@@ -215,7 +215,9 @@ def test_an_old_run_is_resumed_and_compared(old):
     os.utime("table.csv")
     again = psgdsim.resume("sim", overrides="max_steps=4")
     assert again.summary["params_sha256"] == whole.summary["params_sha256"]
-    assert again.summary["remarks"][0].startswith("the input table.csv is newer than the run")
+    quotes, newer, *_ = again.summary["remarks"]
+    assert quotes.startswith("data.quoting: the run continues as it began")  # it has not recorded its separator
+    assert newer.startswith("the input table.csv is newer than the run")
     assert versions_of(again) == ["0.1.0", psgdsim.__version__]
     rates = [row.measures["rows/s"] for row in psgdsim.compare("new", "sweep", "real", "fedavg").rows]
     assert sorted(rate.num for rate in rates) == [0, 1, 1, 1, 1]  # the old folder of FedAvg does not tell
