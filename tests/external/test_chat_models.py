@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import json
 from pathlib import Path
@@ -18,6 +19,7 @@ from psgdsim.scenario import from_dict, load
 from psgdsim.scenario.experiment import build
 
 ROOT = Path(__file__).parents[2]
+SMOLLM2, DISTILGPT2 = "HuggingFaceTB/SmolLM2-135M-Instruct", "distilbert/distilgpt2"
 WORDS = ["<pad>", "</s>", "<s>", "<end>", "<unk>", "system", "user", "assistant", "think", "go", *"abcdefg"]
 TURN = "{{ m.role }} {{ m.content }}<end> "
 ASK = "{% if add_generation_prompt %}assistant {% endif %}"
@@ -206,16 +208,29 @@ def test_any_module_leaves_out_the_same_targets(torch, tiny, folders, has_own_lo
     assert final["train_loss"] == pytest.approx(expected)
 
 
-def test_smollm2_has_the_loss_of_transformers(torch, transformers, monkeypatch):
-    monkeypatch.chdir(ROOT)
-    name, overrides = "HuggingFaceTB/SmolLM2-135M-Instruct", ["data.test_share=0.05", "evaluate={max_rows: 2}"]
+def chat_model(transformers, folder):
+    """Return SmolLM2 and its tokenizer; if the hub lacks it, distilgpt2 and its tokenizer with a chat template."""
+    with contextlib.suppress(ValueError):
+        hub.folder_of(SMOLLM2)
+        return SMOLLM2, SMOLLM2
     try:
-        hub.folder_of(name)
+        hub.folder_of(DISTILGPT2)
     except ValueError as error:
         pytest.skip(str(error))
+    turns = "{% for m in messages %}{{ m.role }}:\n{{ m.content }}{{ eos_token }}{% endfor %}"
+    tokenizer = transformers.AutoTokenizer.from_pretrained(DISTILGPT2)
+    tokenizer.chat_template = turns + "{% if add_generation_prompt %}{{ 'assistant:\\n' }}{% endif %}"
+    tokenizer.save_pretrained(folder)
+    return DISTILGPT2, str(folder)
+
+
+def test_a_pretrained_chat_model_has_the_loss_of_transformers(torch, transformers, monkeypatch, tmp_path):
+    monkeypatch.chdir(ROOT)
+    name, vocabulary = chat_model(transformers, tmp_path)
+    overrides = [f"model.name={name}", f"data.tokenizer={vocabulary}", "data.test_share=0.05", "evaluate={max_rows: 2}"]
     task = build(load("scenarios/pretrained/smollm2_chat_fedavg.yaml", overrides)).task
     lines = Path("scenarios/pretrained/help_desks.jsonl").read_text(encoding="utf-8").splitlines()
-    tokenizer = transformers.AutoTokenizer.from_pretrained(name)
+    tokenizer = transformers.AutoTokenizer.from_pretrained(vocabulary)
     samples = [labelled(tokenizer, json.loads(lines[i])["messages"]) for i in fixed_permutation(len(lines))[-2:]]
     with torch.no_grad():
         module = transformers.AutoModelForCausalLM.from_pretrained(name, dtype=torch.float32)
