@@ -54,7 +54,7 @@ class TrainState(NamedTuple):
 
 T = TypeVar("T")
 
-_OUTSIDE_KERNELS: Final = frozenset({"schedule", "first_step", "postprocessors", "origin"})
+_OUTSIDE_KERNELS: Final = frozenset({"schedule", "first_step", "has_former_views", "postprocessors", "origin"})
 """The fields in which tasks may differ and still share their kernels."""
 
 
@@ -86,6 +86,7 @@ class Task:
         schedule: decides when to evaluate and when to stop.
         on_nonfinite: what to do with updates that contain NaN or infinity, as in the scenario.
         first_step: the step at which programs start; greater than 1 in a resumed run.
+        has_former_views: whether elastic workers make the calls of psgdsim 0.5, to replay one of its records.
         evaluated_rows: if given, evaluation uses at most this many training samples and this many test samples.
         measures: the values that an evaluation reports besides loss and accuracy.
         postprocessors: applied in this order to each update that `encode` is given.
@@ -103,6 +104,7 @@ class Task:
     schedule: Schedule
     on_nonfinite: OnNonfinite = None
     first_step: int = 1
+    has_former_views: bool = field(default=False, kw_only=True)
     evaluated_rows: int | None = None
     measures: Measures = field(default_factory=Measures)
     postprocessors: tuple[Postprocessor, ...] = ()
@@ -120,7 +122,11 @@ class Task:
         last, step = self.schedule.last_step, self.first_step
         while step <= last:
             yield step
-            step += 1
+            step = self.step_after(step)
+
+    def step_after(self, step: int) -> int:
+        """Return the step that follows one that has ended; a simulation without values may have skipped some."""
+        return step + 1
 
     def blocks(self, num_blocks: int) -> SampleOrder:
         """Partition the training samples into blocks; `ids(step, block)` gives a block's samples in one step.

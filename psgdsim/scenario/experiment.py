@@ -97,9 +97,10 @@ class Experiment:
         return self.strategy.counting_ranks(self.world_size)
 
     def lines(self) -> list[str]:
-        """Return what a user should know about the data, the model and the measures before a run."""
-        task = self.task
-        return [*data_lines(task.dataset), *task.model.lines(), *task.measures.lines(), *privacy_lines(task)]
+        """Return what a user should know about the data, the model, the measures and the faults before a run."""
+        task, of_faults = self.task, [line for fault in self.faults for line in fault.lines()]
+        parts = [*data_lines(task.dataset), *task.model.lines(), *task.measures.lines(), *privacy_lines(task)]
+        return [*parts, *of_faults]
 
     def initial_models(self) -> list[Params]:
         """Return the parameters with which the strategy's programs begin, for each model that they train."""

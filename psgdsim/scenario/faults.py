@@ -188,6 +188,10 @@ class Fault:
         """Return the fault with its file read; raise `ValueError` if that is not valid."""
         return self
 
+    def lines(self) -> list[str]:
+        """Return what a user should know about how its file was read."""
+        return []
+
     def applied_to(self, strategy: Strategy) -> Strategy:
         """Return the strategy as the workers run it under this fault."""
         return strategy

@@ -168,15 +168,23 @@ Span = Annotated[
 
 
 class Checkpoints(Section):
-    """When a run is saved, so that `psgdsim resume` can resume it.
+    """When a run is saved, so that it can restart after a loss, and `psgdsim resume` can resume it.
 
     Attributes:
         every: the interval between checkpoints, in addition to the final one.
         keep: the number of checkpoints to keep.
+        write_rate: the simulated speed at which a rank writes its state [byte/s]; None for no time.
+        read_rate: the same for reading it at a restart.
     """
 
     every: Span = Field(description="how often, besides at the end: '50 steps', '1 epoch', '5 min', ...")
     keep: Annotated[int, Field(ge=1, le=1000)] = Field(default=2, description="how many are kept, the last ones")
+    write_rate: Annotated[Throughput, Field(gt=0)] | None = Field(
+        default=None, description="simulated speed at which each rank writes its state while training pauses"
+    )
+    read_rate: Annotated[Throughput, Field(gt=0)] | None = Field(
+        default=None, description="simulated speed at which each rank reads its state at a restart"
+    )
 
 
 class TimedAs(Section):
@@ -240,6 +248,13 @@ class RealMode(Section):
     restarts: Annotated[int, Field(ge=0)] = Field(
         default=0,
         description="how often lost workers are started again, if the strategy continues without them or waits",
+    )
+    startup_time: Duration = Field(
+        default="0 s", description="in a simulation, the time until a restarted process can take part, such as 30 s"
+    )
+    coordinator_latency: Duration | None = Field(
+        default=None,
+        description="simulated and emulated one-way latency to the coordinator; null puts it on the host of rank 0",
     )
     emulate: Literal["none", "user", "kernel"] = Field(
         default="none",

@@ -25,6 +25,9 @@ class Steps:
         accumulation: the number of micro-batches per batch; the scenario's key of that name sets it.
         batch_sizes: `(task, world_size)` -> for each worker, the sizes that its batches can have; none if it never
             trains. None if they are those of `Task.rows`.
+        repeats_from: the step from which all periods make the same calls, with messages only in their last step and
+            none in flight after it; or None. The programs must take their steps from `Task.steps`, because a
+            simulation without values may then skip steps.
     """
 
     period: int = 1
@@ -33,6 +36,7 @@ class Steps:
     depends_on_time: bool = True
     accumulation: int = 1
     batch_sizes: Callable[[Task, int], Sequence[Sequence[int]]] | None = None
+    repeats_from: int | None = None
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):

@@ -100,6 +100,8 @@ class Rounds:
         def shared(state: Any) -> Any:
             return with_wire_keys(state | dict.fromkeys(("fresh_opt_state", "average", "average_gradients"), RESET))
 
+        if self.inner is local_step:
+            strategy = replace(strategy, steps=replace(strategy.steps, repeats_from=self.post_local + 1))
         if self.buffers == "average":
             strategy = replace(strategy, updates=replace(strategy.updates, sends_state=True))
         return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=shared)

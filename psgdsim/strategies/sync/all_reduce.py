@@ -112,7 +112,7 @@ def all_reduce(
     strategy = reducer.strategy(
         plan.work,
         check=plan.check,
-        steps=Steps(num_blocks=plan.num_blocks),
+        steps=Steps(num_blocks=plan.num_blocks, repeats_from=None if double_buffer else 1),
         updates=Updates(is_in_pieces=bucket_size is not None),
         needs=Needs(plain_ring=chunk is not None),
         engines=Engines(vectorized=reducer.is_vectorizable and is_plain),

@@ -25,9 +25,8 @@ class Steps(Protocol):
     async def checkpoint(self, step: int, models: Sequence[Params], state: Any) -> bool:
         """End a step, and return whether to continue."""
 
-    @property
-    def is_last(self) -> bool:
-        """Whether the run ends with the current step."""
+    async def is_last(self, step: int) -> bool:
+        """Return whether the run ends with the current step."""
 
 
 class ViewNode(Node):
@@ -131,9 +130,9 @@ class ViewNode(Node):
         """End a step."""
         return await self._steps.checkpoint(step, models, state)
 
-    async def is_last(self, step: int) -> bool:  # noqa: ARG002 - the current step
+    async def is_last(self, step: int) -> bool:
         """Return whether the run ends with the current step."""
-        return self._steps.is_last
+        return await self._steps.is_last(step)
 
     def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002 - always an error
         """Raise, because all members end their steps with `checkpoint`."""

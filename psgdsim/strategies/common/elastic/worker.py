@@ -39,12 +39,11 @@ class ElasticWorker:
     Attributes:
         step: the last step whose state it has.
         state: that state; None before the first step.
-        is_last: whether the run ends with the current step.
     """
 
     def __init__(self, node: Node, task: Task, plan: Plan) -> None:
         self._node, self._task, self._plan = node, task, plan
-        self.step, self.is_last = 0, False
+        self.step, self._was_told_last = 0, False
         self.state: Any = None
         self._view = View(0, ())
         self._is_revoked = self._is_interruptible = False
@@ -113,11 +112,23 @@ class ElasticWorker:
 
     async def _begin_step(self) -> None:
         step = self.step + 1
-        # Asked in advance, because it may be a barrier, which members that give up the step would never reach.
-        self.is_last = await self._node.is_last(step) or step >= self._task.schedule.last_step
-        if self.is_last or not self._plan.is_local(self._task, step):
-            self._allow_interruption()
-            self._tried_at = self._node.now
+        is_last = self._task.has_former_views and await self._node.is_last(step)
+        self._was_told_last = is_last or step >= self._task.schedule.last_step
+        if self._was_told_last or not self._plan.is_local(self._task, step):
+            self._expect_vote()
+
+    def _expect_vote(self) -> None:
+        self._allow_interruption()
+        self._tried_at = self._node.now
+
+    async def is_last(self, step: int) -> bool:
+        """Return whether the run ends with the current step, which then needs a vote even if it was to be local."""
+        if self._was_told_last or self._task.has_former_views:
+            return self._was_told_last
+        is_last = await self._node.is_last(step)
+        if is_last and not self._is_interruptible:
+            self._expect_vote()
+        return is_last
 
     async def _commit(self, step: int) -> bool:
         """Vote for a step, and return whether a new view follows it."""
@@ -144,6 +155,7 @@ class ElasticWorker:
         if not await self._node.checkpoint(step, models, (members, self.state)):
             self._allow_interruption()  # the program may still wait for messages in flight
             return False
+        self.step = self._task.step_after(step) - 1
         if is_changing:
             raise _ViewEnded
         await self._begin_step()
