@@ -53,6 +53,10 @@ class Clock(simpy.Environment):
             heappush(self.agenda, (time, NORMAL, next(self._eid), event))
         return event
 
+    def soon(self, action: Callable[[], None]) -> None:
+        """Call `action` at this time, after the events that are already due; never within this call."""
+        self.timeout(0).callbacks.append(lambda _: action())
+
     def at_written(self, time: float, action: Callable[[], None]) -> None:
         """Call `action` at a time [s] written in a scenario, before all events computed for the same time.
 

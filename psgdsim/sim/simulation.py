@@ -332,6 +332,7 @@ class Simulation:
     def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
         """Stop a rank's program immediately, and report the cause to the others; it may be due back `at_step`."""
         node = self.nodes[rank]
+        self._left -= node.is_returning  # a further fault has ended all hope of its return
         node.is_returning = returns
         self._programs[rank].cancel()
         node.crash(cause)

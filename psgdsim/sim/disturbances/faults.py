@@ -5,10 +5,9 @@ from __future__ import annotations
 import itertools
 import math
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Container, Hashable, Iterator, Sequence
+from functools import partial
 from typing import Any, Protocol
-
-import simpy
 
 from psgdsim.base import rng
 from psgdsim.base.units import TIME
@@ -48,10 +47,10 @@ class _Target(Protocol):
 
 
 class Faults:
-    """The faults of a run.
+    """The faults of a run. Those that overlap on one rank all apply: it is back when the last has ended.
 
     `virtual` maps the index of each fault that disconnects ranks to the links that it takes down. `source` is the index
-    of the first fault among the sources of link effects.
+    of the first fault among the sources of link effects. `num_events` grows when a fault begins or ends.
     """
 
     def __init__(
@@ -69,6 +68,11 @@ class Faults:
         ]
         self._slowness: dict[int, dict[int, float]] = {}
         self._awaited: dict[int, list[tuple[int, int]]] = defaultdict(list)  # faults and places, by their step
+        self._startup_time, self.num_events = simulation.experiment.scenario.real.startup_time, 0
+        self._back_at: dict[int, float] = {}  # of the ranks that are down [s]
+        self._frozen: dict[int, Outage] = {}
+        self._evicted: set[int] = set()
+        self._due: dict[Callable[[], None], tuple[float, bool]] = {}
 
     def start(self) -> None:
         """Schedule all faults; those at time 0 happen immediately."""
@@ -90,15 +94,39 @@ class Faults:
             return [EVERYWHERE]
         return range(len(self._simulation.nodes)) if fault.ranks is None else fault.ranks
 
-    def _after(self, seconds: float, act: Callable[[], None]) -> None:
-        if seconds == 0:
+    def _after(self, seconds: float, act: Callable[[], None], *, is_loss: bool = False) -> None:
+        self._at(self._env.now + seconds, act, is_loss=is_loss)
+
+    def _at(self, time: float, act: Callable[[], None], *, is_loss: bool = False) -> None:
+        if time <= self._env.now:
             act()
-        elif math.isfinite(seconds):
-            self._env.at_written(self._env.now + seconds, act)
+        elif math.isfinite(time):
+            self._env.at_written(time, self._expected(time, act, is_loss=is_loss))
+
+    def _expected(self, time: float, act: Callable[[], None], *, is_loss: bool) -> Callable[[], None]:
+        """Return an action that `next_time` knows of until it is called."""
+
+        def happen() -> None:
+            del self._due[happen]
+            self.num_events += 1
+            act()
+
+        self._due[happen] = time, is_loss
+        return happen
+
+    def next_time(self, *, of_loss: bool = False) -> float:
+        """Return when a fault next begins or ends [s], or with `of_loss`, may next stop a rank; see `next_step`."""
+        return min((time for time, is_loss in self._due.values() if is_loss or not of_loss), default=math.inf)
+
+    def next_step(self, ranks: Container[int]) -> float:
+        """Return the first step at whose start a fault still awaits one of these ranks."""
+        nodes, awaited = self._simulation.nodes, self._awaited.items()
+        steps = (step for step, own in awaited for _, rank in own if rank in ranks and nodes[rank].step < step)
+        return min(steps, default=math.inf)
 
     def _await(self, i: int, place: int) -> None:
         """Schedule a fault at its fixed time, or repeatedly at random times."""
-        when = self._faults[i].when
+        when, is_loss = self._faults[i].when, self._faults[i].may_lose_ranks
         generator = rng.stream(self._simulation.experiment.scenario.seed, "faults", i, place)
 
         def fail() -> None:
@@ -107,12 +135,12 @@ class Faults:
             self._after(length, wait)
 
         def wait() -> None:
-            self._after(when.draw_wait(generator), fail)
+            self._after(when.draw_wait(generator), fail, is_loss=is_loss)
 
         if when.at is None:
             wait()
         else:
-            self._after(when.at, lambda: self._happen(i, place, when.length))
+            self._after(when.at, lambda: self._happen(i, place, when.length), is_loss=is_loss)
 
     def _follow(self, i: int, rank: int, outages: Iterator[Outage]) -> None:
         """Schedule a worker's next outage in a trace."""
@@ -122,7 +150,7 @@ class Faults:
                 self._happen(i, rank, outage.length)
                 self._after(outage.length, lambda: self._follow(i, rank, outages))
 
-            self._after(max(0.0, outage.start - self._env.now), fail)
+            self._after(max(0.0, outage.start - self._env.now), fail, is_loss=True)
 
     def begin_step(self, rank: int, step: int) -> None:
         """Trigger the faults that are due when a rank begins this step."""
@@ -131,11 +159,8 @@ class Faults:
             if place in (rank, EVERYWHERE):
                 awaited.remove((i, place))
                 # The rank's program is running right now, so the fault takes effect at its next await.
-                self._env.timeout(0, (i, place, self._faults[i].when.length)).callbacks.append(self._happen_now)
-
-    def _happen_now(self, timer: simpy.Event) -> None:
-        event: tuple[int, int, float] = timer.value  # type: ignore[assignment]
-        self._happen(*event)
+                happen = partial(self._happen, i, place, self._faults[i].when.length)
+                self._env.soon(self._expected(self._env.now, happen, is_loss=True))
 
     # --- effects ----------------------------------------------------------------------------------------------
 
@@ -163,54 +188,86 @@ class Faults:
         self._after(length, finish)
 
     def _crash(self, rank: int, length: float, cause: str, at_step: int | None) -> None:
-        if self._simulation.is_running(rank):
-            fate = f"it crashed at {_time(self._env.now)} ({cause})"
-            self._stop(rank, "crash", fate, returns=math.isfinite(length), at_step=at_step)
-            self._after(length, lambda: self._restart(rank))
+        fate, end = f"it crashed at {_time(self._env.now)} ({cause})", self._env.now + length
+        if rank in self._back_at or self._simulation.is_running(rank):
+            self._take_down(rank, "crash", fate, end + self._startup_time, at_step)
+
+    def relaunch(self, rank: int) -> None:
+        """Replace the process of a rank that is up, because all ranks restart."""
+        self._take_down(rank, "restart", "it restarts", self._env.now + self._startup_time)
 
     def evict(self, rank: int, peer: int) -> None:
         """Stop a worker that the coordinator has shut out; it starts again once it can reach its peer."""
+
+        def admit() -> None:
+            self._evicted.remove(rank)
+            self._keep_down(rank, "", self._env.now + self._startup_time)
+
         if self._simulation.is_running(rank):
-            self._stop(
-                rank, "evicted", self._simulation.transport.lost_by(rank).get(peer, "it is cut off"), returns=True
-            )
-            self._simulation.partitions.when_connected(rank, peer, lambda: self._restart(rank))
+            self._evicted.add(rank)
+            fate = self._simulation.transport.lost_by(rank).get(peer, "it is cut off")
+            self._take_down(rank, "evicted", fate, self._env.now)
+            self._simulation.partitions.when_connected(rank, peer, admit)
 
-    def _stop(self, rank: int, name: str, fate: str, *, returns: bool, at_step: int | None = None) -> None:
-        self._simulation.notes.end(("frozen", rank))
-        self._simulation.notes.begin(("down", rank), "fault", name, [self._simulation.nodes[rank].log])
-        self._simulation.crash(rank, fate, returns=returns, at_step=at_step)
-        self._set_speed(rank)
+    def _take_down(self, rank: int, name: str, fate: str, back_at: float, at_step: int | None = None) -> None:
+        """End a rank's process, if it has one; the next is there at `back_at` [s], or once a freeze has ended."""
+        simulation = self._simulation
+        if rank not in self._back_at:
+            if (freeze := self._frozen.pop(rank, None)) is not None:
+                back_at = max(back_at, freeze.start + freeze.length + self._startup_time)
+            self._back_at[rank] = back_at
+            simulation.notes.end(("frozen", rank))
+            simulation.notes.begin(("down", rank), "fault", name, [simulation.nodes[rank].log])
+            simulation.crash(rank, fate, returns=math.isfinite(back_at), at_step=at_step)
+            self._set_speed(rank)
+        self._keep_down(rank, fate, back_at)
 
-    def _restart(self, rank: int) -> None:
-        self._simulation.notes.end(("down", rank))
-        self._simulation.restart(rank)
-        self._simulation.look()
+    def _keep_down(self, rank: int, fate: str, until: float) -> None:
+        """Let a rank that is down return no sooner than `until` [s]."""
+        if until == math.inf > self._back_at[rank]:
+            self._simulation.crash(rank, fate, returns=False)
+        back_at = self._back_at[rank] = max(until, self._back_at[rank])
+
+        def restart() -> None:
+            if self._back_at.get(rank) == back_at and rank not in self._evicted:
+                del self._back_at[rank]
+                self._simulation.notes.end(("down", rank))
+                self._simulation.restart(rank)
+                self._simulation.look()
+
+        self._at(back_at, restart)
 
     def _freeze(self, rank: int, length: float, cause: str) -> None:
-        simulation, node = self._simulation, self._simulation.nodes[rank]
-        if not simulation.is_running(rank) or node.thaw is not None:
-            return
+        simulation, now = self._simulation, self._env.now
+        if rank in self._back_at:
+            self._keep_down(rank, f"it has no heartbeat ({cause})", now + length)
+        elif (earlier := self._frozen.get(rank)) is not None:
+            if (whole := now - earlier.start + length) > earlier.length:
+                self._await_thaw(rank, Outage(earlier.start, whole), cause)
+        elif simulation.is_running(rank):
+            simulation.notes.begin(("frozen", rank), "fault", "freeze", [simulation.nodes[rank].log])
+            simulation.freeze(rank, returns=math.isfinite(length))
+            self._set_speed(rank)
+            self._await_thaw(rank, Outage(now, length), cause)
+
+    def _await_thaw(self, rank: int, freeze: Outage, cause: str) -> None:
+        """Let a frozen rank continue when the freeze ends, or lose it at the timeout."""
+        simulation, self._frozen[rank] = self._simulation, freeze
         timeout = simulation.experiment.scenario.real.heartbeat_timeout
-        simulation.notes.begin(("frozen", rank), "fault", "freeze", [node.log])
-        simulation.freeze(rank, returns=math.isfinite(length))
-        self._set_speed(rank)
-        thaw = node.thaw
 
         def end() -> None:
-            if node.thaw is not thaw:  # it has crashed meanwhile
+            if self._frozen.get(rank) is not freeze:  # it has crashed meanwhile, or the freeze has grown longer
                 return
-            if length < timeout or not simulation.is_running(rank):
+            if freeze.length < timeout or not simulation.is_running(rank):
+                del self._frozen[rank]
                 simulation.notes.end(("frozen", rank))
                 simulation.thaw(rank)
                 self._set_speed(rank)
             else:
-                fate = f"no heartbeat for {TIME.format(timeout)} ({cause})"
-                self._stop(rank, "lost", fate, returns=math.isfinite(length))
-                self._after(length - timeout, lambda: self._restart(rank))
+                self._take_down(rank, "lost", f"no heartbeat for {TIME.format(timeout)} ({cause})", self._env.now)
             simulation.look()
 
-        self._after(min(length, timeout), end)
+        self._at(freeze.start + min(freeze.length, timeout), end, is_loss=True)
 
     def _slow(self, i: int, rank: int, length: float, factor: float) -> None:
         node, factors = self._simulation.nodes[rank], self._slowness.setdefault(rank, {})
