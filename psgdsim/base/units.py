@@ -146,6 +146,7 @@ TIME = Dimension(
     },
     "50 us",
     {
+        **dict.fromkeys(("d", "day", "days"), Decimal(86400)),
         **dict.fromkeys(("hr", "hrs", "hour", "hours"), Decimal(3600)),
         **dict.fromkeys(("min", "mins", "minute", "minutes"), Decimal(60)),
         **dict.fromkeys(("sec", "secs", "second", "seconds"), Decimal(1)),

@@ -11,7 +11,7 @@ from typing_extensions import override
 
 from psgdsim.base.settings import Positive, Rank
 from psgdsim.base.units import Duration
-from psgdsim.scenario.availability import Outages, read_outages
+from psgdsim.scenario.availability import Outages, Reading, read_outages
 from psgdsim.scenario.change_kinds import Patterns, PositiveDuration, TracePath
 from psgdsim.scenario.faults import (
     NEVER,
@@ -280,9 +280,9 @@ class Availability(Fault):
 
     kind = "availability"
     down: Primitive
-    path: str
-    from_first_row: bool
+    reading: Reading
     rows: Outages | None = None
+    report: tuple[str, ...] = ()
 
     @property
     @override
@@ -296,25 +296,51 @@ class Availability(Fault):
 
     @override
     def load(self, world_size: int) -> Fault:
-        return replace(self, rows=read_outages(self.path, world_size, from_first_row=self.from_first_row))
+        rows, report = read_outages(self.reading, world_size)
+        return replace(self, rows=rows, report=tuple(report))
+
+    @override
+    def lines(self) -> list[str]:
+        return list(self.report)
 
     def __str__(self) -> str:
         return "an outage in the availability trace"
 
 
 @register_fault(Availability.kind)
-def availability(path: TracePath, *, down: Literal["crash", "freeze"] = "crash", from_first_row: bool = False) -> Fault:
+def availability(
+    path: TracePath,
+    *,
+    down: Literal["crash", "freeze"] = "crash",
+    from_first_row: bool = False,
+    offset: Duration = 0.0,
+    time_unit: Literal["ns", "us", "ms", "s", "min", "h", "d"] | None = None,
+    replace_after: Duration | Literal["never"] | None = None,
+    workers_per_machine: Annotated[int, Field(ge=1)] = 1,
+) -> Fault:
     """Take workers down and up again as a file says, such as a log of spot machines or of federated clients.
 
-    Each row has a time, a worker's rank, and 1 or 0 for up or down. A worker is up until a row says otherwise.
+    The file has counts of machines over time, or the events of single machines. With counts, the highest ranks leave
+    first. The last state holds after the file's end. The run prints how it read the file.
 
     Args:
-        path: a table with the columns `t,worker,up`; times without a unit are seconds.
+        path: a table with the columns `t,worker,up`, `time,event,node` or `time,count`; or a trace of SkyPilot, Bamboo
+            or InfiniteHBD.
         down: `crash`, the others learn of an outage at once; `freeze`, they learn of it by `real.heartbeat_timeout`,
             and a shorter one only delays the worker.
-        from_first_row: whether the earliest row is time 0, for a trace with the times of a clock.
+        from_first_row: whether the earliest row is time 0, for times such as seconds since 1970; always so with dates.
+        offset: the time in the trace at which the run starts.
+        time_unit: the unit of times that have none in the file; null for `ms` in Bamboo's format, `d` in
+            InfiniteHBD's, and `s` otherwise.
+        replace_after: with named machines, the time until a worker that lost its machine may take a free one; `never`
+            keeps each worker on one machine. Null for 1 min with `add` and `remove`, and `never` otherwise.
+        workers_per_machine: how many consecutive ranks share a machine of the trace.
     """
-    return Availability(NEVER, None, Kill() if down == "crash" else Suspend(), path, from_first_row)
+    if replace_after == 0:
+        raise ValueError("replace_after: expected more than 0 s, or never; got 0 s")
+    delay = math.inf if replace_after == "never" else replace_after
+    reading = Reading(path, from_first_row, offset, time_unit, delay, workers_per_machine)
+    return Availability(NEVER, None, Kill() if down == "crash" else Suspend(), reading)
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 import signal
 
 import numpy as np
@@ -14,7 +13,6 @@ import psgdsim
 from psgdsim.base.errors import RankFailed, ScenarioError
 from psgdsim.report.explain import explain
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.availability import Outage, read_outages
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.testing.training import run_scenario
@@ -80,6 +78,12 @@ def test_the_copy_takes_time_and_bytes_and_may_outlast_the_timeout():
     assert 3 * 4000 < nbytes < 3 * 4000 + 1500  # the model once, its momentum and the outer momentum
     assert found["recover_s"] == pytest.approx(nbytes * 8 / 64e3, rel=0.01)
     assert (views(found), len(digests(got))) == ([(0, [0, 1, 2]), (4, [0, 1, 2, 3])], 1)
+
+
+def test_error_feedback_adds_nothing_to_the_copy():
+    runs = (run(codec=codec)[0] for codec in (FEEDBACK, FEEDBACK["codec"]))
+    got, plain = ([event.nbytes for event in each.reports[1].events if "state." in event.name] for each in runs)
+    assert got == plain != []
 
 
 def test_fresh_weights_never_replace_the_model():
@@ -178,11 +182,6 @@ def test_the_timeline_shows_the_members_and_explain_names_recovery(tmp_path):
 
 
 # --- availability ---------------------------------------------------------------------------------------------------
-
-
-def test_a_trace_gives_the_outages_of_each_worker(tmp_path):
-    (path := tmp_path / "spot.csv").write_text("t,worker,up\n105,1,down\n107,1,0\n109.5,1,1\n100,0,1\n2 min,0,false\n")
-    assert read_outages(str(path), 2, from_first_row=True) == {0: [Outage(20, math.inf)], 1: [Outage(5, 4.5)]}
 
 
 @pytest.mark.parametrize(

@@ -138,7 +138,8 @@ def split_rows(
     def without_comments() -> Iterator[str]:
         is_top = True
         for number, line in enumerate(lines, start=1):
-            is_top = is_top and ((line[0] == "#" and line[1:2] != separator) or bool(_SEPARATOR_LINE.fullmatch(line)))
+            has_hash = is_top and line[0] == "#" and line[1:2] != separator and not _SPREADSHEET_ERROR.match(line)
+            is_top = is_top and (has_hash or bool(_SEPARATOR_LINE.fullmatch(line)))
             is_comment = is_top or (not read and line.startswith(("# ", "```")))
             if not has_comments and separator in line and not _SEPARATOR_LINE.fullmatch(line):
                 is_top = is_comment = False

@@ -52,5 +52,6 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
             number = found[1].rstrip()
             has_comma |= "," in number
             if not _MAYBE_THOUSANDS.fullmatch(number):
-                return "," if number.rfind(",") > number.rfind(".") else "."
+                last, other = (",", ".") if number.rfind(",") > number.rfind(".") else (".", ",")
+                return other if number.count(last) > 1 and _THOUSANDS.fullmatch(number) else last
     return "" if has_comma or separator == ";" else "."

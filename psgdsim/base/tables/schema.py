@@ -11,7 +11,7 @@ import difflib
 import itertools
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -119,13 +119,25 @@ def read_table(path: str | os.PathLike[str], columns: Sequence[Column], limit: i
 
 def parse_table(text: str, columns: Sequence[Column], max_rows: int, source: str) -> Iterator[Values]:
     """Yield the rows of a table in a text, as `read_table` does; `source` is what messages call it."""
+    yield from parse_one_of(text, {"": columns}, max_rows, source)[2]
+
+
+def parse_one_of(
+    text: str, forms: Mapping[str, Sequence[Column]], max_rows: int, source: str
+) -> tuple[str, tuple[str, ...], Iterator[Values]]:
+    """Read a table that has one of several sets of columns: the first whose header it has, or else the best fit.
+
+    Returns:
+        The name of that set, the units of bare numbers in its columns, and the rows, as from `parse_table`.
+    """
     lines = split_lines(text)
     try:
-        dialect = detect(lines, Rules(lambda rows, _: _fit(rows, columns), lambda rows: _top(rows, columns), True))
-        layout = _layout(dialect, columns)
+        dialects = {name: _dialect(lines, columns) for name, columns in forms.items()}
+        name = max(forms, key=lambda name: _likeness(dialects[name], forms[name]))
+        layout = _layout(dialects[name], forms[name])
     except ValueError as error:
         raise ValueError(f"{source}:{error}") from None
-    yield from parse_rows(lines, dialect, columns, layout, max_rows, source)
+    return name, layout.units, parse_rows(lines, dialects[name], forms[name], layout, max_rows, source)
 
 
 def split_lines(text: str) -> list[str]:
@@ -156,6 +168,17 @@ def parse_rows(
 
 
 # --- cells ----------------------------------------------------------------------------------------------------
+
+
+def _dialect(lines: Sequence[str], columns: Sequence[Column]) -> Dialect:
+    return detect(lines, Rules(lambda rows, _: _fit(rows, columns), lambda rows: _top(rows, columns), True))
+
+
+def _likeness(dialect: Dialect, columns: Sequence[Column]) -> tuple[bool, int, int]:
+    """Return whether a table has the header of these columns; or else how many rows have their width, and values."""
+    if dialect.header is not None:
+        return True, 0, 0
+    return False, sum(len(row.cells) == len(columns) for row in dialect.head), _fit(dialect.head, columns)[1]
 
 
 def _fit(rows: Sequence[Row], columns: Sequence[Column]) -> tuple[bool, int, int]:
