@@ -109,7 +109,9 @@ def print_summary(summary: Mapping[str, Any], folder: object) -> None:
         "steps": summary.get("steps"),
         "ended by": summary.get("ended_by"),
         "resumed": "; ".join(map(_resumed, summary.get("resumed", ()))) or None,
+        "restarts": _restarts(summary.get("restarts")),
         **_membership(summary.get("membership")),
+        **_efficiency(summary),
         "timed as": large and f"{large['parameters']:,} parameters of {large['dtype']}",
         "results of": large and f"the small model, of {large['small_parameters']:,} parameters",
         "test accuracy": _number(final.get("test_accuracy"), ".4f"),
@@ -173,13 +175,24 @@ def _privacy(found: Mapping[str, Any] | None) -> dict[str, str]:
 def _membership(found: Mapping[str, Any] | None) -> dict[str, Any]:
     if found is None or not found["steps_committed"]:
         return {}
-    efficiency = _number(found["efficiency"], ".3f")
     return {
         "workers": f"{found['mean_workers']:.3g} on average; changes of membership: {len(found['views']) - 1}",
         "steps repeated": found["steps_repeated"],
         "time lost": f"{found['detect_s']:.3g} s detecting, {found['recover_s']:.3g} s recovering",
-        "efficiency": efficiency and f"{efficiency} of the samples per second without faults ({found['baseline']})",
     }
+
+
+def _efficiency(summary: Mapping[str, Any]) -> dict[str, Any]:
+    found = summary.get("membership") or {"efficiency": summary.get("efficiency"), "baseline": "simulated"}
+    efficiency = _number(found["efficiency"], ".3f")
+    return {"efficiency": efficiency and f"{efficiency} of the samples per second without faults ({found['baseline']})"}
+
+
+def _restarts(found: Sequence[Mapping[str, Any]] | None) -> str | None:
+    if not found:
+        return None
+    lost, waited = (sum(each[name] for each in found) for name in ("lost_steps", "wait_s"))
+    return f"{len(found)} from checkpoints; steps lost: {lost}; {waited:.6g} s until training continued"
 
 
 def _resumed(loss: Mapping[str, Any]) -> str:

@@ -273,6 +273,12 @@ class Node(ABC):
         """
         return await operation(self, vector, tag=tag)
 
+    def shortcut(
+        self, _operation: Collective, _view: View, _vector: Array, _tag: str, /
+    ) -> Coroutine[Any, Any, Any] | None:
+        """Return the driver's fast path for a collective among the members of a view; None if they must run it."""
+        return None
+
     @abstractmethod
     async def sleep(self, seconds: float) -> None:
         """Wait for the given number of seconds."""

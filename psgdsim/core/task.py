@@ -54,7 +54,9 @@ class TrainState(NamedTuple):
 
 T = TypeVar("T")
 
-_OUTSIDE_KERNELS: Final = frozenset({"schedule", "first_step", "has_former_views", "postprocessors", "origin"})
+_OUTSIDE_KERNELS: Final = frozenset(
+    {"schedule", "first_step", "last_ended", "has_former_views", "postprocessors", "origin"}
+)
 """The fields in which tasks may differ and still share their kernels."""
 
 
@@ -86,6 +88,7 @@ class Task:
         schedule: decides when to evaluate and when to stop.
         on_nonfinite: what to do with updates that contain NaN or infinity, as in the scenario.
         first_step: the step at which programs start; greater than 1 in a resumed run.
+        last_ended: returns the last step that the rank has ended or skipped, if it may skip any.
         has_former_views: whether elastic workers make the calls of psgdsim 0.5, to replay one of its records.
         evaluated_rows: if given, evaluation uses at most this many training samples and this many test samples.
         measures: the values that an evaluation reports besides loss and accuracy.
@@ -104,6 +107,7 @@ class Task:
     schedule: Schedule
     on_nonfinite: OnNonfinite = None
     first_step: int = 1
+    last_ended: Callable[[], int] | None = field(default=None, kw_only=True)
     has_former_views: bool = field(default=False, kw_only=True)
     evaluated_rows: int | None = None
     measures: Measures = field(default_factory=Measures)
@@ -114,6 +118,10 @@ class Task:
     def derived(self, **changes: Any) -> Task:
         """Return a changed task with the same blocks of samples; it shares all kernels that do not change."""
         return replace(self, origin=self.origin or self, **changes)
+
+    def from_step(self, first_step: int) -> Task:
+        """Return the task of programs that continue from a checkpoint."""
+        return self if first_step == 1 else self.derived(first_step=first_step)
 
     # --- data -------------------------------------------------------------------------------------------------
 
@@ -126,7 +134,7 @@ class Task:
 
     def step_after(self, step: int) -> int:
         """Return the step that follows one that has ended; a simulation without values may have skipped some."""
-        return step + 1
+        return 1 + (step if self.last_ended is None else self.last_ended())
 
     def blocks(self, num_blocks: int) -> SampleOrder:
         """Partition the training samples into blocks; `ids(step, block)` gives a block's samples in one step.

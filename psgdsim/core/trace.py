@@ -35,6 +35,9 @@ Engine = Literal["event-driven", "vectorized", "arrivals first", "time only"]
 Level = Literal["off", "steps", "full"]
 """The trace level: `full` keeps events and step rows; `steps` only rows; `off` only the last row of most ranks."""
 
+VOTE, WRITING, READING = "vote", "write checkpoint", "read checkpoint"
+"""The names of the events of kind `pause`."""
+
 MAX_EVENTS = 2_000_000
 """The maximum number of events, divided among the ranks; further events are counted but not kept."""
 
@@ -43,7 +46,7 @@ class Event(NamedTuple):
     """One thing that took time on one rank, or happened to the network.
 
     Attributes:
-        kind: `compute`, `encode`, `send`, `receive`, `fault` or `change`.
+        kind: `compute`, `encode`, `send`, `receive`, `pause`, `fault` or `change`.
         name: the kernel, the message's tag, or a description of the event.
         start: when it began [s].
         end: when it ended [s].
@@ -68,6 +71,41 @@ class Moment(NamedTuple):
     sent_nbytes: int
     seconds: list[float]
     samples: int = 0
+
+
+class Counts(NamedTuple):
+    """What a rank's steps add up to: the three counts of bytes in `RankLog`, samples, and seconds by activity."""
+
+    sent_nbytes: int
+    payload_nbytes: int
+    relay_nbytes: int
+    samples: int
+    seconds: Sequence[float]
+
+    def since(self, before: Counts) -> Counts:
+        """Return the growth since earlier counts."""
+        seconds = list(map(operator.sub, self.seconds, before.seconds))
+        return Counts._make([*map(operator.sub, self[:-1], before[:-1]), seconds])
+
+    def times(self, num: int) -> Counts:
+        """Return the counts of `num` repetitions."""
+        return Counts._make([*(num * count for count in self[:-1]), [num * each for each in self.seconds]])
+
+
+class Restart(NamedTuple):
+    """A restart from a checkpoint, as in `summary.json`.
+
+    Attributes:
+        time: when training stopped [s].
+        after_step: the step of the checkpoint; 0 if there was none yet.
+        lost_steps: the later steps that had ended.
+        wait_s: the time until training continued: the wait for workers, their start-up and the reading [s].
+    """
+
+    time: float
+    after_step: int
+    lost_steps: int
+    wait_s: float
 
 
 @dataclass
@@ -212,6 +250,39 @@ class RankLog:
         self._at_step_start = end.seconds
         self.step = step + 1
         return row
+
+    @property
+    def samples_in_rows(self) -> int:
+        """The samples of the steps that have ended."""
+        return self._samples_in_rows
+
+    def counts(self) -> Counts:
+        """Return the counts so far."""
+        return Counts(self.sent_nbytes, self.payload_nbytes, self.relay_nbytes, self.samples, self.moment().seconds)
+
+    def add_steps(self, num: int, counts: Counts, rows: Sequence[dict[str, Any]]) -> None:
+        """Record steps that were skipped since the last one ended, given their counts and the rows to keep."""
+        self._settle()
+        self._seconds = list(map(operator.add, self._at_step_start, counts.seconds))
+        self._at_step_start = self._seconds[:]
+        self.count_sent(counts.sent_nbytes, counts.payload_nbytes)
+        self.relay_nbytes += counts.relay_nbytes
+        self.samples = self._samples_in_rows = self.samples + counts.samples
+        self.staleness[rows[-1]["staleness"]] += num
+        self.rows[len(self.rows) if self.keeps_rows else -1 :] = rows
+
+    def rewind(self, step: int, samples: int, row: dict[str, Any] | None) -> None:
+        """Drop the steps after one, given the samples until then and its row; their time goes to the next row."""
+        while self.rows and self.rows[-1]["step"] > step:
+            lost = self.rows.pop()
+            self._at_step_start = [
+                at - lost[f"{name}_s"] for at, name in zip(self._at_step_start, ACTIVITIES, strict=True)
+            ]
+            self.staleness -= Counter([lost["staleness"]])
+        if row is not None and not (self.rows and self.rows[-1] is row):
+            self.rows.append(row)
+        self.samples = self._samples_in_rows = samples
+        self.step, self._values = step + 1, {}
 
     def snapshot(self, read: Callable[[Any], Any]) -> dict[str, Any]:
         """Return the state needed to resume this log in another process, without events; see `restore`."""
@@ -365,6 +436,8 @@ class Outcome:
         values_from: the name of the run whose values it has, if only its clock was simulated.
         membership: the views of a run whose workers may leave and join.
         personal: the workers' local parameters that belong to `models`, as numpy arrays.
+        restarts: those of a simulation that could restart from checkpoints; otherwise None.
+        calm: the same steps without faults or the time for checkpoints, if they were simulated.
     """
 
     time: float
@@ -385,6 +458,8 @@ class Outcome:
     values_from: str = ""
     membership: History | None = None
     personal: Personal = field(default_factory=dict)
+    restarts: list[Restart] | None = None
+    calm: Outcome | None = None
 
     @property
     def rows(self) -> list[dict[str, Any]]:

@@ -136,7 +136,7 @@ class Trials:
 
     def _job(self, trial: Trial, steps: int, *, is_final: bool) -> Job:
         before = self[trial].run
-        saved = None if is_final and before is None else {"every": f"{10**9} steps", "keep": 1}
+        saved = None if is_final and before is None else {"every": f"{10**9} steps", "keep": 1, "restart": False}
         variant = trial.arm.variant
         setting = {"trace": "steps", **self.setting(trial), "max_steps": str(steps), "checkpoint": as_yaml(saved)}
         if setting["trace"] == "off":  # `Clocks` needs the bytes of each step

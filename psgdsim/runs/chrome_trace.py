@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.core.trace import Event, RankReport
 
-_TRACKS: Final = {"compute": 0, "encode": 0, "send": 100, "receive": 200, "fault": 300, "change": 400}
+_TRACKS: Final = {"compute": 0, "encode": 0, "pause": 0, "send": 100, "receive": 200, "fault": 300, "change": 400}
 _BLOCK: Final = 100
 """The number of tracks of one kind with consecutive ids; each further block starts 1000 ids later."""
 

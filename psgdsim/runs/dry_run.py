@@ -21,6 +21,7 @@ def is_needed(scenario: Scenario) -> bool:
         and not (scenario.target or evaluate.metrics or evaluate.per_worker or evaluate.keep_best)
         and not (strategy.check_task or strategy.needs.plain_ring or scenario.plugins or scenario.timed_as)
         and not scenario.strategy.parameters.get("drop_last")
+        and all(spec.build().outages is None for spec in scenario.faults)
         and all(spec.part.module.startswith("psgdsim.") for spec in parts)
         and not (scenario.codec.build().is_structured or scenario.optimizer.build().is_structured)
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any, Final
 
 from psgdsim.base import trees
@@ -37,6 +38,8 @@ from psgdsim.topologies.base import TopologyPart
 
 MAX_FULL: Final = 64
 """Runs with at most this many ranks record events by default."""
+
+UNTRACED: Final = "trace: off, because the run has millions of steps; steps.csv has those of rank 0"
 
 
 @dataclass(frozen=True)
@@ -77,10 +80,18 @@ class Experiment:
         """The number of workers and servers."""
         return self.world_size + self.strategy.num_servers
 
+    @cached_property
+    def is_too_long_to_trace(self) -> bool:
+        """Whether it is a study of restarts without values, with more steps than a timeline has events."""
+        is_study = self.may_restart and not self.task.model.facts.has_values
+        return is_study and self.expected_steps * self.num_ranks > MAX_EVENTS
+
     @property
     def trace(self) -> Level:
         """The trace level (see `trace.Level`)."""
-        return self.scenario.trace or ("full" if self.num_ranks <= MAX_FULL else "steps")
+        return self.scenario.trace or (
+            "off" if self.is_too_long_to_trace else "full" if self.num_ranks <= MAX_FULL else "steps"
+        )
 
     @property
     def max_events(self) -> int:
@@ -100,7 +111,8 @@ class Experiment:
         """Return what a user should know about the data, the model, the measures and the faults before a run."""
         task, of_faults = self.task, [line for fault in self.faults for line in fault.lines()]
         parts = [*data_lines(task.dataset), *task.model.lines(), *task.measures.lines(), *privacy_lines(task)]
-        return [*parts, *of_faults]
+        is_untraced = self.scenario.trace is None and self.is_too_long_to_trace
+        return [*parts, *of_faults, *[UNTRACED] * is_untraced]
 
     def initial_models(self) -> list[Params]:
         """Return the parameters with which the strategy's programs begin, for each model that they train."""
@@ -125,6 +137,26 @@ class Experiment:
         return max(
             (each.rows[-1]["time"] for each in reports if each.rows and each.rank in self.counting_ranks), default=0.0
         )
+
+    @property
+    def may_restart(self) -> bool:
+        """Whether a simulation may restart from a checkpoint."""
+        keeping = self.scenario.checkpoint
+        return keeping is not None and keeping.restart and any(fault.may_lose_ranks for fault in self.faults)
+
+    @property
+    def times_checkpoints(self) -> bool:
+        """Whether checkpoints can change the course of a simulation."""
+        keeping = self.scenario.checkpoint
+        return self.may_restart or (keeping is not None and keeping.write_rate is not None)
+
+    @property
+    def expected_steps(self) -> float:
+        """An estimate of the number of steps from above, as far as `max_time` and the compute time tell."""
+        schedule, seconds = self.task.schedule, self.compute.mean * self.task.global_rows / self.world_size
+        if schedule.max_time is None or not 0 < seconds < math.inf:
+            return schedule.last_step
+        return min(schedule.last_step, schedule.max_time * self.compute_rows / seconds + 1)
 
     @property
     def is_server_driven(self) -> bool:

@@ -173,12 +173,16 @@ class Checkpoints(Section):
     Attributes:
         every: the interval between checkpoints, in addition to the final one.
         keep: the number of checkpoints to keep.
+        restart: whether a simulation restarts from the last one after a loss that would end it.
         write_rate: the simulated speed at which a rank writes its state [byte/s]; None for no time.
         read_rate: the same for reading it at a restart.
     """
 
     every: Span = Field(description="how often, besides at the end: '50 steps', '1 epoch', '5 min', ...")
     keep: Annotated[int, Field(ge=1, le=1000)] = Field(default=2, description="how many are kept, the last ones")
+    restart: bool = Field(
+        default=True, description="whether a simulation restarts from the last one after a loss that would end it"
+    )
     write_rate: Annotated[Throughput, Field(gt=0)] | None = Field(
         default=None, description="simulated speed at which each rank writes its state while training pauses"
     )

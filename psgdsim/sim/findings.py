@@ -31,7 +31,7 @@ class Findings:
 
     def num_rows(self) -> int:
         """Return the number of step rows that have not been reported yet."""
-        return sum((len(node.log.rows) - self._seen.get(node, 0)) * len(ranks) for node, ranks in self._kept())
+        return sum(max(0, len(node.log.rows) - self._seen.get(node, 0)) * len(ranks) for node, ranks in self._kept())
 
     def _kept(self) -> list[tuple[Any, Sequence[int]]]:
         """Return the nodes that keep all step rows, each with the ranks that it keeps them for."""

@@ -20,7 +20,7 @@ from psgdsim.core.trace import Engine, Journal, Outcome, Progress
 from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.arrivals_first import run as arrivals_first
-from psgdsim.sim.ranks.resuming import former_ends, is_of_vectorized, is_outdated
+from psgdsim.sim.ranks.resuming import former_ends, is_of_vectorized, is_outdated, is_timed_otherwise
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.supported import COMMON, is_supported
 from psgdsim.sim.values import numbers, processes
@@ -71,30 +71,28 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
     outcome = _run_fastest(experiment, progress, journal)
     if (host := experiment.task.model.host) is not None and host.device != "cpu":
         outcome.devices = [host.device]
-    if outcome.membership is not None and outcome.membership.num_steps and outcome.error is None:
-        outcome.membership.step_seconds = _pace_without_faults(experiment, outcome)
+    if outcome.error is None and (outcome.membership is not None or experiment.times_checkpoints):
+        outcome.calm = _without_faults(experiment, outcome)
     return outcome
 
 
-def _pace_without_faults(experiment: Experiment, outcome: Outcome) -> float | None:
-    """Return the time per step of the same run without faults [s]; None if the clock alone cannot tell."""
-    assert outcome.membership is not None
-    num_steps = outcome.membership.num_steps
-    if not experiment.faults and num_steps == experiment.num_steps(outcome.rows):
-        return outcome.time / num_steps
-    task = replace(experiment.task, schedule=Schedule(experiment.task.schedule.steps_per_epoch, num_steps))
-    scenario = experiment.scenario.model_copy(update={"trace": "off"})
-    calm = Simulation(replace(experiment, scenario=scenario, task=task, faults=(), resumed=None), values=Shapes()).run()
-    return calm.time / num_steps if calm.error is None else None
+def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
+    """Return the outcome of the same steps without faults and checkpoints; None if the clock alone cannot tell."""
+    if not (experiment.faults or experiment.times_checkpoints):
+        return replace(outcome)
+    schedule = Schedule(experiment.task.schedule.steps_per_epoch, experiment.num_steps(outcome.rows))
+    scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None})
+    task = replace(experiment.task, schedule=schedule)
+    simulation = Simulation(replace(experiment, scenario=scenario, task=task, faults=(), resumed=None), values=Shapes())
+    for node in simulation.nodes:
+        node.log.keeps_rows = False
+    calm = simulation.run()
+    return calm if calm.error is None else None
 
 
 def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
     keep_freed_memory()
-    if experiment.resumed is not None and is_outdated(experiment.resumed):
-        experiment = _from_start(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
-    if experiment.resumed is not None and experiment.strategy.models.is_personal:
-        schedule = replace(experiment.task.schedule, former_ends=tuple(former_ends(experiment.resumed)))
-        experiment = replace(experiment, task=replace(experiment.task, schedule=schedule))
+    experiment = _resumable(experiment, journal)
     if experiment.task.schedule.last_step == 0:
         return evaluate_only(experiment, journal)
     if processes.are_several():
@@ -115,6 +113,20 @@ def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Jou
     outcome = _named("event-driven", Simulation(experiment, progress, journal).run())
     _warn_of(failure, engine, outcome)
     return outcome
+
+
+def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:
+    """Return an experiment that repeats the course of its checkpoint's run, or else one without that checkpoint."""
+    if (saved := experiment.resumed) is None:
+        return experiment
+    if is_outdated(saved):
+        return _from_start(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
+    if is_timed_otherwise(saved, experiment):
+        return _from_start(experiment, journal, "votes, faults or checkpoints took other times in the saved run")
+    if not experiment.strategy.models.is_personal:
+        return experiment
+    schedule = replace(experiment.task.schedule, former_ends=tuple(former_ends(saved)))
+    return replace(experiment, task=replace(experiment.task, schedule=schedule))
 
 
 def _attempt(
@@ -224,7 +236,7 @@ def _faster_engine_of_new_run(experiment: Experiment) -> Engine | None:
     is_wide = is_vectorized and experiment.num_ranks > FEW_RANKS
     if task.model.is_opaque and not is_wide and experiment.num_ranks * sum(task.backward.leaf_nbytes) <= MANY_NBYTES:
         return None
-    num_gradients = experiment.world_size * task.schedule.last_step
+    num_gradients = experiment.world_size * experiment.expected_steps
     if not pays_off(experiment.num_ranks, num_gradients, task.model.facts.least_values, task):
         return None
     return "vectorized" if is_vectorized else "arrivals first"

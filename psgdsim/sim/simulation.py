@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 import signal
 from collections import ChainMap
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Coroutine
 from dataclasses import replace
 from functools import cached_property
-from typing import Any
+from typing import Any, Final
 
 from psgdsim.base import rng
 from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed, ScenarioError, of_program
@@ -18,6 +18,7 @@ from psgdsim.core.node import Message
 from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.changes import Background, Course
+from psgdsim.scenario.coordinator import vote_latencies
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.quorum import start_quorum
 from psgdsim.sim.clock import Clock
@@ -34,16 +35,19 @@ from psgdsim.sim.network.virtual_links import with_virtual_links
 from psgdsim.sim.notes import Notes
 from psgdsim.sim.ranks.barrier import Barrier
 from psgdsim.sim.ranks.collectives import Collectives, Crowded, check_ring
-from psgdsim.sim.ranks.coroutines import Running, wait
+from psgdsim.sim.ranks.coroutines import OrderedMailbox, Running, wait
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
 from psgdsim.sim.ranks.late_checks import LateChecks
 from psgdsim.sim.ranks.node import SimNode
 from psgdsim.sim.ranks.personal import PersonalModels
 from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.resuming import Resuming
+from psgdsim.sim.ranks.saving import Checkpoint, Saving
+from psgdsim.sim.ranks.skipping import Skipping, can_skip
 from psgdsim.sim.ranks.timed import pairs_for
 from psgdsim.sim.ranks.vectorized import VectorizedNode
 from psgdsim.sim.ranks.views import Views
+from psgdsim.sim.restarts import Restarts
 from psgdsim.sim.values import Digests, Values, known, numbers, processes
 from psgdsim.sim.values.ahead import Ahead, are_ready
 from psgdsim.sim.values.evaluations import Evaluations
@@ -53,6 +57,9 @@ from psgdsim.sim.values.row_programs import smallest_chunk
 from psgdsim.sim.values.shapes import Shapes
 from psgdsim.sim.values.side_by_side import SideBySide
 from psgdsim.sim.values.vectorized import VectorizedValues
+from psgdsim.strategies.base import Program
+
+RUN_OUT: Final = "max_time has passed while the run waited for workers, so its result is the last checkpoint"
 
 
 def _values_for(experiment: Experiment, *, is_vectorized: bool) -> Values:
@@ -82,6 +89,8 @@ class Simulation:
         vectorized: the ranks that share one program, if any.
         nodes: the node of each rank; vectorized ranks share one.
         views: the coordinator, if workers may leave and join.
+        saving: the checkpoints in virtual time, if they take time or a restart may need them.
+        skipping: skips steps, in a run without values whose strategy allows it.
     """
 
     def __init__(
@@ -93,7 +102,7 @@ class Simulation:
         is_vectorized: bool = False,
         values: Values | None = None,
         has_shortcuts: bool = True,
-        verdict: Callable[[int, float], Score] = lambda _step, _time: None,
+        verdict: Callable[[int, float], Score] | None = None,
     ) -> None:
         check_ring(experiment)
         self.experiment = experiment
@@ -117,24 +126,33 @@ class Simulation:
         self._pairs = pairs_for(self) if experiment.large is not None and self._has_numbers else None
         delays = Delays(experiment.changes, virtual, experiment.scenario.seed)
         self.transport = Transport(self.env, self.network, self.nodes, self.deliver, delays if delays.has_any else None)
-        has_shortcuts &= is_vectorized or experiment.trace != "full"  # or else each message is an event of a timeline
-        self.collectives = Collectives(
-            self.env, experiment, self.topology, self.transport, self.link_stats, is_enabled=has_shortcuts
-        )
         self.notes = Notes(lambda: float(self.env.now), experiment.max_events)
         hosts = [self.topology.host_of(rank) for rank in range(experiment.num_ranks)]
         timeout = experiment.scenario.real.heartbeat_timeout
         self.partitions = Partitions(self.env, self.network, self.transport, hosts, timeout, self.look)
         self._conditions = LinkConditions(self.network, self.partitions.begin, self.partitions.end)
         self.faults = Faults(self, experiment.faults, virtual.of_fault, self._conditions, len(experiment.changes))
+        has_shortcuts &= is_vectorized or experiment.trace != "full"  # or else each message is an event of a timeline
+        self.collectives = Collectives(
+            self.env,
+            experiment,
+            self.topology,
+            self.transport,
+            self.link_stats,
+            self.nodes,
+            self.faults,
+            is_enabled=has_shortcuts,
+        )
         if is_vectorized:
             self.nodes += [VectorizedNode(self, self.vectorized)] * len(self.vectorized)
         self.nodes += [SimNode(self, rank) for rank in range(len(self.nodes), experiment.num_ranks)]
-        elasticity = experiment.strategy.recovery.elasticity
-        quorum = None if elasticity is None else start_quorum(experiment.scenario, elasticity, experiment.faults)
-        self.views: Views | None = None
-        if quorum is not None:
-            self.views = Views(self.env, quorum, self.nodes, self.transport, self.faults, self.fail)
+        self.views: Views | None = self._coordinator()
+        self.saving: Saving | None = (
+            Saving(experiment, self.nodes, self.personal, self._writers) if experiment.times_checkpoints else None
+        )
+        self._restarts = Restarts(self, self.saving) if self.saving and experiment.may_restart else None
+        is_skipping = not (self._has_numbers or is_vectorized or verdict) and can_skip(experiment)
+        self.skipping: Skipping | None = Skipping(self) if is_skipping else None
         self.evaluations = Evaluations(experiment, journal, self.resuming.evals)
         self._needs_replicas = self._has_numbers and experiment.task.measures.needs_replicas
         if self._has_numbers:
@@ -146,9 +164,24 @@ class Simulation:
         self._left = len(set(self.nodes))
         self._error: BaseException | None = None
         self._where = ""
-        self.ends = Barrier(self.env, experiment, quorum, self._evaluate, self.fail)
-        self._must_look = False
+        self.ends = self._barrier()
+        self._must_look = self._has_run_out = False
         self._signum = self._evaluated = 0
+
+    def _coordinator(self) -> Views | None:
+        experiment = self.experiment
+        if (elasticity := experiment.strategy.recovery.elasticity) is None:
+            return None
+        quorum = start_quorum(experiment.scenario, elasticity, experiment.faults)
+        latencies = vote_latencies(experiment.scenario, self.bare)
+        return Views(self.env, quorum, self.nodes, self.transport, self.faults, self.fail, latencies)
+
+    def _barrier(self) -> Barrier:
+        quorum = None if self.views is None else self.views.quorum
+        return Barrier(self.env, self.experiment, quorum, self._evaluate, self.fail)
+
+    def _writers(self) -> Collection[int]:
+        return self.experiment.counting_ranks if self.views is None else self.views.quorum.state.members
 
     def run(self) -> Outcome:
         """Run all programs until they end or one fails; rerun message by message if a shortcut proves invalid."""
@@ -188,7 +221,7 @@ class Simulation:
     def _run_programs(self) -> None:
         self._start_all()
         series, agenda, step = self.link_stats.series, self.env.agenda, self.env.step
-        while agenda and agenda[0][0] < math.inf and self._error is None and self._left:
+        while agenda and agenda[0][0] < math.inf and self._error is None and (self._left or self._is_restarting):
             if agenda[0][0] > series.edge:
                 series.advance(agenda[0][0])
             step()
@@ -219,7 +252,7 @@ class Simulation:
         has_models = read is not None or (isinstance(self.values, Ahead) and are_ready(self.first.models))
         reports = [report for node in self._members for report in node.reports(read or known, digests)]
         return Outcome(
-            time=self.experiment.end_time(reports) if self._error is None else float(self.env.now),
+            time=float(self.env.now) if self._error or self._has_run_out else self.experiment.end_time(reports),
             reports=reports,
             evals=self.evaluations.rows(has_failed=read is None),
             models=numbers(list(self.first.models)) if has_models else [],
@@ -230,6 +263,8 @@ class Simulation:
             devices=self.values.device_names if isinstance(self.values, SideBySide) else [],
             membership=None if self.views is None else self.views.quorum.history,
             personal={} if read is None else numbers(self.personal.known),
+            restarts=None if self._restarts is None else self._restarts.done,
+            warnings=[RUN_OUT] * self._has_run_out,
         )
 
     def values_of(self, node: Rank) -> Values:
@@ -240,6 +275,10 @@ class Simulation:
     def has_failed(self) -> bool:
         """Whether an error or a signal has ended the run."""
         return self._error is not None
+
+    @property
+    def _is_restarting(self) -> bool:
+        return self._restarts is not None and self._restarts.is_pending and not self._has_run_out
 
     @cached_property
     def _members(self) -> list[Any]:
@@ -300,7 +339,7 @@ class Simulation:
             node.end_jobs()
             if program.error is not None:
                 self.fail(node.rank, program.error)
-            elif not program.is_cancelled:
+            elif not (program.is_cancelled or self._is_restarting):
                 self.ends.end(node.ranks)
                 if node.ranks[0] in self.experiment.counting_ranks:
                     self._forget_absent()
@@ -311,9 +350,21 @@ class Simulation:
             await program(node, self.experiment.task)
             await node.catch_up()
 
+        async def run_again(restarts: Restarts) -> None:
+            step, state = await restarts.beginning(node)
+            node.begin_after(step, state)
+            self.faults.begin_step(node.rank, step + 1)
+            await self._program_of(node, program, step + 1)
+
+        if self._restarts is not None and self._is_restarting:
+            return Running(self.env, run_again(self._restarts), on_end)
+        return Running(self.env, run() if self.vectorized else self._program_of(node, program, 1), on_end)
+
+    def _program_of(self, node: Any, program: Program, first_step: int) -> Coroutine[Any, Any, None]:
         if self._pairs is not None:
-            return Running(self.env, self._pairs.run(program, node), on_end)
-        return Running(self.env, run() if self.vectorized else program(node, self.clock_task), on_end)
+            return self._pairs.run(program, node, first_step)
+        task = self.clock_task.from_step(first_step)
+        return program(node, task if self.skipping is None else task.derived(last_ended=lambda: node.step))
 
     def _forget_absent(self) -> None:
         """Cancel pending restarts once the servers that lead the run have ended."""
@@ -331,23 +382,29 @@ class Simulation:
 
     def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
         """Stop a rank's program immediately, and report the cause to the others; it may be due back `at_step`."""
-        node = self.nodes[rank]
+        node, self._error = self.nodes[rank], self._error or self.collectives.interruption(rank)
         self._left -= node.is_returning  # a further fault has ended all hope of its return
         node.is_returning = returns
         self._programs[rank].cancel()
         node.crash(cause)
         self.transport.crash(rank, cause)
+        if self._restarts is not None and not self.ends.is_over:
+            self._restarts.on_crash(node)
+        if self._is_restarting:
+            return
         if self.experiment.is_server_driven and not self.first.is_up:
             self.fail(rank, RankFailed(f"rank {rank} (server)", f"step {node.log.step}", cause))
         if self.views is not None:
             self.views.lose(node, at_step)
+        if self.saving is not None:
+            self.saving.look()
         self.ends.crash(node)
         if not any(each.is_up or each.is_returning for each in self.nodes):
             self.fail(rank, RankFailed(f"rank {rank}", f"step {node.log.step}", f"{cause}, and no rank is left"))
 
     def freeze(self, rank: int, *, returns: bool) -> None:  # noqa: ARG002 - for an emulated run
         """Stop a rank's computations and messages, without a word to the others."""
-        self.nodes[rank].thaw = self.env.event()
+        self.nodes[rank].thaw, self._error = self.env.event(), self._error or self.collectives.interruption(rank)
 
     def thaw(self, rank: int) -> None:
         """Let a frozen rank continue."""
@@ -359,11 +416,22 @@ class Simulation:
         node = self.nodes[rank]
         if not node.is_returning:
             return
+        if self._is_left_behind(node):
+            self.fail(rank, RankFailed(f"rank {rank}", f"step {node.log.step}", node.fate))
         node.restart()
         self.transport.restart(rank)
         self.partitions.look_again()
         self._programs[rank] = self._start(node)
-        self.faults.begin_step(rank, 1)
+        if self._restarts is not None and self._is_restarting:
+            self._restarts.look()
+        else:
+            self.faults.begin_step(rank, 1)
+
+    def _is_left_behind(self, node: Rank) -> bool:
+        """Whether a rank has lost steps that the others rely on, even if none of them has missed it yet."""
+        strategy, recovery = self.experiment.strategy, self.experiment.strategy.recovery
+        is_needed = strategy.is_lock_step and not (recovery.survives_loss or recovery.awaits_lost)
+        return is_needed and node.step > 0 and not self._is_restarting
 
     def look(self) -> None:
         """Request a deadlock check after an external event, so that such events do not keep a stuck run alive."""
@@ -376,12 +444,18 @@ class Simulation:
         self._must_look = False
         if self.views is not None and self.views.quorum.paused_until is not None:
             return False
-        if self.transport.is_busy or any(node.is_returning for node in self.nodes):
+        is_busy = self.transport.is_busy or self.collectives.is_busy or self._is_restarting
+        if is_busy or any(node.is_returning for node in self.nodes):
             return False
         return all(program.is_done or node.is_idle for node, program in zip(self._members, self._programs, strict=True))
 
     def fail(self, rank: int | PerRank, error: BaseException) -> None:
-        """End the run because of an error in a program."""
+        """End the run because of an error in a program, unless it restarts from a checkpoint."""
+        if self._restarts is None or self.ends.is_over or not self._restarts.take(rank, error):  # type: ignore[arg-type]
+            self.give_up(rank, error)
+
+    def give_up(self, rank: int | PerRank, error: BaseException) -> None:
+        """End the run with an error."""
         if self._error is None:
             if type(rank) is PerRank:
                 raise Parted("an error must name its rank") from error
@@ -410,6 +484,44 @@ class Simulation:
             lines.append(f"  {name} waits for {' and '.join(waits) or 'nothing'}{has}")
         head = f"deadlock at {self.env.now:.9g} s of virtual time: nothing is in flight, and"
         return Deadlock("\n".join([head, *lines[:20], *(["  ..."] if len(lines) > 20 else [])]))
+
+    # --- restarts ---------------------------------------------------------------------------------------------
+
+    def rewind(self, checkpoint: Checkpoint) -> None:
+        """Drop the results after a checkpoint; all programs have been stopped."""
+        experiment, step = self.experiment, checkpoint.step
+        for node in self.nodes if experiment.strategy.is_lock_step else (self.nodes[i] for i in self._writers()):
+            written = checkpoint.ranks.get(node.rank)
+            node.log.rewind(step, checkpoint.samples.get(node.rank, 0), written and written.row)
+        self.evaluations.rewind(step, has_caught_up=self.resuming.has_caught_up)
+        self.resuming.rewind(step)
+        self.personal.restore(checkpoint.personal)
+        if self.views is not None:
+            self.views.rewind(step)
+        self.ends, self._evaluated = self._barrier(), min(self._evaluated, step)
+        self._left = sum(node.is_up or node.is_returning for node in self.nodes)
+
+    def reconnect(self, ranks: Collection[int]) -> None:
+        """Let the new processes of these ranks continue together, without the news of those that came and went."""
+        for node in (node for node in self.nodes if node.is_up):
+            node.mailbox = OrderedMailbox()
+            self.transport.restart(node.rank)
+            if self.views is None and not self.experiment.is_server_driven:
+                node.forget_restarts()
+        if self.views is not None:
+            self.views.admit(ranks)
+
+    def end_with(self, checkpoint: Checkpoint) -> None:
+        """End the run with the models of a checkpoint."""
+        self._has_run_out = True
+        for node in self.nodes:
+            node.is_returning, node.models = False, checkpoint.ranks[min(checkpoint.ranks)].models
+        for program in self._programs:
+            program.cancel()
+        self._left = 0
+        if self._has_numbers:
+            replicas = {rank: each.models for rank, each in checkpoint.ranks.items() if self._needs_replicas}
+            self.evaluations.end_with(float(self.env.now), checkpoint.step, self.first.models, replicas)
 
     # --- the end of a step ------------------------------------------------------------------------------------
 
@@ -468,7 +580,7 @@ class Simulation:
                 sum(node.is_up for node in workers) if self.views is None else len(self.views.quorum.state.members)
             )
         if not self._has_numbers:
-            return self._verdict(step, time)
+            return None if self._verdict is None else self._verdict(step, time)
         return self.evaluations.add(time, step, self.first.models, num_awaited)
 
     def _models_of(self, node: Any) -> dict[int, Any]:

@@ -13,7 +13,8 @@ from psgdsim.scenario.experiment import Experiment
 COMMON: Final = frozenset({
     "name", "seed", "world_size", "model", "data", "batch_size", "global_batch_size", "optimizer", "strategy", "codec",
     "topology", "hosts", "compute", "timed_as", "on_nonfinite", "epochs", "max_steps", "target_accuracy", "target",
-    "evaluate", "checkpoint", "trace", "plugins", "sweep", "real",
+    "evaluate", "checkpoint.every", "checkpoint.keep", "checkpoint.restart", "checkpoint.read_rate", "trace", "plugins",
+    "sweep", "real",
 })  # fmt: skip
 """The keys that every engine supports; `timed_as` only if it describes the scenario's own model."""
 

@@ -46,6 +46,7 @@ class ComputeTime:
             rank is affected [s], infinite if none ever is.
         flop_rate: for a model that divides the gradient's operations by a speed: that speed [FLOP/s].
         tokens: the tokens in that batch, from which its operations follow; None to count them.
+        is_steady: whether a rank's time depends on nothing but the load.
     """
 
     start: Callable[[int, np.random.Generator], Draw]
@@ -57,6 +58,7 @@ class ComputeTime:
     begin: Callable[[int], float] = lambda _num_ranks: 0.0
     flop_rate: float | None = None
     tokens: int | None = None
+    is_steady: bool = False
 
 
 def proportional(sample: Callable[[np.random.Generator], float], mean: float) -> ComputeTime:

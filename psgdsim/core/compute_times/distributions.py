@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 
 from psgdsim.base.lazy import np
 from psgdsim.base.settings import Positive
@@ -17,7 +18,7 @@ def constant(time: Duration) -> ComputeTime:
     Args:
         time: the time.
     """
-    return proportional(lambda _rng: time, time)
+    return replace(proportional(lambda _rng: time, time), is_steady=True)
 
 
 @register_compute_time("exponential")

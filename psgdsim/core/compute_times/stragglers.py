@@ -54,7 +54,7 @@ def fixed_slow_set(
         extra = delay if rank in slow else 0.0
         return lambda _now, load: time * load + extra
 
-    return ComputeTime(start, time, ranks=tuple(sorted(slow)))
+    return ComputeTime(start, time, ranks=tuple(sorted(slow)), is_steady=True)
 
 
 @register_compute_time("markov")

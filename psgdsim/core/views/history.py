@@ -31,22 +31,30 @@ class Change:
     recover_s: float
 
 
+@dataclass
+class _Span:
+    """The committed steps of one view: those after `before`, up to `last`."""
+
+    before: int
+    last: int
+    members: tuple[int, ...]
+
+
 class History:
     """The views and commits of a run with `size` workers at most, from the end of `step` on.
 
     Attributes:
         changes: one for each view.
         members: the members at the end of the run, or now.
-        num_steps: the steps up to the last commit.
         step_seconds: the time per step of the same run without faults, if that has been simulated [s].
     """
 
     def __init__(self, size: int, step: int) -> None:
         self.changes: list[Change] = []
         self.members: tuple[int, ...] = ()
-        self.num_steps = 0
         self.step_seconds: float | None = None
-        self._size, self._step, self._worker_steps = size, step, 0
+        self._size, self._step, self._first = size, step, step
+        self._spans: list[_Span] = []
         self._committed_at = 0.0
         self._stopped_at: float | None = None
         self._paces: list[float] = []
@@ -72,19 +80,41 @@ class History:
             change.time, self._stopped_at = now, None
         elif num and self._step >= change.step:
             self._paces.append((now - max(self._committed_at, change.time)) / num)
-        self.num_steps += num
-        self._worker_steps += num * len(change.members)
+        if self._spans and self._spans[-1].members is change.members:
+            self._spans[-1].last = step
+        else:
+            self._spans.append(_Span(self._step, step, change.members))
         self._step, self._committed_at = step, now
 
+    def rewind(self, step: int, now: float) -> None:
+        """Record that all members are lost, and with them the steps after a checkpoint."""
+        self._spans = [
+            _Span(span.before, min(span.last, step), span.members) for span in self._spans if span.before < step
+        ]
+        self._step, self.members = min(self._step, step), ()
+        if self.changes and self.changes[-1].members:
+            waited = 0.0 if self._stopped_at is None else now - self._stopped_at
+            self.changes.append(Change(now, step, (), is_repeat=False, detect_s=0.0, recover_s=waited))
+            self._stopped_at = None
+        self.stop(now)
+
     @property
-    def efficiency(self) -> float | None:
-        """The samples per second in committed steps, over those of the run without faults; None if unknown.
+    def num_steps(self) -> int:
+        """The steps up to the last commit."""
+        return self._step - self._first
+
+    def samples(self, rows: Sequence[int]) -> int:
+        """Return the samples in committed steps, given each worker's samples per step."""
+        return sum((span.last - span.before) * sum(rows[rank] for rank in span.members) for span in self._spans)
+
+    def efficiency(self, rows: Sequence[int], end: float) -> float | None:
+        """Return the committed samples per second until `end` [s], over those of the run without faults.
 
         Unless that run was simulated, its time per step is taken to be the median between two commits of one view.
         """
         pace = self.step_seconds or (median(self._paces) if self._paces else 0.0)
-        seconds = self._committed_at - self.changes[0].time if self.changes else 0.0
-        return self._worker_steps / self._size * pace / seconds if pace and seconds > 0 else None
+        seconds = end - (self.changes[0].time if self._first and self.changes else 0.0)
+        return self.samples(rows) / sum(rows) * pace / seconds if pace and seconds > 0 else None
 
     def absences(self, end: float) -> Iterator[tuple[float, float, list[int]]]:
         """Yield the start [s], end [s] and missing ranks of each view that lacks some, given the run's end [s]."""
@@ -93,15 +123,16 @@ class History:
             if missing := sorted(set(range(self._size)).difference(change.members)):
                 yield change.time, max(stop, change.time), missing
 
-    def summary(self) -> dict[str, Any]:
-        """Return the `membership` entry of `summary.json`."""
+    def summary(self, rows: Sequence[int] | None = None, end: float | None = None) -> dict[str, Any]:
+        """Return the `membership` entry of `summary.json`; by default for equal batches, until the last commit."""
+        ones = [1] * self._size
         return {
             "steps_committed": self.num_steps,
             "steps_repeated": sum(change.is_repeat for change in self.changes),
-            "mean_workers": self._worker_steps / self.num_steps if self.num_steps else None,
+            "mean_workers": self.samples(ones) / self.num_steps if self.num_steps else None,
             "detect_s": sum(change.detect_s for change in self.changes),
             "recover_s": sum(change.recover_s for change in self.changes),
-            "efficiency": self.efficiency,
+            "efficiency": self.efficiency(rows or ones, self._committed_at if end is None else end),
             "baseline": "simulated" if self.step_seconds else "estimated",
             "views": [asdict(change) for change in self.changes],
         }

@@ -29,6 +29,8 @@ SKIP_STRAGGLERS: Final = (
     "Try a strategy that does not wait for the slowest: parameter_server with sync: backup or async, or ad_psgd."
 )
 RECOVER_SOONER: Final = "Try a shorter real.heartbeat_timeout, or on_peer_loss: drop with a lower min_workers."
+VOTE_LESS_OFTEN: Final = "Try a nearer coordinator (real.coordinator_latency), or local steps, which need no votes."
+SAVE_LESS_OFTEN: Final = "Try a longer checkpoint.every."
 CODE_CHEAPLY: Final = "Try a cheaper codec; `psgdsim codecs` measures them."
 
 _OF_GRADIENTS: Final = frozenset({"gradients", "first_rows", "more_rows", "forward"})
@@ -92,6 +94,8 @@ def parts(piece: Piece, network: Network | None) -> Iterator[Part]:
     owner = f"rank {rank}"
     if event is None:
         yield Part(start, end, Cause(NOTHING, owner))
+    elif event.kind == "pause":
+        yield Part(start, end, Cause(event.name))
     elif not piece.is_message:
         yield Part(start, end, Cause(kind_of(event.kind, event.name), owner))
     elif network is None:

@@ -13,7 +13,7 @@ from statistics import fmean as mean
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.core.trace import Event
+from psgdsim.core.trace import VOTE, WRITING, Event
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
     CODING,
@@ -24,9 +24,11 @@ from psgdsim.report.explain.causes import (
     NOTHING,
     RECOVER_SOONER,
     RECOVERY,
+    SAVE_LESS_OFTEN,
     SEND_LESS,
     SEND_LESS_OFTEN,
     SKIP_STRAGGLERS,
+    VOTE_LESS_OFTEN,
     Cause,
     Network,
     Part,
@@ -52,6 +54,8 @@ _ADVICE: Final = {
     LATENCY: SEND_LESS_OFTEN,
     CODING: CODE_CHEAPLY,
     RECOVERY: RECOVER_SOONER,
+    VOTE: VOTE_LESS_OFTEN,
+    WRITING: SAVE_LESS_OFTEN,
 }
 
 _NAMES: Final = {
@@ -60,6 +64,8 @@ _NAMES: Final = {
     LINK: "link",
     NOTHING: "pauses",
     RECOVERY: "recovery from lost workers, and joins",
+    VOTE: "votes at the coordinator",
+    WRITING: "writing checkpoints",
 }
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -55,7 +55,7 @@ def record_of(run: RunResult) -> Record:
         raise PsgdsimError(f"{run.folder}: the run has no timeline; run it again with --set trace=full")
     end, first_server = run.summary["time_s"], run.summary["world_size"]
     servers = range(first_server, first_server + run.summary.get("num_servers", 0))
-    recoveries = _recoveries(run.summary.get("membership"))
+    recoveries = _recoveries(run.summary.get("membership"), run.summary.get("restarts", ()))
     if run.summary["mode"] == "real":
         begin = min(event.start for each in events.values() for event in each) if "resumed" in run.summary else 0.0
         return Record(
@@ -65,9 +65,13 @@ def record_of(run: RunResult) -> Record:
     return Record(events, steps, _stored_network(run, links), is_cut, end=end, servers=servers, recoveries=recoveries)
 
 
-def _recoveries(membership: Mapping[str, Any] | None) -> list[tuple[float, float]]:
-    """Return the start and end [s] of the time lost before each view."""
-    views = () if membership is None else membership["views"]
+def _recoveries(
+    membership: Mapping[str, Any] | None, restarts: Iterable[Mapping[str, Any]]
+) -> list[tuple[float, float]]:
+    """Return the start and end [s] of the time lost before each view, or without views in each restart."""
+    if membership is None:
+        return [(each["time"], each["time"] + each["wait_s"]) for each in restarts]
+    views = membership["views"]
     return [(view["time"] - lost, view["time"]) for view in views if (lost := view["detect_s"] + view["recover_s"]) > 0]
 
 
@@ -94,7 +98,8 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
     links = Network(network(changed).build(changed.num_ranks), {link.name: link.utilisation for link in outcome.links})
     is_cut = any(report.dropped_events for report in outcome.reports)
     servers = range(experiment.world_size, experiment.num_ranks)
-    recoveries = _recoveries(None if outcome.membership is None else outcome.membership.summary())
+    membership = None if outcome.membership is None else outcome.membership.summary()
+    recoveries = _recoveries(membership, [each._asdict() for each in outcome.restarts or ()])
     record = Record(events, steps, links, is_cut, 0.0, outcome.time, servers, recoveries)
     return Clock(outcome.time, experiment.num_steps(outcome.rows), record if events else None)
 

@@ -23,7 +23,7 @@ _PLACE: Final = {"ph": "M", "pid": _PROCESS, "tid": 0, "name": "process_sort_ind
 _BEGIN: Final = f", {json.dumps(_NAME)}".encode()
 _END: Final = b"]}"
 
-_KINDS: Final = frozenset({"compute", "encode", "send", "receive"})
+_KINDS: Final = frozenset({"compute", "encode", "send", "receive", "pause"})
 
 
 class _Details(msgspec.Struct):
@@ -48,7 +48,7 @@ class _Timeline(msgspec.Struct):
 
 
 def read_timeline(folder: Path) -> tuple[dict[int, list[Event]], bool]:
-    """Return each rank's compute, send and receive events, and whether the trace was truncated.
+    """Return each rank's events without the faults, and whether the trace was truncated.
 
     Raises:
         PsgdsimError: there is no timeline, or it is damaged.

@@ -84,6 +84,7 @@ def summarize(
     rows = outcome.rows
     steps = experiment.num_steps(rows)
     finals = _finals(outcome.evals)
+    samples = count_samples(experiment, outcome, steps, max(1, len(finals), len(outcome.models)))
     staleness: Counter[int | float] = Counter()
     for report in outcome.reports:
         staleness.update(report.staleness if report.rank < scenario.world_size else {})
@@ -93,7 +94,7 @@ def summarize(
         **({"way": _WAYS[outcome.engine], "engine": outcome.engine} if outcome.engine else {}),
         "data": describe(experiment.task.dataset),
         "steps": steps,
-        "samples": count_samples(experiment, outcome, steps, max(1, len(finals), len(outcome.models))),
+        "samples": samples,
         **({"ended_by": _ended_by(experiment, outcome, steps)} if outcome.error is None else {}),
         "time_s": outcome.time,
         "wall_s": wall,
@@ -104,7 +105,7 @@ def summarize(
         "params_sha256": trees.digest(outcome.models) if outcome.models else None,
         "seconds": _seconds(outcome),
         "staleness": experiment.strategy.staleness(staleness),
-        **({} if outcome.membership is None else {"membership": outcome.membership.summary()}),
+        **_recovery(experiment, outcome, steps, samples),
         "versions": versions(),
     }
     if experiment.task.model.facts.is_language and (loss := summary["final"]["test_loss"]) is not None:
@@ -127,6 +128,23 @@ def summarize(
     summary |= experiment.strategy.summarize(scenario.world_size, rows)
     plain: dict[str, Any] = finite(summary)
     return plain
+
+
+def _recovery(experiment: Experiment, outcome: Outcome, steps: int, samples: int) -> dict[str, Any]:
+    """Return what faults and checkpoints have cost."""
+    history, calm, found = outcome.membership, outcome.calm, dict[str, Any]()
+    if history is not None:
+        rows = experiment.task.rows(experiment.world_size)
+        history.step_seconds = None if calm is None else calm.time / steps
+        found["membership"] = membership = history.summary(rows, outcome.time)
+        found |= {"committed_samples": history.samples(rows), "efficiency": membership["efficiency"]}
+    elif calm is not None and outcome.time:
+        usual = count_samples(experiment, calm, steps, max(1, len(outcome.models)))
+        found |= {"committed_samples": samples, "efficiency": samples / outcome.time * calm.time / usual}
+    if outcome.restarts is not None:
+        found["lost_steps"] = sum(each.lost_steps for each in outcome.restarts)
+        found["restarts"] = [each._asdict() for each in outcome.restarts]
+    return found
 
 
 def _parameters(experiment: Experiment) -> dict[str, Any]:

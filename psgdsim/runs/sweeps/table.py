@@ -32,7 +32,22 @@ PLAN: Final = "plan.json"
 """The file in the sweep's folder that holds the planned number of runs (`runs`)."""
 
 
-RESULTS: Final = ("status", "time_s", "wall_s", "steps", "nbytes", "ended_by", *FINAL, "error", "folder", "samples")
+RECOVERY: Final = ("committed_samples", "efficiency", "lost_steps")
+"""The entries of a summary that say what faults have cost."""
+
+RESULTS: Final = (
+    "status",
+    "time_s",
+    "wall_s",
+    "steps",
+    "nbytes",
+    "ended_by",
+    *FINAL,
+    "error",
+    "folder",
+    "samples",
+    *RECOVERY,
+)
 """The columns after the settings."""
 
 
@@ -137,5 +152,6 @@ def row_of(record: Record) -> dict[str, Any]:
         "error": record.error,
         "folder": record.folder.name,
         "samples": summary.get("samples"),
+        **{name: summary.get(name) for name in RECOVERY},
         **{name: final.get(name) for name in summary.get("metrics", ()) if name not in record.settings},
     }

@@ -144,6 +144,7 @@ class LinkStats:
         self._names = [link.name for link in network.topology.links[:num_links]]
         self.series = Series(self._counters, num_bins_for(num_links))
         self._booked: Traffic | None = None
+        self._spread: tuple[Floats, float, float] | None = None
         self._before = np.zeros((len(network.topology.links), 3))  # totals of earlier bookings
 
     def book(self, traffic: Traffic) -> None:
@@ -158,11 +159,27 @@ class LinkStats:
 
     def _counters(self, now: float) -> Floats:
         counters = self._network.counters(now)
-        return counters if self._booked is None else counters + self._not_carried(now)[:, :2]
+        return counters if self._booked is None and self._spread is None else counters + self._not_carried(now)[:, :2]
+
+    def totals(self, now: float) -> Floats:
+        """Return each link's bits, busy seconds and message-seconds up to `now`."""
+        waiting = [mean * now for mean, _ in self._occupancy.until(now)]
+        carried: Floats = np.column_stack([self._network.counters(now), waiting])
+        return carried + self._not_carried(now)
+
+    def spread(self, traffic: Floats, start: float, end: float) -> None:
+        """Count a difference of `totals` evenly from `start` to `end` [s]; all earlier such spans must have ended."""
+        if self._spread is not None:
+            self._before += self._spread[0]
+        self._spread = traffic, start, end
 
     def _not_carried(self, now: float) -> Floats:
         """Return the booked traffic of each link up to `now`: bits, busy seconds, and seconds with a message."""
-        return self._before if self._booked is None else self._before + self._booked.until(now)
+        amounts = self._before if self._booked is None else self._before + self._booked.until(now)
+        if self._spread is None:
+            return amounts
+        traffic, start, end = self._spread
+        return amounts + traffic * min(1.0, max(0.0, (now - start) / (end - start)))
 
     def reports(self, now: float) -> list[LinkReport]:
         """Return the totals of each link up to `now`."""

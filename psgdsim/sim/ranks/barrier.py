@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 
 import simpy
@@ -38,7 +39,7 @@ class Barrier:
         self._barrier: simpy.Event = self._env.event()
         self._continues = True
         self._arrived: list[Rank] = []
-        self._decisions: dict[int, bool] = {}
+        self._passed, self._last = 0, math.inf  # time does not end the run with the first step, but with the second
         self._ended: list[int] = []
         self._is_reached = False
 
@@ -75,8 +76,23 @@ class Barrier:
 
     def is_last(self, now: float, step: int) -> bool:
         """Return whether time ends the run with a step; in lock step, the first rank to ask decides for all."""
-        is_end = self._schedule.is_end(step, now, None)
-        return not self._decisions.setdefault(step, not is_end) if self._is_lock_step else is_end
+        if not self._is_lock_step:
+            return self._schedule.is_end(step, now, None)
+        if self._passed < step < self._last:
+            if self._schedule.is_end(step, now, None):
+                self._last = step
+            else:
+                self._passed = step
+        return step >= self._last
+
+    def pass_until(self, step: int) -> None:
+        """Record that a rank ends all steps up to this one in time."""
+        self._passed = max(self._passed, step)
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the run's last step has ended on some rank."""
+        return bool(self._ended) or not self._continues
 
     async def decide(self, node: Rank, *, is_first: bool) -> bool:
         """Return whether a node continues after its step; ranks wait only if an evaluation must be judged first.
@@ -91,7 +107,7 @@ class Barrier:
             return await self._decide_alone(node, is_first=is_first)
         if schedule.awaits_verdict(step):
             return await self._meet(node)
-        continues = self._decisions.setdefault(step, not schedule.is_end(step, node.earliest, None))
+        continues = not self.is_last(node.earliest, step)
         if is_first and (schedule.is_evaluation(step) or not continues):
             self._evaluate(step, node.first_time)
         return continues
@@ -145,8 +161,7 @@ class Barrier:
         schedule = self._schedule
         is_evaluation = schedule.is_evaluation(step)
         score = self._evaluate(step, self._env.now) if is_evaluation else None
-        is_late = not self._decisions.get(step, not schedule.is_end(step, self._env.now, None))
-        continues = not (is_late or schedule.is_reached(score))
+        continues = not (self.is_last(self._env.now, step) or schedule.is_reached(score))
         if not (continues or is_evaluation):
             self._evaluate(step, self._env.now)
         return continues

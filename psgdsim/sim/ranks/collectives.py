@@ -2,14 +2,14 @@
 
 Once the last worker has entered a collective, each worker's end time is known, and it is woken at that time. Any other
 message in that period would share links with messages that are not simulated, so it raises `Crowded`, and the
-simulation restarts without shortcuts.
+simulation restarts without shortcuts. So does a fault that stops a rank meanwhile; to avoid that, a ring that might
+last until such a fault is simulated message by message.
 """
 
 from __future__ import annotations
 
 import dataclasses
-import functools
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final, NoReturn
@@ -19,11 +19,15 @@ import simpy
 
 from psgdsim.base.errors import ProgramError, ScenarioError, SimulationError
 from psgdsim.base.lazy import jax
+from psgdsim.base.units import horizon
 from psgdsim.core import wire
 from psgdsim.core.collectives import RingInChunks, ring_all_reduce
 from psgdsim.core.collectives.base import offsets
 from psgdsim.core.node import Collective
+from psgdsim.core.views.protocol import View
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.faults import Disconnect
+from psgdsim.sim.disturbances.faults import Faults
 from psgdsim.sim.network import ring_model
 from psgdsim.sim.network.link_stats import LinkStats
 from psgdsim.sim.network.max_min import Floats, Ints
@@ -81,15 +85,14 @@ def _what(tag: str, vector: Any) -> str:
     return f"{tag!r} of {vector.dtype}{list(vector.shape)}"
 
 
-def ring_ways(experiment: Experiment, topology: Topology) -> ring_model.Ways | None:
+def ring_ways(experiment: Experiment, topology: Topology, members: Sequence[int]) -> ring_model.Ways | None:
     """Return the paths of a ring's messages; None if they must be simulated one by one."""
-    model, num = experiment.scenario.network, experiment.world_size
-    is_disturbed = experiment.changes or experiment.faults or model.message_overhead.cpu
-    if num < 2 or is_disturbed or model.model == "fifo":
+    model, has_cuts = experiment.scenario.network, any(fault.effect(Disconnect) for fault in experiment.faults)
+    if len(members) < 2 or experiment.changes or has_cuts or model.message_overhead.cpu or model.model == "fifo":
         return None
     bandwidth = [link.bandwidth for link in topology.links]
     paths = Paths(bandwidth, [link.latency for link in topology.links], model.tcp_model)
-    hosts = [topology.host_of(rank) for rank in range(num)]
+    hosts = [topology.host_of(rank) for rank in members]
     ways = [paths.between(topology, src, dst) for src, dst in zip(hosts, [*hosts[1:], hosts[0]], strict=True)]
     return ring_model.Ways(ways, bandwidth) if ring_model.Ways.are_apart(ways) else None
 
@@ -97,12 +100,15 @@ def ring_ways(experiment: Experiment, topology: Topology) -> ring_model.Ways | N
 def check_ring(experiment: Experiment) -> None:
     """Raise `ScenarioError` if the strategy needs the ring shortcut and the network does not allow it."""
     is_needed = experiment.strategy.needs.plain_ring and experiment.world_size > 1
-    if is_needed and ring_ways(experiment, with_virtual_links(experiment).topology) is None:
+    if not is_needed:
+        return
+    topology = with_virtual_links(experiment).topology
+    if experiment.faults or ring_ways(experiment, topology, range(experiment.world_size)) is None:
         raise ScenarioError(_NO_PLAIN_RING)
 
 
 class Collectives:
-    """The shortcuts of one run; the only one is for a ring all-reduce of all workers.
+    """The shortcuts of one run; the only one is for a ring all-reduce of all workers, or of all members of a view.
 
     Times, bytes and link statistics equal those of simulating each message. So does each rank's time breakdown, if the
     rank computes until it enters the collective. If it only waits, messages already in flight to it count as transfer
@@ -116,26 +122,76 @@ class Collectives:
         topology: Topology,
         transport: Transport,
         link_stats: LinkStats,
+        nodes: Sequence[Rank],
+        faults: Faults,
         *,
         is_enabled: bool,
     ) -> None:
         self._env, self._experiment, self._topology = env, experiment, topology
-        self._transport, self._link_stats = transport, link_stats
-        self._num, self._is_enabled, self._sizes = experiment.world_size, is_enabled, FrameSizes()
+        self._transport, self._link_stats, self._nodes, self._faults = transport, link_stats, nodes, faults
+        self._is_enabled, self._sizes = is_enabled, FrameSizes()
+        self._view: View | None = None
+        self._members: Sequence[int] = range(experiment.world_size)
+        self._by_messages: tuple[View | None, str] | None = None  # the latest ring, if it takes no shortcut
         self.has_served = False
         self._rings: dict[Any, tuple[ring_model.Ring, Ints, Ints]] = {}  # keyed by shape, dtype and chunk size
+        self._seconds: dict[Any, float] = {}  # the rings' durations, keyed by shape and dtype
         self._calls: dict[int, _Call] = {}  # the calls of ranks that wait for the others
         self._inside: dict[int, str] = {}  # the tags of ranks that have entered and not finished
 
-    def way_of(self, operation: Collective) -> Callable[..., Coroutine[Any, Any, Any]]:
-        """Return an equivalent shortcut for an operation, or the operation itself if there is none."""
+    @property
+    def _num(self) -> int:
+        return len(self._members)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a ring that all ranks have entered is yet to end."""
+        return len(self._inside) > len(self._calls)
+
+    def covers(self, operation: Collective) -> bool:
+        """Return whether an operation has a shortcut."""
         if isinstance(operation, RingInChunks) and self._num > 1:
             if self._ways is None:
                 raise SimulationError(_NO_PLAIN_RING)
-            return functools.partial(self.take, chunk=operation.nbytes)
-        if operation is not ring_all_reduce or self._num < 3 or self.slow_start is not None:
-            return operation
-        return operation if self._ways is None or not self._is_enabled else self.take
+            return True
+        is_ring = operation is ring_all_reduce and self._num >= 3
+        return is_ring and self._is_enabled and self.slow_start is None and self._ways is not None
+
+    def shortcut(
+        self, node: Rank, operation: Collective, view: View | None, vector: Any, tag: str
+    ) -> Coroutine[Any, Any, Any] | None:
+        """Return the shortcut of a rank's call, or None; the first rank to call decides for all."""
+        if view is not None and self._is_enabled and view != self._view:
+            self._enter(view)
+        if not self.covers(operation) or self._by_messages == (view, tag):
+            return None
+        if not self._calls and (view is not None or self._experiment.faults):
+            self._by_messages = None if self._is_undisturbed(node, vector) else (view, tag)
+            if self._by_messages is not None:
+                return None
+        return self._take(node, vector, tag, operation.nbytes if isinstance(operation, RingInChunks) else None)
+
+    def _enter(self, view: View) -> None:
+        if tuple(self._members) != view.members:
+            self._rings, self._seconds = {}, {}
+            vars(self).pop("_ways", None)
+        self._view, self._members = view, view.members
+
+    def _is_undisturbed(self, first: Rank, vector: Any) -> bool:
+        """Whether a ring that a rank enters first has the network to itself, and should end before any fault."""
+        step, seconds, key = first.log.step, first.step_seconds, (vector.shape, vector.dtype)
+        is_voted = self._view is not None  # otherwise a rank may begin the next step while others are in the ring
+        if self._transport.is_busy or self._faults.next_step(self._members) <= step + (not is_voted):
+            return False
+        if key not in self._seconds:
+            self._seconds[key] = float(self.ring(vector, None)[0].course(np.zeros(self._num)).ends.max())
+        entry = max(self._nodes[rank].ready_by(step, seconds) for rank in self._members)
+        return horizon(horizon(entry + self._seconds[key])) < self._faults.next_time(of_loss=True)
+
+    def interruption(self, rank: int) -> Crowded | None:
+        """Return the error with which to begin again, if a rank stops while a shortcut relies on it."""
+        is_needed = self._inside and rank in self._members
+        return Crowded(f"rank {rank} stops during a collective") if is_needed else None
 
     @cached_property
     def slow_start(self) -> SlowStart | None:
@@ -145,11 +201,11 @@ class Collectives:
 
     @cached_property
     def _ways(self) -> ring_model.Ways | None:
-        return ring_ways(self._experiment, self._topology)
+        return ring_ways(self._experiment, self._topology, self._members)
 
     def refuse(self, node: Rank, tag: str) -> None:
         """Raise if a message must not be sent now because a rank is in a collective."""
-        if self._inside:
+        if self._inside and self._by_messages is None:  # a rank that has ended one ring has its links to itself
             rank, name = next(iter(self._inside.items()))
             self._fail(f"rank {node.rank} sends {tag!r} while rank {rank} is in collective {name!r}")
 
@@ -163,7 +219,7 @@ class Collectives:
 
     # --- a ring all-reduce ------------------------------------------------------------------------------------
 
-    async def take(self, node: Rank, vector: Any, *, tag: str, chunk: float | None = None) -> Any:
+    async def _take(self, node: Rank, vector: Any, tag: str, chunk: float | None) -> Any:
         """Simulate `collectives.ring_all_reduce`, or `RingInChunks` with a `chunk` size [byte]."""
         self.has_served = True
         self._check(node, vector, tag)
@@ -183,7 +239,7 @@ class Collectives:
 
     def _check(self, node: Rank, vector: Any, tag: str) -> None:
         wire.check_tag(f"{tag} rs{self._num - 2}")
-        if node.rank >= self._num or node.rank in self._inside:
+        if node.rank >= self._experiment.world_size or node.rank in self._inside:
             raise ProgramError(
                 f"rank {node.rank}: collective {tag!r}: expected a worker that is in no other collective; got "
                 f"{self._inside.get(node.rank, 'a server')!r}"
@@ -199,7 +255,7 @@ class Collectives:
 
     async def _settle(self, node: Rank, chunk: float | None) -> None:
         """Compute the ring's timing once all ranks have entered, and wake each rank when it finishes."""
-        calls, self._calls = [self._calls[rank] for rank in range(self._num)], {}
+        calls, self._calls = [self._calls[rank] for rank in self._members], {}
         course, sent = self.course(calls[0].vector, np.array([call.time for call in calls]), chunk)
         total = await node.compute(ring_model.SUM, [call.vector for call in calls])
         results = zip(calls, course.ends.tolist(), course.transfer.tolist(), sent.tolist(), strict=True)

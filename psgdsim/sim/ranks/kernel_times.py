@@ -30,6 +30,7 @@ class KernelTimes:
     ) -> None:
         self._draw, self._rank_rows, self._speed, self._codec_rate = draw, rank_rows, speed, codec_rate
         self._update_rate, self._whole = update_rate, 0.0
+        self._amount, self._ahead = 0.0, list[float]()
 
     @staticmethod
     def of(experiment: Experiment, topology: Topology, rank: int) -> KernelTimes:
@@ -72,8 +73,17 @@ class KernelTimes:
         if kernel.rows is None:
             return 0.0 if self._update_rate is None else amount / self._update_rate / self._speed
         if not kernel.continues:
-            self._whole = self._draw(begin, amount) / self._speed
+            self._amount = amount
+            self._whole = self.again(begin)
         return self._whole if share is None else self._whole * share
+
+    def again(self, begin: float) -> float:
+        """Draw the duration [s] of a gradient like the last one that starts at `begin` [s]."""
+        return self._ahead.pop() if self._ahead else self._draw(begin, self._amount) / self._speed
+
+    def put_back(self, seconds: float) -> None:
+        """Keep the result of `again` for the next gradient, which starts at the same time."""
+        self._ahead.append(seconds)
 
 
 def _nbytes(tree: Any) -> int:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import numpy as np
 import simpy
@@ -15,8 +16,8 @@ from psgdsim.core import wire
 from psgdsim.core.columns import Activity
 from psgdsim.core.mailbox import Loss, Waiter
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Take, snapshot
-from psgdsim.core.trace import Moment, RankReport
-from psgdsim.core.views.protocol import Request
+from psgdsim.core.trace import WRITING, Counts, Moment, RankReport
+from psgdsim.core.views.protocol import Request, View
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import Clock, Signal
 from psgdsim.sim.disturbances.faults import Faults
@@ -33,10 +34,15 @@ from psgdsim.sim.ranks.personal import PersonalModels
 from psgdsim.sim.ranks.processor import Processor
 from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.resuming import Resuming
+from psgdsim.sim.ranks.saving import Saving, state_nbytes
+from psgdsim.sim.ranks.skipping import Skipping
 from psgdsim.sim.ranks.views import Views
 from psgdsim.sim.values import Digests, Values
 from psgdsim.sim.values.ahead import wait_for
 from psgdsim.topologies.base import Topology
+
+MARGIN: Final = 2.0
+"""A step is assumed to take at most this many times as long as the longest so far; a miss only costs a shortcut."""
 
 
 class Services(Protocol):
@@ -57,6 +63,8 @@ class Services(Protocol):
     resuming: Resuming
     late_checks: LateChecks
     personal: PersonalModels
+    saving: Saving | None
+    skipping: Skipping | None
 
     def values_of(self, node: Rank) -> Values:
         """Return the backend that computes a rank's values."""
@@ -75,6 +83,7 @@ class SimNode(Rank):
         host: the index of its host.
         processor: its CPU.
         thaw: while it is frozen, the event that fires when it continues; otherwise None.
+        restored: the state that its program continues from after a restart; None for the initial one.
     """
 
     def __init__(self, simulation: Services, rank: int) -> None:
@@ -85,7 +94,9 @@ class SimNode(Rank):
         self.host = simulation.topology.host_of(rank)
         self.processor = Processor(simulation.env)
         self.thaw: simpy.Event | None = None
-        self._alarms = 0
+        self.restored: Any = None
+        self._alarms, self._longest, self._skips_until = 0, 0.0, 0.0
+        self._work_of_step: list[float] = []  # the computations of the last step [s]
         self._waiting: dict[Waiter, Signal] = {}
         self._jobs: dict[SimJob, None] = {}
         self._bursts: dict[str, Any] = {}  # by tag, the messages of all vectorized workers
@@ -296,7 +307,48 @@ class SimNode(Rank):
 
     async def collective(self, operation: Collective, vector: Any, *, tag: str) -> Any:
         """Compute the result of a collective without simulating its messages, where possible."""
-        return await self._simulation.collectives.way_of(operation)(self, vector, tag=tag)
+        return await (self.shortcut(operation, None, vector, tag) or operation(self, vector, tag=tag))
+
+    def shortcut(
+        self, operation: Collective, view: View | None, vector: Any, tag: str
+    ) -> Coroutine[Any, Any, Any] | None:
+        """Return a collective without messages among the members of a view, or all workers, if there is one."""
+        return self._simulation.collectives.shortcut(self, operation, view, vector, tag)
+
+    @property
+    def step_seconds(self) -> float:
+        """The longest time that its computations in one step have taken at full speed [s]."""
+        return max(self._longest, sum(self.processor.begun))
+
+    def ready_by(self, step: int, seconds: float) -> float:
+        """Return a time [s] by which it has surely computed a step, given how long another rank took for one [s]."""
+        left = (step + 1 - self.log.step) * max(seconds, self.step_seconds) - sum(self.processor.begun)
+        if self.thaw is not None or not self.is_up:
+            return math.inf
+        return max(self.now, self._skips_until, self.processor.busy_until) + MARGIN * left * self.processor.factor
+
+    def draw_steps(self, num: float, deadline: float) -> list[float]:
+        """Return the ends [s] of up to `num` steps like the last, if that was one gradient, before a time [s]."""
+        ends, time, factor = list[float](), self.now, self.processor.factor
+        while len(ends) < num and len(self._work_of_step) == 1:
+            seconds = self._times.again(time)
+            time += seconds * factor
+            if not time < deadline:
+                self._times.put_back(seconds)
+                break
+            ends.append(time)
+        return ends
+
+    async def skip(self, num: int, end: float, counts: Counts, rows: Sequence[dict[str, Any]]) -> None:
+        """Let `num` steps pass until a time [s]; see `RankLog.add_steps`."""
+        self.log.step, self._skips_until = self.step + num + 1, end
+        self._alarms += 1
+        try:
+            await wait(self._env.at(end, lambda: None))
+        finally:
+            self._alarms -= 1
+        self.log.add_steps(num, counts, rows)
+        self.step += num
 
     def _check_alive(self, src: int | None) -> None:
         lost = self._simulation.transport.lost_by(self.rank)
@@ -357,14 +409,31 @@ class SimNode(Rank):
         self.is_up, self.fate, self.thaw = False, cause, None
         self.end_jobs()
         self.processor.stop()
+        self.processor.begun = []
         self.mailbox = OrderedMailbox()
 
     def restart(self) -> None:
         """Reset the rank to its initial state, except for the log."""
         self.is_up, self.is_returning, self.fate = True, False, ""
         self._incarnation += 1
-        self.step, self.models = 0, ()
+        self.step, self.models, self.restored = 0, (), None
         self.log.step = 1
+
+    def begin_after(self, step: int, state: Any) -> None:
+        """Let the program continue from its state in a checkpoint, with the same steps as the others."""
+        self.step, self.log.step, self.restored = step, step + 1, state
+
+    def forget_restarts(self) -> None:
+        """Count as the first process of its rank, because all ranks have restarted together."""
+        self._incarnation = 1
+
+    async def restore(self, state: Any) -> Any:
+        """Return the state of the checkpoint after a restart, and otherwise the given one."""
+        return state if self.restored is None else snapshot(self.restored)
+
+    def saved_local(self) -> Mapping[str, Any]:
+        """Return this worker's local parameters in the checkpoint of a restart."""
+        return self._simulation.personal.take_restored(self.rank)
 
     async def sleep(self, seconds: float) -> None:
         """Let virtual time pass."""
@@ -390,18 +459,35 @@ class SimNode(Rank):
         """Declare this worker's local parameters."""
         self._simulation.personal.keep(self.rank, local)
 
-    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:  # noqa: ARG002 - `hold` keeps it
+    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         """End a step, and wait at a barrier if the schedule has one."""
         if self.rank == self._simulation.experiment.counting_ranks[0]:
             wait_for(models)  # if they fail, the run saves those of the step before
+        simulation, start = self._simulation, self.now
+        nbytes = await self._write(step, state)
+        has_paused = self.now > start
         self._close(step)
         self.models = models
-        goes_on = await self._simulation.checkpoint(self)
-        if goes_on:
-            self._simulation.faults.begin_step(self.rank, step + 1)
-        else:
-            self._simulation.resuming.hold()
-        return goes_on
+        if simulation.saving is not None and nbytes is not None:
+            simulation.saving.add(self, state, nbytes)
+        if not await simulation.checkpoint(self):
+            simulation.resuming.hold()
+            return False
+        if simulation.skipping is not None:
+            await simulation.skipping.after_step(self, has_paused=has_paused)
+        simulation.faults.begin_step(self.rank, self.step + 1)
+        return True
+
+    async def _write(self, step: int, state: Any) -> int | None:
+        """Take the time to write a state if the step is saved, and return its size then [byte]."""
+        saving = self._simulation.saving
+        if saving is None or not saving.is_due(step, self.now):
+            return None
+        nbytes = state_nbytes(state)
+        await self.pause(saving.seconds(nbytes), WRITING)
+        if self.thaw is not None:
+            await self._await_thaw()
+        return nbytes
 
     async def is_last(self, step: int) -> bool:
         """Return whether time ends the run with a step."""
@@ -421,4 +507,5 @@ class SimNode(Rank):
         if self.is_restarted:
             self.log.record_incarnation(self._incarnation)
         self.log.close_step(step, moment)
+        self._longest, self._work_of_step, self.processor.begun = self.step_seconds, self.processor.begun, []
         self.step = step

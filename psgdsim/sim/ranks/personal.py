@@ -18,6 +18,7 @@ class PersonalModels:
 
     def __init__(self) -> None:
         self._latest: Personal = {}
+        self._restored: Personal = {}
         self.known: Personal = {}
 
     def keep(self, rank: int, local: Mapping[str, Any]) -> None:
@@ -26,5 +27,17 @@ class PersonalModels:
 
     def end_step(self, nodes: Sequence[Rank]) -> None:
         """Set aside the latest parameters of the workers that have not lost them in a crash."""
-        self.known = {rank: local for rank, local in self._latest.items() if local and nodes[rank].is_up}
+        self.known = self.latest(nodes)
         self._latest = dict(self.known)
+
+    def latest(self, nodes: Sequence[Rank]) -> Personal:
+        """Return the latest parameters of the workers that are up."""
+        return {rank: local for rank, local in self._latest.items() if local and nodes[rank].is_up}
+
+    def restore(self, saved: Personal) -> None:
+        """Continue from the parameters in a checkpoint."""
+        self.known, self._latest, self._restored = saved, dict(saved), dict(saved)
+
+    def take_restored(self, rank: int) -> Mapping[str, Any]:
+        """Return a worker's parameters in that checkpoint, for its first process only."""
+        return self._restored.pop(rank, {})

@@ -13,12 +13,18 @@ from psgdsim.sim.ranks.coroutines import wait
 
 
 class Processor:
-    """Run computations in the order in which they come."""
+    """Run computations in the order in which they come.
+
+    Attributes:
+        factor: how many times as long as at full speed they take.
+        begun: their durations at full speed [s], since the caller last emptied the list.
+    """
 
     def __init__(self, env: simpy.Environment) -> None:
         self._env = env
         self._queue: deque[tuple[Callable[[float], float], Signal]] = deque()
-        self._factor = 1.0
+        self.factor = 1.0
+        self.begun: list[float] = []
         self._left = self._since = 0.0
         self._timer: simpy.Event | None = None
         self._done: Signal | None = None
@@ -27,6 +33,11 @@ class Processor:
     def is_idle(self) -> bool:
         """Whether nothing is being computed."""
         return self._done is None
+
+    @property
+    def busy_until(self) -> float:
+        """When the running computation ends at the present speed [s]; 0 if there is none."""
+        return 0.0 if self._done is None else self._since + self._left * self.factor
 
     async def run(self, seconds: Callable[[float], float]) -> None:
         """Compute for a while; if this is cancelled, the computation is given up and the next begins.
@@ -54,6 +65,7 @@ class Processor:
         """Begin a computation; return False if it takes no time."""
         now = float(self._env.now)
         self._left, self._since = seconds(now), now
+        self.begun.append(self._left)
         if self._left == 0:
             return False
         self._done = done
@@ -61,10 +73,10 @@ class Processor:
         return True
 
     def _set_timer(self) -> None:
-        if self._factor == math.inf:
+        if self.factor == math.inf:
             self._timer = None
             return
-        self._timer = self._env.timeout(self._left * self._factor)
+        self._timer = self._env.timeout(self._left * self.factor)
         self._timer.callbacks.append(self._end)
 
     def _end(self, timer: simpy.Event) -> None:
@@ -86,9 +98,9 @@ class Processor:
         """Make computations take `factor` times as long, including the running one; 1 is full speed, and inf none."""
         if self._done is not None:
             now = float(self._env.now)
-            self._left = max(0.0, self._left - (now - self._since) / self._factor)
+            self._left = max(0.0, self._left - (now - self._since) / self.factor)
             self._since = now
-        self._factor = factor
+        self.factor = factor
         if self._done is not None:
             self._set_timer()
 

@@ -46,6 +46,22 @@ class Rank(Node):
         """Whether its program has crashed and begun anew."""
         return self._incarnation > 1
 
+    async def pause(self, seconds: float, name: str) -> None:
+        """Let time pass, under a name on the timeline."""
+        if seconds:
+            start = self.now
+            await self.sleep(seconds)
+            self.log.add_event("pause", name, start)
+
+    def ready_by(self, step: int, seconds: float) -> float:  # noqa: ARG002 - vectorized ranks have no faults
+        """Return a time [s] by which it has surely computed a step, given how long another rank took for one [s]."""
+        return self.now
+
+    @property
+    def step_seconds(self) -> float:
+        """The longest time that its computations in one step have taken at full speed [s]."""
+        return 0.0
+
     async def catch_up(self) -> None:
         """Wait until the clock reaches the latest time of any rank; a single rank is never ahead of the clock."""
 

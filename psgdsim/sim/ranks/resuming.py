@@ -40,6 +40,9 @@ _ASTRAY = (
 _IS_CURRENT = "fuses_steps"
 """The key that is true in a checkpoint whose calls are numbered as they are now."""
 
+_TIMING = "timing"
+"""The key of `_timing` in a checkpoint."""
+
 
 class RankValues:
     """The values of one rank in a run that is checkpointed, or resumed from the result of `state`."""
@@ -178,6 +181,24 @@ def is_outdated(saved: RunState) -> bool:
     return not saved.ranks[0].get(_IS_CURRENT)
 
 
+def is_timed_otherwise(saved: RunState, experiment: Experiment) -> bool:
+    """Return whether the run that wrote a checkpoint took another course, by other settings or an earlier release."""
+    return bool(saved.ranks[0].get(_TIMING, "") != _timing(experiment))
+
+
+def _timing(experiment: Experiment) -> str:
+    """Describe the settings that a resume may change, and that the steps before a checkpoint depend on."""
+    keeping, real, faults = experiment.scenario.checkpoint, experiment.scenario.real, experiment.faults
+    parts: list[object] = []
+    if keeping is not None and experiment.times_checkpoints:
+        parts += [str(keeping.every), keeping.restart, keeping.write_rate, keeping.read_rate]
+    if experiment.strategy.recovery.elasticity is not None:
+        parts.append(real.coordinator_latency)
+    if real.startup_time or sum(fault.may_lose_ranks for fault in faults) > 1:  # these may overlap
+        parts.append(real.startup_time)
+    return " ".join(map(str, parts))
+
+
 def former_ends(saved: RunState) -> list[int]:
     """Return the steps at which a run has ended, before it was extended."""
     return list(saved.ranks[0]["ends"])
@@ -215,8 +236,9 @@ class Resuming:
         self._saved, self._schedule, self._journal = experiment.resumed, experiment.task.schedule, journal
         self._values, self._shapes, self._ranks = values, Shapes(), dict[int, RankValues]()
         self._is_saved = journal is not None and self._schedule.is_saved
-        self._saved_at = monotonic()
-        self._last_step = 0 if self._saved is None else self._saved.step
+        self._saved_at, self._timing = monotonic(), _timing(experiment)
+        self._is_empty = isinstance(values, Shapes) and experiment.times_checkpoints  # only the last one is of any use
+        self._first_end = self._last_step = 0 if self._saved is None else self._saved.step
         self._former_ends: list[int] = [] if self._saved is None else former_ends(self._saved)
         self._ends = set(self._former_ends)
         self._changed: set[RankValues] = set()
@@ -235,6 +257,10 @@ class Resuming:
         if is_over:
             self._ends.add(step)
         return is_over or step in self._former_ends
+
+    def rewind(self, step: int) -> None:
+        """Allow the run to end before the checkpoint that it has resumed from, because it goes back to a step."""
+        self._first_end = min(self._first_end, step) if self.has_caught_up else self._first_end
 
     @property
     def has_caught_up(self) -> bool:
@@ -255,7 +281,7 @@ class Resuming:
         """Return the `Values` that computes a node's values; vectorized workers share it with servers."""
         rank = node.ranks[0]
         values = self._values.of_rank(rank) if isinstance(self._values, SideBySide) else self._values
-        if self._saved is None and not self._is_saved:
+        if self._is_empty or (self._saved is None and not self._is_saved):
             return values
         saved = None if self._saved is None else self._saved.ranks[rank]
         if saved is not None:
@@ -279,12 +305,14 @@ class Resuming:
 
     def is_due(self, step: int, *, is_end: bool) -> bool:
         """Return whether to save after a step; raise if it ends a resumed run before its checkpoint."""
-        if is_end and self._saved is not None and step < self._saved.step:
-            self._why = f"the run would end after step {step}, before its checkpoint of step {self._saved.step}"
+        if is_end and step < self._first_end:
+            self._why = f"the run would end after step {step}, before its checkpoint of step {self._first_end}"
             raise ScenarioError(self._why)
         if not self._is_saved or step <= self._last_step:
             return False
-        seconds = self._schedule.checkpoint_seconds
+        seconds, self._last_step = self._schedule.checkpoint_seconds, step  # a step that is made again is not saved
+        if self._is_empty:
+            return is_end
         is_late = seconds is not None and monotonic() - self._saved_at >= seconds
         return is_end or is_late or self._schedule.is_checkpoint(step)
 
@@ -293,5 +321,5 @@ class Resuming:
         assert self._journal is not None
         self._last_step, self._saved_at = step, monotonic()
         ranks[0]["ends"] = sorted(self._ends | ({step} if step >= self._schedule.last_step else set()))
-        ranks[0][_IS_CURRENT] = True
+        ranks[0] |= {_IS_CURRENT: True, _TIMING: self._timing}
         self._journal.save(RunState(step, ranks, evals))

@@ -158,7 +158,7 @@ class VectorizedNode(Rank):
     async def collective(self, operation: Collective, vector: Any, *, tag: str) -> Any:
         """Compute the result of a collective of all workers without simulating its messages."""
         shortcuts = self._simulation.collectives
-        if shortcuts.way_of(operation) is operation or vector.dtype != np.float32 or shortcuts.slow_start is not None:
+        if not shortcuts.covers(operation) or vector.dtype != np.float32 or shortcuts.slow_start is not None:
             raise Parted("a collective of many messages")
         wire.check_tag(f"{tag} rs{self.world_size - 2}")
         if self._simulation.transport.is_busy:

@@ -90,6 +90,18 @@ class Evaluations:
             self._settle(MAX_KEPT // 2)
         return None
 
+    def rewind(self, step: int, *, has_caught_up: bool) -> None:
+        """Drop the evaluations after a step; those of a resumed run's checkpoint too, once it has passed that."""
+        self._rows = [row for row in self._rows if row["step"] <= step]
+        self._kept = [snapshot for snapshot in self._kept if snapshot.step <= step]
+        self._replicas = {at: models for at, models in self._replicas.items() if at <= step}
+        self._last = min(self._last, step) if has_caught_up else self._last
+
+    def end_with(self, time: float, step: int, models: Sequence[Any], replicas: Mapping[int, Sequence[Any]]) -> None:
+        """Evaluate the models of the step that a run has gone back to for good, unless that has been done."""
+        if step not in (*(row["step"] for row in self._rows), *(snapshot.step for snapshot in self._kept)):
+            self._kept.append(Snapshot(time, step, models, replicas))
+
     def _settle(self, num: int, *, is_end: bool = False) -> list[dict[str, Any]]:
         """Run the `num` oldest deferred evaluations, as far as they await no workers, and release their models."""
         todo = list(takewhile(lambda snapshot: is_end or snapshot.is_complete, self._kept[:num]))

@@ -29,7 +29,7 @@ class LockStep(Pairs):
         self.next_step = self.env.event()
         self.rings: dict[str, tuple[dict[int, Any], Any]] = {}
 
-    async def run(self, program: Program, node: SimNode) -> None:
+    async def run(self, program: Program, node: SimNode, first_step: int) -> None:  # noqa: ARG002 - no restarts
         """Run a rank's program with both models."""
         if not self.followers:  # all at once, because a timed node may end its first step before the others start
             self.followers = [_Free(self, each) for each in self.simulation.nodes]
@@ -119,6 +119,6 @@ class _Free(Follower):
         self.diverge("checkpoint, as all ranks in lock step must", f"end_step({step})")
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:  # noqa: ARG002
-        self.ended.append((self._take_recorded(), models))
+        self.ended.append((self._take_recorded(), models, None))
         await wait(self._pairs.next_step)
         return True

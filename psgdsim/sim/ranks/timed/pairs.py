@@ -9,12 +9,13 @@ from typing import Any, NoReturn, Protocol
 
 from psgdsim.base.errors import ProgramError
 from psgdsim.core.columns import as_columns
-from psgdsim.core.node import ANY, Collective, Job, Kernel, Node
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Node, snapshot
 from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import Request
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.ranks.coroutines import Running, wait
 from psgdsim.sim.ranks.node import Services, SimNode
+from psgdsim.sim.ranks.saving import Both
 from psgdsim.sim.values.shapes import Shapes
 from psgdsim.strategies.base import Program
 
@@ -41,7 +42,7 @@ class Pairs(ABC):
         self.simulation, self.shapes, self.env = simulation, Shapes(), Clock()
 
     @abstractmethod
-    def run(self, program: Program, node: SimNode) -> Coroutine[Any, Any, None]:
+    def run(self, program: Program, node: SimNode, first_step: int) -> Coroutine[Any, Any, None]:
         """Run a rank's program, or restart it, with both models."""
 
     @abstractmethod
@@ -65,12 +66,12 @@ class Follower(_Side):
     """The node of the small model.
 
     Attributes:
-        ended: the recorded values and the models of the steps that its timed node has yet to end.
+        ended: the recorded values, the models and the states of the steps that its timed node has yet to end.
     """
 
     def __init__(self, pairs: Pairs, node: SimNode) -> None:
         super().__init__(pairs, node)
-        self.ended: deque[tuple[dict[str, Any], Sequence[Any]]] = deque()
+        self.ended: deque[tuple[dict[str, Any], Sequence[Any], Any]] = deque()
         self._values = pairs.simulation.resuming.start(node)
         self._recorded: dict[str, Any] = {}
         self._running: dict[Running, None] = {}
@@ -120,6 +121,10 @@ class Follower(_Side):
     def keep_local(self, local: Mapping[str, Any]) -> None:
         """Declare this worker's local parameters; those of the large model are not kept."""
         self._node.keep_local(local)
+
+    def saved_local(self) -> Mapping[str, Any]:
+        """Return this worker's local parameters in the checkpoint of a restart."""
+        return self._node.saved_local()
 
     def _take_recorded(self) -> dict[str, Any]:
         recorded, self._recorded = self._recorded, {}
@@ -207,17 +212,21 @@ class TimedNode(_Side):
         """Close the row of a step."""
         self._node.end_step(step, moment)
 
+    async def restore(self, state: Any) -> Any:
+        """Return the large model's state in the checkpoint of a restart, and otherwise the given one."""
+        return state if self._node.restored is None else snapshot(self._node.restored.large)
+
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> Any:  # noqa: ARG002 - blanks
         """End a step with the values of the small model."""
-        return await self._during("checkpoint", self._checkpoint(step))
+        return await self._during("checkpoint", self._checkpoint(step, state))
 
-    async def _checkpoint(self, step: int) -> bool:
+    async def _checkpoint(self, step: int, state: Any) -> bool:
         if not self._follower.ended:
             self._pairs.advance()
         if self._simulation.has_failed:
             await wait(self._simulation.env.event())
         if not self._follower.ended:
             self._follower.diverge(f"the end of step {step}", "another place")
-        recorded, models = self._follower.ended.popleft()
+        recorded, models, small = self._follower.ended.popleft()
         self._node.record(**recorded)
-        return await self._node.checkpoint(step, models)
+        return await self._node.checkpoint(step, models, None if state is None else Both(snapshot(state), small))

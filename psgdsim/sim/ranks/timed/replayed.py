@@ -10,14 +10,17 @@ import types
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
+from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import Request
 from psgdsim.sim.clock import Signal
 from psgdsim.sim.ranks.coroutines import Running, wait
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
 from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.ranks.saving import Both
 from psgdsim.sim.ranks.timed.pairs import Follower, Pairs, TimedNode, TimedServices
 from psgdsim.strategies.base import Program
 
@@ -58,13 +61,13 @@ class Replayed(Pairs):
         self.log: deque[tuple[_Replaying, float, Callable[[], object]]] = deque()
         self._followers: list[_Replaying] = []
 
-    async def run(self, program: Program, node: SimNode) -> None:
+    async def run(self, program: Program, node: SimNode, first_step: int) -> None:
         """Run a rank's program, or restart it, with both models."""
         self._followers = self._followers or [_Replaying(self, each) for each in self.simulation.nodes]
-        follower, task = self._followers[node.rank], self.simulation.experiment.task
-        self.log.append((follower, node.now, lambda: follower.start(program(follower, task), is_program=True)))
+        follower, task = self._followers[node.rank], self.simulation.experiment.task.from_step(first_step)
+        self.log.append((follower, node.now, partial(follower.begin, program, task, node.restored)))
         try:
-            await program(_Logging(self, node, follower), self.simulation.clock_task)
+            await program(_Logging(self, node, follower), self.simulation.clock_task.from_step(first_step))
         finally:
             self.log.append((follower, node.now, follower.stop))
 
@@ -164,11 +167,20 @@ class _Replaying(Follower):
     def __init__(self, pairs: Replayed, node: SimNode) -> None:
         super().__init__(pairs, node)
         self.time = 0.0
+        self._restored: Both | None = None
         self.calls, self.parcels, self.rows = deque[_Call](), deque[_Parcel](), deque[dict[str, Any]]()
 
     @property
     def now(self) -> float:
         return self.time
+
+    def begin(self, program: Program, task: Task, restored: Both | None) -> None:
+        self._restored = restored
+        self.ended.clear()  # the timed node may have crashed while it was saving that step
+        self.start(program(self, task), is_program=True)
+
+    async def restore(self, state: Any) -> Any:
+        return state if self._restored is None else snapshot(self._restored.small)
 
     def _next(self, name: str) -> _Call:
         if not self.calls or self.calls[0].name != name:
@@ -239,7 +251,7 @@ class _Replaying(Follower):
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> Any:  # noqa: ARG002
         call = self._next("checkpoint")
-        self.ended.append((self._take_recorded(), models))
+        self.ended.append((self._take_recorded(), models, snapshot(state)))
         return await self._outcome(call)
 
 

@@ -10,7 +10,7 @@ from psgdsim.base.errors import PeerLost, ProgramError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Params, Payload
 from psgdsim.core.columns import RECORDED
-from psgdsim.core.node import ANY, Job, Kernel, Message, Node
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import View, tag_in
 from psgdsim.data.order import SampleOrder
@@ -85,6 +85,10 @@ class ViewNode(Node):
         rank = ANY if src is ANY else self._rank_of(src)
         message = await self._node.recv(rank, tag=tag_in(self._view.number, tag), timeout=timeout)
         return replace(message, src=self._places[message.src], tag=tag)
+
+    async def collective(self, operation: Collective, vector: Any, *, tag: str) -> Any:
+        """Run a collective among the members."""
+        return await (self._node.shortcut(operation, self._view, vector, tag) or operation(self, vector, tag=tag))
 
     async def sleep(self, seconds: float) -> None:
         """Wait for some time."""
