@@ -39,6 +39,7 @@ class TerminalProgress:
         self._shown = -math.inf
         self._stage, self._since = "starting", self._start
         self._line = ""  # empty until this stage reports progress
+        self._step = self._first_step = 0  # the latest step, and that when the stage began
         self._accuracy: float | None = None
         self._trouble: Mapping[str, str] = {}
         self._has_ended = threading.Event()
@@ -68,6 +69,7 @@ class TerminalProgress:
     def enter(self, stage: str) -> None:
         """Record the current stage, and show it on a terminal."""
         self._stage, self._since, self._line, self._trouble = stage, clock.monotonic(), "", {}
+        self._first_step = self._step
         self._show()
 
     def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
@@ -75,7 +77,8 @@ class TerminalProgress:
         now = clock.monotonic()
         if now - self._shown < REFRESH_SECONDS:
             return
-        left = (now - self._since) * (last_step - step) / max(step, 1)
+        self._step, self._first_step = step, min(step, self._first_step)  # a restart goes back
+        left = (now - self._since) * (last_step - step) / max(step - self._first_step, 1)
         self._line = progress_line(time, step, loss, nbytes, last_step=last_step, left=left, accuracy=self._accuracy)
         self._show()
 

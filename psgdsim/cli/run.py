@@ -109,7 +109,6 @@ def run_and_print(
     from psgdsim.cli.progress import TerminalProgress
 
     with TerminalProgress() as progress:
-        from psgdsim.runs.resume import restart
         from psgdsim.runs.run import run as run_scenario
 
         result = run_scenario(
@@ -124,8 +123,5 @@ def run_and_print(
             track=track,
             hosts=hosts,
             check=False,
-        )
-        result = restart(
-            result, restarts, hosts=hosts, progress=progress, announce=output.print_message, stage=progress.enter
         )
     output.finish(result, is_json=is_json, is_named=out is not None)

@@ -73,7 +73,7 @@ def _running_lines(summary: Mapping[str, Any], left: float | None) -> Iterator[s
     yield f"{'now':<14} {summary.get('stage', 'starting')}"
     if summary.get("last_step"):
         yield f"{'last step':<14} {summary['last_step']:.0f}"
-    if left is not None:
+    if left is not None and not summary.get("stage", "").startswith("paused"):
         yield f"{'time left':<14} {_duration(left)}"
     for rank, trouble in summary.get("trouble", {}).items():
         yield f"{f'rank {rank}':<14} {trouble}: {summary['machines'][int(rank)]}"

@@ -1,7 +1,7 @@
 """The states that ranks save on their own when a run is interrupted, and the checkpoint built from them.
 
 Without the coordinator, ranks cannot agree on a step. So each saves its last few steps, and a resumed run starts from
-the latest step that all ranks have.
+the latest step that all ranks have. Elastic workers can continue from any one of them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import copy
 import os
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,16 +35,22 @@ class LastSteps:
     """The last states of one rank; arrays are immutable, so no copy is needed.
 
     Args:
+        folder: the run folder; None if this rank cannot write to it, or is not meant to.
         run_id: tells this attempt from others in the same folder.
         num_ranks: how many ranks a checkpoint has; None if any of them suffice.
         log: the rank's.
+        is_only_last: whether one step is enough.
 
     Attributes:
         evals: the rows of the evaluations that this rank has made.
+        folder: as given.
     """
 
-    def __init__(self, folder: Path, run_id: str, num_ranks: int | None, log: RankLog) -> None:
-        self._folder, self._run_id, self._num_ranks, self._log = folder, run_id, num_ranks, log
+    def __init__(
+        self, folder: Path | None, run_id: str, num_ranks: int | None, log: RankLog, *, is_only_last: bool = False
+    ) -> None:
+        self.folder, self._run_id, self._num_ranks, self._log = folder, run_id, num_ranks, log
+        self._is_only_last = is_only_last or num_ranks == 1
         self._held: deque[tuple[int, Any]] = deque()
         self.evals: list[dict[str, Any]] = []
 
@@ -53,73 +59,120 @@ class LastSteps:
         plain, leaves = outline(state)  # the program may change its containers
         if not self._held:
             fitting = MAX_NBYTES // max(1, sum(leaf.size * leaf.dtype.itemsize for leaf in leaves))
-            self._held = deque(maxlen=1 if self._num_ranks == 1 else min(max(2, fitting), MAX_STEPS))
+            self._held = deque(maxlen=1 if self._is_only_last else min(max(2, fitting), MAX_STEPS))
         counts = copy.copy(self._log)
         counts.rows = []  # they are saved once for all steps
         more = {"personal": personal} if personal else {}
         self._held.append((step, (plain, leaves, counts.snapshot(trees.numbers), self._log.rows[-1], more)))
 
     @contextlib.asynccontextmanager
-    async def guarded(self) -> AsyncIterator[None]:
-        """Save if a block is interrupted: by an error, by cancellation, or by the end of the process."""
+    async def guarded(self, on_notice: Callable[[], None] | None = None) -> AsyncIterator[None]:
+        """Save if a block is interrupted: by an error, by cancellation, or by the end of the process.
+
+        See `lifetime.last_will` for `on_notice`.
+        """
         import fcntl  # not on Windows, where this module is still imported
 
-        with _opened(self._folder) as handle:
+        with contextlib.ExitStack() as stack:
             with contextlib.suppress(OSError):  # not every file system has locks
-                fcntl.flock(handle, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            async with lifetime.last_will(self._save):
+                if self.folder is not None:
+                    fcntl.flock(stack.enter_context(_opened(self.folder)), fcntl.LOCK_SH | fcntl.LOCK_NB)
+            async with lifetime.last_will(self._save, on_notice):
                 yield
 
     def _save(self) -> None:
+        with contextlib.suppress(OSError, CheckpointError):  # must not hide why the run ends; checkpoints remain
+            if self.folder is not None and (data := self.dumps()):
+                write(self.folder, self._log.rank, data)
+
+    def dumps(self, num: int = MAX_STEPS) -> bytes:
+        """Return the content of the rank's file, with its last `num` steps; empty before its first step."""
         if not self._held:
-            return
+            return b""
         steps = {
             step: {"state": filled(plain, leaves), "log": {**counts, "rows": plain_rows([row], trees.numbers)}} | more
-            for step, (plain, leaves, counts, row, more) in self._held
+            for step, (plain, leaves, counts, row, more) in list(self._held)[-num:]
         }
         who = {"run_id": self._run_id, "rank": self._log.rank, "num_ranks": self._num_ranks}
         content = {**who, "steps": steps, "rows": plain_rows(self._log.rows, trees.numbers), "evals": self.evals}
-        path = self._folder / run_checkpoints.FOLDER / f"rank-{self._log.rank}.safetensors"
-        with contextlib.suppress(OSError, CheckpointError):  # must not hide why the run ends; checkpoints remain
-            path.parent.mkdir(exist_ok=True)
-            write_whole(path, lambda file: file.write(run_checkpoints.dumps(content)))
+        return run_checkpoints.dumps(content)
 
 
-def gather(folder: Path, before: RunState | None) -> tuple[RunState | None, int]:
-    """Make a checkpoint of what the ranks have saved, if all have a step after the last one; remove their files.
+def write(folder: Path, rank: int, data: bytes) -> None:
+    """Write the result of `LastSteps.dumps` to a run folder."""
+    path = folder / run_checkpoints.FOLDER / f"rank-{rank}.safetensors"
+    path.parent.mkdir(exist_ok=True)
+    write_whole(path, lambda file: file.write(data))
+
+
+def files(folder: Path) -> list[Path]:
+    """Return the files that ranks have saved in a run folder, the newest last."""
+    return sorted((folder / run_checkpoints.FOLDER).glob("rank-*.safetensors"), key=lambda path: path.stat().st_mtime)
+
+
+def gather(
+    folder: Path, before: RunState | None, evals: Sequence[dict[str, Any]] | None = None
+) -> tuple[RunState | None, int]:
+    """Make a checkpoint of what the ranks have saved, if that is later than the last one.
+
+    A rank's file is removed only once a checkpoint has taken its place.
 
     Args:
         folder: the run folder.
         before: its last checkpoint, if any.
+        evals: the rows of all evaluations, if the coordinator knows them; it has then waited for the ranks already.
 
     Returns:
-        The last checkpoint now, and the last step that any of these ranks has ended, or 0.
+        The last checkpoint now, and the last step that any rank of the latest attempt has ended, or 0.
     """
-    _wait_for_ranks(folder)
-    paths, ranks = sorted((folder / run_checkpoints.FOLDER).glob("rank-*.safetensors")), []
-    for path in paths:
+    if evals is None:
+        _wait_for_ranks(folder)
+    saved: dict[Path, Any] = {}
+    for path in files(folder):
         try:
-            ranks.append(run_checkpoints.read(path))
+            saved[path] = run_checkpoints.read(path)
         except CheckpointError as error:
-            logger.info(f"{error}; the last checkpoint is used")
-    ranks = [rank for rank in ranks if rank["num_ranks"] is not None or rank["steps"]]  # without waiting workers
-    state, step = before, _last_of_all(ranks)
-    since, evals = (0, []) if before is None else (before.step, before.evals)
-    if step > since:
-        first = 0 if before is None else since + 1
-        evals = evals + [row for rank in ranks for row in rank["evals"] if first <= row["step"] <= step]
-        state = RunState(step, {rank["rank"]: _as_after(step, rank) for rank in ranks}, evals)
+            logger.info(f"{error}; it is not used")
+    attempts = [[rank for rank in saved.values() if rank["run_id"] == each["run_id"]] for each in saved.values()]
+    step, ranks = max(map(_latest_step, attempts), key=lambda found: found[0], default=(0, []))
+    state, since = before, 0 if before is None else before.step
+    merged = {rank["rank"] for rank in ranks} if step > since else set()
+    if merged:
+        if evals is None:
+            first = 0 if before is None else since + 1
+            attempt = [rank for rank in saved.values() if rank["run_id"] == ranks[0]["run_id"]]
+            own = sorted((row for rank in attempt for row in rank["evals"]), key=lambda row: row["step"])
+            evals = [*(() if before is None else before.evals), *(row for row in own if row["step"] >= first)]
+        states = {rank["rank"]: _as_after(step, rank) for rank in sorted(ranks, key=lambda rank: rank["rank"])}
+        state = RunState(step, states, [row for row in evals if row["step"] <= step])
         run_checkpoints.save(folder, state, len(run_checkpoints.saved_steps(folder)) + 1)
-    for path in paths:
-        path.unlink()
-    return state, max((step for rank in ranks for step in rank["steps"]), default=0)
+    for path, rank in saved.items():
+        if rank["rank"] in merged or _last_step(rank) <= max(step, since):
+            path.unlink()
+    return state, max(map(_last_step, attempts[-1])) if attempts else 0
 
 
-def _last_of_all(ranks: Sequence[Any]) -> int:
-    """Return the last step that all ranks of one attempt have saved; 0 if there is none."""
-    if len({rank["run_id"] for rank in ranks}) != 1 or ranks[0]["num_ranks"] not in (len(ranks), None):
-        return 0
-    return int(max(set.intersection(*(set(rank["steps"]) for rank in ranks)), default=0))
+def _last_step(rank: Any) -> int:
+    return int(max(rank["steps"], default=0))
+
+
+def _latest_step(ranks: Sequence[Any]) -> tuple[int, Sequence[Any]]:
+    """Return the last step from which the ranks of one attempt can continue, or 0, and those that have its state."""
+    if ranks[0]["num_ranks"] is None:
+        ranks = _last_members(ranks)
+    elif ranks[0]["num_ranks"] != len(ranks):
+        return 0, []
+    return int(max(set.intersection(*(set(rank["steps"]) for rank in ranks)), default=0)), ranks
+
+
+def _last_members(ranks: Sequence[Any]) -> list[Any]:
+    """Return the elastic worker that came furthest, and the members of its view that have a step in common with it."""
+    front, *others = sorted(ranks, key=_last_step, reverse=True)
+    chosen, common = [front], set(front["steps"])
+    for rank in others:
+        if (shared := common & rank["steps"].keys()) and rank["rank"] in front["steps"][_last_step(front)]["state"][0]:
+            chosen, common = [*chosen, rank], shared
+    return chosen
 
 
 def _as_after(step: int, rank: Any) -> dict[str, Any]:

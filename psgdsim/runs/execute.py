@@ -6,6 +6,7 @@ import logging
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -19,6 +20,7 @@ from psgdsim.real.launchers import devices
 from psgdsim.runs.folder import Start, create, discard, record_device, write_results
 from psgdsim.runs.judge import check_divergence, judge
 from psgdsim.runs.preflight import Mode, refuse_if_ended
+from psgdsim.runs.restarts import Attempts
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, identify, settings_of
 from psgdsim.runs.results.live import Live
@@ -114,13 +116,14 @@ def execute_prepared(
         logger.info(f"run folder: {folder}")
     try:
         with messages_to(live.add_line, logging.DEBUG):
-            outcome = _drive(experiment, mode, progress, live, machines, start)
+            attempts = Attempts(experiment, live, start.losses, start.rows)
+            outcome = _drive(experiment, mode, progress, live, machines, start, attempts)
             record_device(identity, outcome, live)
             judge(experiment, mode, outcome)
             compiling = compile_clock().seconds - compiled_before if mode == "sim" else None
             summary = summarize(experiment, mode, outcome, time.perf_counter() - started, compiling)
             summary |= live.best.summary() | _origin(start, outcome)
-            summary |= {"resumed": list(start.losses)} if start.losses else {}
+            summary |= attempts.summary()
             live.enter("saving")
         write_results(live, summary, outcome)
         if outcome.error is None and (keeping := experiment.scenario.checkpoint) is not None:
@@ -167,6 +170,7 @@ def _drive(
     live: Live,
     machines: Hosts | None,
     start: Start,
+    attempts: Attempts,
 ) -> Outcome:
     """Run an experiment, and report warnings before and after it."""
     before = [*start.warnings, *warnings_before(experiment)]
@@ -174,7 +178,7 @@ def _drive(
     for line in [*experiment.lines(), *before]:
         logger.info(line)
     retimed = retime(experiment, start.source, live, start.cache) if start.source and start.state is None else None
-    outcome = retimed or _run_in(mode, experiment, progress, live, machines)
+    outcome = retimed or _run_in(mode, experiment, progress, live, machines, attempts)
     check_divergence(experiment, outcome)
     outcome.warnings += warnings_after(experiment, outcome) if experiment.task.schedule.last_step else ()
     for line in outcome.warnings:
@@ -184,7 +188,12 @@ def _drive(
 
 
 def _run_in(
-    mode: Mode, experiment: Experiment, progress: Progress | None, live: Live, machines: Hosts | None
+    mode: Mode,
+    experiment: Experiment,
+    progress: Progress | None,
+    live: Live,
+    machines: Hosts | None,
+    attempts: Attempts,
 ) -> Outcome:
     if experiment.task.schedule.last_step == 0:
         from psgdsim.sim.run import evaluate_only
@@ -203,12 +212,6 @@ def _run_in(
     from psgdsim.runs.emulation import group_factory
 
     text = scenario.dump(experiment.scenario)
-    return run_real(
-        experiment,
-        text,
-        progress=progress,
-        journal=live,
-        hosts=machines,
-        output=live.run_folder / "output",
-        make_group=group_factory(experiment, has_hosts=machines is not None),
-    )
+    make_group = group_factory(experiment, has_hosts=machines is not None)
+    run = partial(run_real, progress=progress, journal=live, hosts=machines, output=live.run_folder / "output")
+    return attempts.run(lambda resumed, restarts: run(resumed, text, make_group=make_group, restarts=restarts))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -36,6 +36,7 @@ class Start(NamedTuple):
         source: the folder of another run that `state` is from, or else one that differs only in its clock.
         losses: the work that a real run has lost to each interruption.
         cache: the task that an earlier run of the same sweep worker has left.
+        rows: the step rows that a real elastic run had before it was resumed.
     """
 
     written: str
@@ -46,6 +47,7 @@ class Start(NamedTuple):
     source: Path | None = None
     losses: tuple[Any, ...] = ()
     cache: TaskCache | None = None
+    rows: Sequence[dict[str, Any]] = ()
 
 
 def create(

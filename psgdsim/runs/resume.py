@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import math
 import os
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from psgdsim import scenario
-from psgdsim.base.errors import CheckpointError, PeerLost, PsgdsimError, RankFailed, ScenarioError
+from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import occupy_standard_streams
 from psgdsim.base.log import logger, messages_to
 from psgdsim.core import run_checkpoints
@@ -24,8 +23,9 @@ from psgdsim.runs import fork_guard
 from psgdsim.runs.execute import Prepared, execute_prepared, prepare
 from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
-from psgdsim.runs.preflight import Mode, read_hosts, refuse_if_ended
-from psgdsim.runs.results import RunResult, backup, recovery, write_text
+from psgdsim.runs.preflight import read_hosts, refuse_if_ended
+from psgdsim.runs.restarts import describe_loss, earlier_losses, is_final, last_checkpoint, note_losses
+from psgdsim.runs.results import RunResult, backup, recovery
 from psgdsim.runs.results.identity import (
     AS_WRITTEN,
     FIRST_VERSION,
@@ -46,9 +46,6 @@ from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
 from psgdsim.scenario.sweep import as_yaml
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
-
-LOSSES: Final = Path(run_checkpoints.FOLDER, "resumed.json")
-"""The file in which a real run records the work lost to each interruption; a simulation loses nothing."""
 
 
 def resume(
@@ -119,8 +116,10 @@ def _resume(
     how = "no checkpoint; the run starts from the beginning" if state is None else f"resumes after step {state.step}"
     logger.info(f"{path}: {how}")
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
-    losses = (*_earlier_losses(path), _loss(before, state, reached, resolved)) if mode == "real" else ()
-    start = start._replace(state=state, spared=spared, losses=losses)
+    if mode == "real":
+        loss = describe_loss(before.summary["status"], state, reached, resolved.num_ranks)
+        start = start._replace(losses=(*earlier_losses(path), loss), rows=_earlier_rows(before))
+    start = start._replace(state=state, spared=spared)
     result = _attempt(path, start, lambda: execute_prepared(prepared, path, start, machines, progress, stage))
     return replace(result, _objects=objects_of(resolved))
 
@@ -129,12 +128,12 @@ def _attempt(path: Path, start: Start, execute: Callable[[], RunResult]) -> RunR
     """Execute a run while its earlier results are set aside."""
     backup.set_aside(path)
     run_checkpoints.remove_after(path, _step(start.state), start.spared)  # this attempt may end after another step
-    _note_losses(path, start.losses)  # write now, because this process may be killed too
+    note_losses(path, start.losses)  # write now, because this process may be killed too
     try:
         result = execute()
     except BaseException:
         backup.settle(path)
-        _note_losses(path, start.losses[:-1])
+        note_losses(path, start.losses[:-1])
         raise
     result = replace(result, folder=backup.settle(path))
     if result.error is not None and result.folder != path:
@@ -142,29 +141,9 @@ def _attempt(path: Path, start: Start, execute: Callable[[], RunResult]) -> RunR
     return result
 
 
-def restart(
-    result: RunResult,
-    num: int,
-    *,
-    hosts: str | os.PathLike[str] | None = None,
-    progress: Progress | None = None,
-    announce: Callable[[str], None] | None = None,
-    stage: Callable[[str], None] | None = None,
-) -> RunResult:
-    """Resume a run that lost a rank from its last checkpoint, at most `num` times; the keywords are as in `resume`."""
-    folder = result.folder
-    for left in range(num, 0, -1):
-        if not isinstance(result.error, PeerLost | RankFailed) or not run_checkpoints.saved_steps(folder):
-            break
-        with messages_to(announce):
-            logger.info(f"{result.error}\nthe run resumes from its last checkpoint; restarts left: {left - 1}")
-            result = _resume(folder, {}, (), hosts, progress, stage)
-    return result
-
-
 def _last_state(run: RunResult) -> tuple[RunState | None, int, frozenset[int]]:
     """Return the latest state, if any, the last step known to have finished, and the steps of damaged checkpoints."""
-    state, reached = _last_checkpoint(run.folder), 0
+    state, reached = last_checkpoint(run.folder), 0
     damaged = frozenset(step for step in run_checkpoints.saved_steps(run.folder) if step > _step(state))
     if run.summary["mode"] == "real":
         from psgdsim.real import last_steps
@@ -176,16 +155,6 @@ def _last_state(run: RunResult) -> tuple[RunState | None, int, frozenset[int]]:
         advice = "a scenario with `checkpoint: {every: 100 steps}` saves its runs"
         raise PsgdsimError(f"{run.folder}: no checkpoint to resume from; {advice}")
     return state, max(_step(state), reached, run.summary["steps"]), damaged - {_step(state)}
-
-
-def _last_checkpoint(folder: Path, before: float = math.inf) -> RunState | None:
-    """Return the latest intact checkpoint before a step."""
-    for step in reversed([step for step in run_checkpoints.saved_steps(folder) if step < before]):
-        try:
-            return run_checkpoints.load(folder, step)
-        except CheckpointError as error:
-            logger.info(f"{error}; the one before is used")
-    return None
 
 
 def _step(state: RunState | None) -> int:
@@ -215,8 +184,8 @@ def _starting_state(
             f"{run.folder}: the run is already past its limit at its checkpoint of step {last.step}; --set a later one"
         )
     elif prepared.mode == "real" or has_new_rules:
-        while last is not None and _is_final(last, schedule, prepared.mode):
-            last = _last_checkpoint(run.folder, before=last.step)
+        while last is not None and is_final(last, schedule, is_real=prepared.mode == "real"):
+            last = last_checkpoint(run.folder, before=last.step)
     return last
 
 
@@ -226,36 +195,21 @@ def _is_past_end(state: RunState, schedule: Schedule) -> bool:
     return state.step > schedule.last_step or schedule.is_stopped(earlier)
 
 
-def _is_final(state: RunState, schedule: Schedule, mode: Mode) -> bool:
-    """Whether a schedule leaves no step after a checkpoint; only those of real runs record the time."""
-    time = max(rank["log"]["rows"][-1]["time"] for rank in state.ranks.values()) if mode == "real" else 0.0
-    return schedule.is_end(state.step, time, None) or schedule.is_stopped(state.evals)
-
-
-def _loss(run: RunResult, state: RunState | None, reached: int, resolved: Scenario) -> dict[str, Any]:
-    """Describe the steps and ranks that a real run loses by resuming from `state`."""
-    return {
-        "was": run.summary["status"],
-        "after_step": _step(state),
-        "lost_steps": reached - _step(state),
-        "lost_ranks": [] if state is None else [rank for rank in range(resolved.num_ranks) if rank not in state.ranks],
-    }
-
-
-def _earlier_losses(folder: Path) -> list[Any]:
+def _earlier_rows(run: RunResult) -> list[dict[str, Any]]:
+    """Return the rows of a real run's `steps.csv` if it is elastic, and so may resume without some workers."""
     try:
-        return list(json.loads((folder / LOSSES).read_bytes()))
-    except (OSError, TypeError, ValueError):
+        columns = {name: column.tolist() for name, column in run.steps.items()} if "members" in run.steps else {}
+    except PsgdsimError:  # a run that was killed early has no tables
         return []
-
-
-def _note_losses(folder: Path, losses: Sequence[Any]) -> None:
-    with contextlib.suppress(OSError):
-        if losses:
-            (folder / LOSSES).parent.mkdir(exist_ok=True)
-            write_text(folder / LOSSES, json.dumps(losses))
-        else:
-            (folder / LOSSES).unlink()
+    rows = (zip(columns, values, strict=True) for values in zip(*columns.values(), strict=True))
+    return [
+        {
+            name: int(value) if name == "incarnation" else value
+            for name, value in row
+            if not (isinstance(value, float) and math.isnan(value))
+        }
+        for row in rows
+    ]
 
 
 def _continuation(

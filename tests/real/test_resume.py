@@ -17,7 +17,6 @@ from patience import PATIENT
 import psgdsim
 from psgdsim.base.errors import RankFailed
 from psgdsim.core import run_checkpoints
-from psgdsim.runs.resume import restart
 
 pytestmark = pytest.mark.real
 
@@ -103,11 +102,10 @@ def test_a_run_that_loses_a_rank_starts_again_by_itself(tmp_path: Path, monkeypa
     monkeypatch.syspath_prepend(str(tmp_path))
     strategy = {"kind": "pausing", "dies": True}
     scenario = {**SCENARIO, "strategy": strategy, "plugins": ["pausing_strategy"]}
-    failed = psgdsim.run(scenario, mode="real", out=tmp_path / "run", check=False)
-    assert failed.summary["status"] == "failed"
     said: list[str] = []
-    again = restart(failed, 3, announce=said.append)
-    assert said[0].endswith("the run resumes from its last checkpoint; restarts left: 2")
+    again = psgdsim.run(scenario, mode="real", out=tmp_path / "run", overrides="real.restarts=3", announce=said.append)
+    assert any(line.endswith("the run restarts after step 30; restarts left: 2") for line in said)
+    assert 4 <= again.summary["lost_steps"] == again.summary["restarts"][0]["lost_steps"] <= 5
     assert again.summary["status"] == "completed"
     whole = psgdsim.run(SCENARIO, out=tmp_path / "whole", overrides="execution=exact")
     assert again.summary["params_sha256"] == whole.summary["params_sha256"]

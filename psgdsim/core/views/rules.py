@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -163,14 +164,12 @@ def _eviction(state: QuorumState, holders: list[int]) -> Evict | None:
 
 def _pause(state: QuorumState, members: set[int], step: int, now: float) -> Pause | Fail:
     everyone, least = set(range(state.size)), state.elasticity.min_workers
-    absent = _named(everyone - members)
+    absent = named(everyone - members)
     later = {rank for rank, first in state.from_step.items() if first > step + 1}
     if not _is_enough(state, everyone - state.gone - later):
         needs = "on_peer_loss: wait needs all workers" if state.elasticity.waits else f"min_workers is {least}"
         why = (
-            f"{_named(state.gone)} will not come back"
-            if state.gone
-            else f"{_named(later)} may only join at a later step"
+            f"{named(state.gone)} will not come back" if state.gone else f"{named(later)} may only join at a later step"
         )
         return Fail(f"{needs}, and {why}")
     deadline = (now if state.paused_since is None else state.paused_since) + state.timeout
@@ -179,5 +178,6 @@ def _pause(state: QuorumState, members: set[int], step: int, now: float) -> Paus
     return Pause(min([deadline, *(time for time in state.from_time.values() if time > now)]))
 
 
-def _named(ranks: set[int]) -> str:
+def named(ranks: Collection[int]) -> str:
+    """Return ranks as they are named in messages."""
     return f"rank{'s' * (len(ranks) > 1)} {', '.join(map(str, sorted(ranks)))}"

@@ -16,7 +16,7 @@ PART_NBYTES: Final = 2**19
 
 Address = tuple[str, int]
 
-PartKind = Literal["report", "models", "rank", "record", "best", "personal"]
+PartKind = Literal["report", "models", "rank", "record", "best", "personal", "last"]
 
 
 MAX_CAUSE: Final = 10_000
@@ -36,6 +36,7 @@ class Hello(Message):
         port: where it listens for frames.
         machine: its host name.
         rank: the rank that it asks for, or the number after the last for the relay; None for any that is free.
+        has_launcher: whether mpirun, srun or torchrun has started it, together with all others.
     """
 
     version: str
@@ -43,6 +44,11 @@ class Hello(Message):
     port: int
     machine: str
     rank: int | None = None
+    has_launcher: bool = False
+
+
+class Spare(Message):
+    """All ranks are taken; the worker waits until one is free."""
 
 
 class Refused(Message):
@@ -130,11 +136,29 @@ class Start(Message):
         time: the training time at which to start [s].
         is_mixed: whether replicas periodically adopt the models of rank 0.
         since_best: `Schedule.since_best`, from which an asynchronous rank continues to count the patience.
+        is_late: whether `TimeUp` has been sent, so that the rank must ask for the last step.
     """
 
     time: float = 0.0
     is_mixed: bool = False
     since_best: list[dict[str, float | int | None]] | None = None
+    is_late: bool = False
+
+
+class TimeUp(Message):
+    """From a rank: its clock has reached `max_time`. From the coordinator: pass no further step, and send `Passed`."""
+
+
+class Passed(Message):
+    """The highest step after which a rank has decided to continue."""
+
+    step: int
+
+
+class LastStep(Message):
+    """The step with which `max_time` ends the run."""
+
+    step: int
 
 
 class Barrier(Message):
@@ -144,13 +168,11 @@ class Barrier(Message):
         step: the step.
         time: when it ended [s].
         is_reached: whether an asynchronous rank has found that its models reach the target.
-        is_asking: whether the step is still running and the rank asks if the time limit ends the run with it.
     """
 
     step: int
     time: float
     is_reached: bool = False
-    is_asking: bool = False
 
 
 class Evaluate(Message):
@@ -257,8 +279,8 @@ class Part(Message):
     """A piece of something larger than a message: a report (msgpack), the final models (one frame), or a saved rank.
 
     A saved rank is the content of a checkpoint. Ranks send theirs after a step, and receive it before they resume.
-    The best model so far and the workers' local parameters are serialized like a saved rank. Pieces of a record are
-    appended to its file as they arrive.
+    The best model so far, the workers' local parameters and a rank's last steps are serialized like a saved rank.
+    Pieces of a record are appended to its file as they arrive.
     """
 
     kind: PartKind
@@ -292,10 +314,14 @@ class Abort(Message):
     Attributes:
         cause: why.
         is_heir: whether its models are to stand for those of the run.
+        is_restart: whether the run will restart, so that a worker that was started by hand joins again.
+        is_deserted: whether the last workers with the model leave after a notice, and are to send their states.
     """
 
     cause: str
     is_heir: bool
+    is_restart: bool = False
+    is_deserted: bool = False
 
 
 class Emulated(Message):
@@ -306,7 +332,9 @@ class Emulated(Message):
 
 
 class Shutdown(Message):
-    """The process is asked to end."""
+    """The process is asked to end; `is_restart` as in `Abort`."""
+
+    is_restart: bool = False
 
 
 class Heartbeat(Message):
@@ -323,6 +351,7 @@ class Heartbeat(Message):
         messages_sent: so far, one per receiver.
         messages_received: so far.
         rows: of the steps that it has ended since the last one, if they are kept.
+        has_notice: whether the worker has received SIGTERM, and wants to leave.
     """
 
     step: int = 0
@@ -334,6 +363,7 @@ class Heartbeat(Message):
     messages_sent: int = 0
     messages_received: int = 0
     rows: list[dict[str, float | int | None]] = []
+    has_notice: bool = False
 
 
 AnyMessage: Any = functools.reduce(operator.or_, Message.__subclasses__())

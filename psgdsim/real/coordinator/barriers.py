@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from psgdsim.base.errors import StrategyError
@@ -12,6 +12,7 @@ from psgdsim.core.node import check_together
 from psgdsim.core.stop_rules import Score
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
+from psgdsim.real.coordinator.deadline import Deadline
 from psgdsim.real.coordinator.members import Left, Member, Said
 from psgdsim.real.coordinator.supervisor import Comeback, Supervisor
 from psgdsim.real.coordinator.views import Views
@@ -25,6 +26,7 @@ class Training:
 
     Attributes:
         time: the finish time of the last rank, as far as it is known [s].
+        has_begun: whether the warm-up is over, and the clock has started.
         is_exact: whether identical computations give identical bits on all ranks.
         views: decides the members, if workers may leave and join.
     """
@@ -36,8 +38,10 @@ class Training:
         self._evals: list[dict[str, Any]] = [] if experiment.resumed is None else list(experiment.resumed.evals)
         self._arrived: dict[int, messages.Barrier] = {}
         self._finished: dict[int, float] = {}
+        self._early: list[Said] = []  # replacements that were ready before the first workers
         self._cuts: set[frozenset[int]] = set()
-        self._asked = 0, 0.0  # the step and time of the latest `is_last` query
+        self._deadline = Deadline(self._membership)
+        self.has_begun = False
         self.time = 0.0
         self._clock = Clock()
         self.is_exact = True
@@ -54,7 +58,20 @@ class Training:
         """The ranks that end the steps together, ascending; the models of the first are the run's."""
         if self.views is None:
             return self._counting_ranks
-        return sorted(self.views.quorum.state.members) or self._counting_ranks
+        return self.views.active or self._counting_ranks
+
+    @property
+    def awaited(self) -> list[int]:
+        """The missing ranks if training is paused, and otherwise none."""
+        return sorted(self._membership.awaited) if self.views is None else self.views.awaited
+
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether a pause has lasted for `real.join_timeout`."""
+        if self.views is None:
+            return self._membership.status().is_timed_out
+        state = self.views.quorum.state
+        return state.paused_since is not None and self._clock() >= state.paused_since + state.timeout
 
     @property
     def evals(self) -> list[dict[str, Any]]:
@@ -64,23 +81,39 @@ class Training:
     async def warm_up(self) -> None:
         """Wait until all ranks are ready; synchronous ranks pass a barrier after their single warm-up step."""
         membership = self._membership
-        arrived: dict[int, int] = {}
+        arrived: dict[Member, int] = {}
         ready: dict[Member, str] = {}
-        while len(ready) < len(membership.members):
-            said = await self._supervisor.next()
-            message = said.message if isinstance(said, Said) else None
-            if isinstance(message, messages.Ready):
-                ready[said.member] = message.arithmetic
-            elif isinstance(message, messages.Barrier):
-                arrived[said.member.rank] = message.step
+        for _, member in sorted(membership.workers.items()):
+            if member.is_lost:
+                self._lose_in_warm_up(Left(member, "it was not there at the start"))
+        while not all(member in ready for member in membership.members if not member.is_returning):
+            event = await self._supervisor.next()
+            if isinstance(event, Left):
+                self._lose_in_warm_up(event)
+            elif isinstance(event.message, messages.Ready) and event.member.is_returning:
+                self._early.append(event)
+            elif isinstance(event.message, messages.Ready):
+                ready[event.member] = event.message.arithmetic
+            elif isinstance(event.message, messages.Barrier):
+                arrived[event.member] = event.message.step
             else:
-                raise said.unexpected()
-            ended = [rank for rank, member in membership.workers.items() if member in ready]
-            if arrived and len(arrived) + len(ended) == len(membership.workers):
-                check_together(arrived, ended)
-                membership.send_all(membership.present, messages.Resume(arrived[0], go_on=False, pause=0.0))
+                raise event.unexpected()
+            first = [member for member in membership.present if not member.is_returning]
+            steps = {member.rank: arrived[member] for member in first if member in arrived}
+            if steps and all(member in arrived or member in ready for member in first):
+                check_together(steps, [member.rank for member in first if member in ready])
+                membership.send_all(first, messages.Resume(steps[min(steps)], go_on=False, pause=0.0))
                 arrived = {}
-        self._compare({member: text for member, text in ready.items() if member in membership.workers.values()})
+        self._compare({member: text for member, text in ready.items() if member in membership.present})
+
+    def _lose_in_warm_up(self, left: Left) -> None:
+        """Continue without a worker of an elastic run, unless it was the last one."""
+        membership, member = self._membership, left.member
+        if self.views is None or all(each.is_returning for each in membership.present):
+            raise left.unexpected()
+        if member.stage == "warm-up":  # the others were told that it is there
+            membership.send_all(membership.members, messages.Lost(member.rank, left.cause, member.incarnation))
+        self.views.note_loss(member.rank, left.cause, self._supervisor.recover(left, is_needed=False))
 
     def _compare(self, arithmetics: Mapping[Member, str]) -> None:
         """Record ranks that round differently; raise `StrategyError` if the strategy needs identical bits."""
@@ -121,22 +154,35 @@ class Training:
                 "call; real.replicas: exact asks for deterministic kernels"
             )
 
-    async def run(self) -> None:
-        """Coordinate the training steps until all programs have ended."""
-        membership = self._membership
-        for member in membership.members:
+    async def run(self, begin: float | None = None, down: Collection[int] = ()) -> None:
+        """Coordinate the training steps until all programs have ended.
+
+        Args:
+            begin: the training time at which to start [s]; by default that of the checkpoint.
+            down: the ranks that the scenario's faults keep away at that time.
+        """
+        membership, heir = self._membership, None
+        first = [member for member in membership.members if not member.is_returning]
+        for member in first:
             member.stage = "training"
         if self.views is not None:
-            membership.expendable = set(membership.workers)
+            heir = self.views.begin(down)
         elif self._strategy.recovery.survives_loss or (
             self._strategy.recovery.awaits_lost and self._supervisor.can_replace
         ):
             membership.expendable = set(membership.workers).difference(
                 self._counting_ranks if self._experiment.is_server_driven else [0]
             )
-        begin = self._hand_out()
-        membership.send_all(membership.present, messages.Start(begin, self._is_mixed, self._since_best))
+        first = [member for member in first if member is not membership.relay]
+        saved_at = self._hand_out(first, heir)
+        begin = saved_at if begin is None else begin
+        membership.send_all(first, messages.Start(begin, self._is_mixed, self._since_best))
         self._clock.start(begin)
+        self.has_begun = True
+        for said in self._early:
+            membership.events.put_nowait(said)
+        if self.views is not None:
+            self.views.settle()
         while any(self._is_awaited(member) for member in membership.present):
             await self._handle(await self._supervisor.next())
             await self._meet_if_all_are_there()
@@ -151,6 +197,7 @@ class Training:
         membership, member, comeback = self._membership, event.member, Comeback(returns=False)
         membership.send_all(membership.members, messages.Lost(member.rank, event.cause, member.incarnation))
         self._arrived.pop(member.rank, None)
+        self._deadline.forget(member)
         if member.rank not in self._finished:
             comeback = self._supervisor.recover(event, is_needed=self._strategy.recovery.awaits_lost)
         if self.views is not None:
@@ -165,14 +212,16 @@ class Training:
             is_late and self._finished.keys() >= set(self._counting_ranks)
         )
 
-    def _hand_out(self) -> float:
-        """Send each rank of a resumed run its saved state; return the training time at which the run resumes [s]."""
+    def _hand_out(self, members: Sequence[Member], heir: int | None) -> float:
+        """Send each rank of a resumed run its saved state, and `heir` any; return the time of the checkpoint [s]."""
         saved = self._experiment.resumed
         if saved is None:
             return 0.0
         personal = saved.ranks.get(self._counting_ranks[0], {}).get("personal", {})
         states = {rank: {"personal": {rank: local}} for rank, local in personal.items()} | saved.ranks
-        for member in self._membership.present:
+        if heir is not None:
+            states.setdefault(heir, {"state": saved.ranks[min(saved.ranks)]["state"]})
+        for member in members:
             if member.rank in states:
                 for part in messages.parts("rank", run_checkpoints.dumps(states[member.rank])):
                     self._membership.send_all([member], part)
@@ -192,7 +241,10 @@ class Training:
         elif isinstance(message, messages.Ready) and said.member.is_returning:
             said.member.stage = "training"
             self._compare_newcomer(said.member, message.arithmetic)
-            self._membership.send_all([said.member], messages.Start(self._clock(), since_best=self._since_best))
+            start = messages.Start(self._clock(), since_best=self._since_best, is_late=self._deadline.is_late)
+            self._membership.send_all([said.member], start)
+        elif isinstance(message, messages.TimeUp | messages.Passed):
+            self._deadline.on_message(said.member, message)
         elif isinstance(message, messages.Barrier):
             self._arrived[rank] = message
             if message.is_reached:
@@ -235,28 +287,22 @@ class Training:
             return
         if self._strategy.is_lock_step:
             check_together({rank: met.step for rank, met in self._arrived.items()}, ended)
-            await self._decide(
-                self._arrived[min(self._arrived)], max(barrier.time for barrier in self._arrived.values())
-            )
+            step = self._arrived[min(self._arrived)].step
+            await self._decide(step, max(barrier.time for barrier in self._arrived.values()))
         else:
             for rank, barrier in self._arrived.items():
                 self._membership.send_all([self._membership.workers[rank]], messages.Resume(barrier.step, False, 0.0))
         self._arrived = {}
 
-    async def _decide(self, met: messages.Barrier, now: float) -> None:
-        """Tell all ranks whether to continue after the barrier's step, or answer their `is_last` query."""
-        since, step = time.monotonic(), met.step
-        if met.is_asking:
-            self._asked = step, now
-            goes_on = not self._schedule.is_end(step, now, None)
-            self._membership.send_all(self._at_barrier, messages.Resume(step, goes_on, time.monotonic() - since))
-            return
+    async def _decide(self, step: int, now: float) -> None:
+        """Tell all ranks whether to continue after the barrier's step."""
+        since = time.monotonic()
         self._clock.hold()
         self.time = now
         is_evaluated = self._schedule.is_evaluation(step)
         score = await self._evaluate(step) if is_evaluated else None
-        asked, then = self._asked
-        go_on = not self._schedule.is_end(step, then if asked == step else now, score)
+        is_late = self._deadline.last_step is not None and step >= self._deadline.last_step
+        go_on = not (is_late or step >= self._schedule.last_step or self._schedule.is_reached(score))
         if not go_on and not is_evaluated:
             await self._evaluate(step)
         resume = messages.Resume(step, go_on, time.monotonic() - since)

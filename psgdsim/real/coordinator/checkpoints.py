@@ -6,12 +6,15 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.core.metrics.base import Best
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Journal
+from psgdsim.real import last_steps
 from psgdsim.scenario.experiment import Experiment
 
 NOTICE: Final = 2.0
@@ -84,6 +87,11 @@ class Saver:
         if self._journal is not None:
             self._start(self._journal.keep_best, Best(*best), params)
 
+    def take_last(self, rank: int, data: bytes) -> None:
+        """Write a rank's last steps in its place, when the run ends early."""
+        if self._journal is not None:
+            self._start(_write_last, self._journal.run_folder, rank, data)
+
     def _start(self, write: Callable[..., None], *arguments: Any) -> None:
         """Write in the background, in order: a checkpoint must not be on disk before the best model of its steps."""
 
@@ -121,3 +129,14 @@ class Saver:
         evals = self._evals_until(self._last.step)
         if len(evals) > len(self._last.evals):
             await asyncio.to_thread(self._journal.save, self._last._replace(evals=evals))
+
+    async def flush(self) -> None:
+        """Wait for the writes that have begun, after a failure."""
+        await asyncio.gather(*self._saving, return_exceptions=True)
+
+
+def _write_last(folder: Path, rank: int, data: bytes) -> None:
+    try:
+        last_steps.write(folder, rank, data)
+    except OSError as error:
+        logger.info(f"{folder}: cannot write the last steps of rank {rank}: {error.strerror}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -14,7 +15,11 @@ from psgdsim.real.coordinator.members import Event, Exited, Left, Member, Said, 
 ROOT_CAUSE_TIMEOUT: Final = 2.0
 """How long to wait for the root cause after a rank reports a lost peer [s]."""
 
+SAME_ERROR_TIMEOUT: Final = 1.0
+"""How long the other workers get to raise the error that one of them has raised [s]."""
+
 _DECISIVE = 3
+_POLL_SECONDS = 0.02
 
 
 def weight(event: Event) -> int:
@@ -47,6 +52,26 @@ async def loss(event: Event, expendable: Sequence[Member], members: Sequence[Mem
             await asyncio.sleep(ROOT_CAUSE_TIMEOUT)  # the peer may have died without the coordinator knowing yet
             left = None if peer.is_gone else Left(event.member, event.message.cause)
     return left if left is not None and left.member in expendable else None
+
+
+async def is_common(failed: Member, present: Sequence[Member], former: Sequence[Member]) -> bool:
+    """Return whether a worker's error is one of all workers, and thus the program's and not the machine's.
+
+    Args:
+        failed: the worker.
+        present: all ranks that are present.
+        former: the processes that were lost before, in order.
+    """
+    others = [member for member in present if member is not failed and not member.is_returning]
+    if failed.is_returning:
+        return False
+    if not others:
+        return not former or bool(former[-1].failure)
+    is_known = bool(former) and former[-1].failure == failed.failure  # the others have had their time then
+    end = time.monotonic() + (0.0 if is_known else SAME_ERROR_TIMEOUT)
+    while time.monotonic() < end and not all(member.failure or member.is_gone for member in others):
+        await asyncio.sleep(_POLL_SECONDS)
+    return all(member.failure for member in others)
 
 
 async def find_reason(

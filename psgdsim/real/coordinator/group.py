@@ -47,8 +47,8 @@ class ProcessGroup:
     def _make_supervisor(self, on_heartbeat: Callable[[Member], None]) -> Supervisor:
         return Supervisor(self.membership, self.processes, self._proxies, on_heartbeat)
 
-    async def start(self, commands: Commands) -> None:
-        """Listen, start the processes or invite them, and wait until all have joined."""
+    async def start(self, commands: Commands, on_wait: Callable[[int], None] = lambda _: None) -> None:
+        """Listen, start the processes or invite them, and wait for them (see `Rendezvous.wait`)."""
         layout, host = self._layout, await self._choose_host()
         self._listener = listener = self._listen(host)
         listener.serve(self._token.encode(), self._rendezvous.admit)
@@ -59,7 +59,12 @@ class ProcessGroup:
                 logger.info(
                     f"real.host: {host} stands for an address that only this machine reaches; 0.0.0.0 is for all"
                 )
-        await self._rendezvous.wait(self.processes, self.supervisor)
+        await self._rendezvous.wait(self.processes, self.supervisor, on_wait)
+
+    @property
+    def port(self) -> int | None:
+        """The port that the coordinator listens on, once it does."""
+        return None if self._listener is None else self._listener.port
 
     async def _choose_host(self) -> str:
         return await self.processes.choose_host()
@@ -67,14 +72,17 @@ class ProcessGroup:
     def _listen(self, host: str) -> Listener:
         return listen_within(host, self._layout.settings.ports, level=self._layout.log_level)
 
-    async def stop(self, *, timeout: float) -> None:
+    async def stop(self, *, timeout: float, is_restart: bool = False) -> None:
         """End all processes, close all connections and stop listening.
 
         Args:
             timeout: how long the processes may take to exit on their own [s].
+            is_restart: whether the workers that were started by hand should join again.
         """
         membership = self.membership
-        membership.send_all(membership.members, messages.Shutdown())
+        membership.send_all(membership.members, messages.Shutdown(is_restart))
+        for channel in membership.spares:
+            channel.post(messages.Shutdown(is_restart))
         if self._listener is not None:
             await self._listener.close()
         await self._proxies.close()

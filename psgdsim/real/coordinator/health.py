@@ -10,7 +10,7 @@ from typing import Any, Final
 from psgdsim.core.process_group import status
 from psgdsim.real.control.messages import Heartbeat
 from psgdsim.real.coordinator.barriers import Training
-from psgdsim.real.coordinator.members import Member
+from psgdsim.real.coordinator.members import ABSENT, Member
 from psgdsim.real.coordinator.membership import Membership
 
 SLOW: Final = 1.5
@@ -52,7 +52,7 @@ class Findings:
         for rank, member in ranks.items():
             others = median(value for other, value in seconds.items() if other != rank) if len(seconds) > 1 else 0.0
             if member.is_lost:
-                yield str(rank), "lost"
+                yield str(rank), ABSENT if member.stage == ABSENT else "lost"
             elif rank in silent:
                 yield str(rank), f"silent for {silent[rank]:.0f} s"
             elif others and seconds.get(rank, 0.0) > SLOW * others:

@@ -95,6 +95,8 @@ class ProcessManager:
             unresponsive: the ranks to kill at once.
             timeout: how long the others may take to exit on their own [s].
         """
+        if self._restarting:  # a fork server that is interrupted cannot serve another run
+            await asyncio.wait(self._restarting, timeout=launch.STOP_TIMEOUT)
         if self._launching is not None:
             await cancel(self._launching, *self._restarting)
         for rank in unresponsive:

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -24,6 +24,7 @@ from psgdsim.real.net.handshake import Role
 
 HELLO_TIMEOUT = 5.0
 MAX_REPORT_NBYTES = 2**32
+ABSENT = "absent"
 
 
 def name_of(rank: int, *, is_server: bool, host: str = "") -> str:
@@ -44,6 +45,7 @@ class Member:
         host: the name of its machine, if there are several.
         is_server: whether it is a server.
         has_models: whether it holds the run's final models.
+        has_launcher: whether mpirun, srun or torchrun has started it.
 
     Attributes:
         stage: its current stage, for messages.
@@ -54,6 +56,7 @@ class Member:
         report: its final report.
         models: the final models, if it has them.
         personal: the workers' local parameters that belong to these models.
+        failure: the error that its own code has raised, as opposed to the loss of a peer; empty if there is none.
         is_gone: whether its channel has ended.
         is_lost: whether it is gone and the run continues without it.
         incarnation: 1 for the first process with this rank, and one more for each restart.
@@ -61,6 +64,7 @@ class Member:
         nbytes_before: the total sent by earlier incarnations [byte].
         keep: receives the rank's serialized state for a checkpoint.
         keep_best: receives its best model so far, serialized.
+        keep_last: receives its last steps, serialized, when the run ends early.
         record: receives the next chunk of its replay record.
     """
 
@@ -72,6 +76,7 @@ class Member:
     host: str = ""
     is_server: bool = False
     has_models: bool = False
+    has_launcher: bool = False
     stage: str = "start-up"
     device: str = ""
     progress: messages.Heartbeat = field(default_factory=messages.Heartbeat)
@@ -80,6 +85,7 @@ class Member:
     report: RankReport | None = None
     models: list[Any] | None = None
     personal: Personal = field(default_factory=dict)
+    failure: str = ""
     is_gone: bool = False
     is_lost: bool = False
     incarnation: int = 1
@@ -87,6 +93,7 @@ class Member:
     nbytes_before: int = 0
     keep: Callable[[int, bytes], None] = lambda _rank, _data: None
     keep_best: Callable[[bytes], None] = lambda _data: None
+    keep_last: Callable[[int, bytes], None] = lambda _rank, _data: None
     record: Callable[[bytes], None] = lambda _data: None
 
     def __post_init__(self) -> None:
@@ -141,8 +148,8 @@ class Member:
         if not part.is_last:
             return
         del self._parts[part.kind]
-        if part.kind == "rank":
-            self.keep(self.rank, bytes(data))
+        if part.kind in ("rank", "last"):
+            (self.keep if part.kind == "rank" else self.keep_last)(self.rank, bytes(data))
             return
         if part.kind == "best":
             self.keep_best(bytes(data))
@@ -157,6 +164,19 @@ class Member:
             self.report = msgspec.msgpack.decode(data, type=RankReport)
         except (msgspec.MsgspecError, RecursionError) as error:
             raise ProtocolError(f"its report: {error}") from None
+
+
+class _NoChannel:
+    """The channel of a rank that no process has taken."""
+
+    def post(self, _message: messages.Message) -> None:
+        """Drop a message."""
+
+
+def absent(rank: int, host: str = "") -> Member:
+    """Return the record of a worker that has not joined. It counts as lost, so that a later one replaces it."""
+    channel = cast(Channel, _NoChannel())
+    return Member(Role.WORKER, rank, channel, ("", 0), "no process", host, stage=ABSENT, is_gone=True, is_lost=True)
 
 
 @dataclass(frozen=True)
@@ -181,10 +201,11 @@ class Said:
 
 @dataclass(frozen=True)
 class Left:
-    """A process's control channel has closed or failed."""
+    """A process's control channel has closed or failed; or, `is_orderly`, the process is dismissed after a notice."""
 
     member: Member
     cause: str
+    is_orderly: bool = False
 
     def unexpected(self) -> RankFailed:
         """Return the error for this loss in a run that needs every rank."""
@@ -242,7 +263,9 @@ async def listen(member: Member, events: asyncio.Queue[Event]) -> None:
                 member.rows += message.rows
             if isinstance(message, messages.Ready):
                 member.device = message.device
-            if isinstance(message, messages.Part) and message.kind in ("rank", "best"):
+            if isinstance(message, messages.Failed) and message.lost_peer is None:
+                member.failure = message.cause
+            if isinstance(message, messages.Part) and message.kind in ("rank", "best", "last"):
                 member.take_part(message)
                 continue
             if isinstance(message, messages.Part) and message.kind == "record":

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 
 from psgdsim.core import process_group
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.members import Event, Left, Member, name_of
+from psgdsim.real.control.channel import Channel
+from psgdsim.real.coordinator.members import Event, Left, Member, absent, name_of
 from psgdsim.scenario.hosts import Host
 from psgdsim.scenario.schema import RealMode
 
@@ -26,6 +27,9 @@ class Layout:
         model_rank: the rank whose models are the result of the run.
         has_relay: whether there is a relay; its number is `num_ranks`.
         placement: the machine of each rank, if there is a hosts file.
+        min_workers: the workers that an elastic run needs to start; None if the run is not elastic.
+        first_ranks: the ranks that workers get first, because the checkpoint has their states.
+        takes_spares: whether a worker that finds all ranks taken may be needed later.
     """
 
     world_size: int
@@ -34,6 +38,9 @@ class Layout:
     model_rank: int = 0
     has_relay: bool = False
     placement: Sequence[Host] = ()
+    min_workers: int | None = None
+    first_ranks: Collection[int] = ()
+    takes_spares: bool = False
 
     @property
     def num_ranks(self) -> int:
@@ -70,6 +77,7 @@ class Membership:
         layout: the processes that the run needs.
         workers: the workers and servers that have joined, by rank.
         relay: the relay, once it has joined.
+        spares: the channels of the workers that wait for a free rank.
         events: all events of the run, in order.
         expendable: the ranks whose loss does not end the run.
         awaited: the losses of the ranks that the run waits for.
@@ -84,8 +92,9 @@ class Membership:
         self.layout = layout
         self.workers: dict[int, Member] = {}
         self.relay: Member | None = None
+        self.spares: list[Channel] = []
         self.events: asyncio.Queue[Event] = asyncio.Queue()
-        self.expendable: Collection[int] = ()
+        self.expendable: Collection[int] = () if layout.min_workers is None else range(layout.world_size)
         self.awaited: dict[int, Left] = {}
         self.num_restarts = 0
         self.warnings: list[str] = []
@@ -104,6 +113,11 @@ class Membership:
     def members(self) -> list[Member]:
         """The present ranks and the relay."""
         return [*self.present, *([] if self.relay is None else [self.relay])]
+
+    @property
+    def is_by_hand(self) -> bool:
+        """Whether workers come and go one by one, and neither the coordinator nor a launcher starts them."""
+        return not (self.layout.is_launched or any(member.has_launcher for member in self.workers.values()))
 
     @property
     def is_incomplete(self) -> bool:
@@ -134,6 +148,11 @@ class Membership:
     def expect_join(self, timeout: float) -> None:
         """Give the next missing or awaited process `timeout` seconds from now to join."""
         self._waiting_since, self._join_timeout = asyncio.get_running_loop().time(), timeout
+
+    def mark_absent(self, rank: int) -> Member:
+        """Record that the run starts without a worker."""
+        self.workers[rank] = absent(rank, self.layout.placement[rank].name if self.layout.placement else "")
+        return self.workers[rank]
 
     def wait_for_replacement(self, left: Left) -> None:
         """Record that the run waits until a lost rank has rejoined."""

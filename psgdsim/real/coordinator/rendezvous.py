@@ -1,17 +1,20 @@
-"""The rendezvous: accept connections, assign ranks, and wait until all processes have joined."""
+"""The rendezvous: accept connections, assign ranks, and wait until enough processes have joined."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
+from typing import Final
 
 from psgdsim.base.errors import PsgdsimError, RankFailed
 from psgdsim.base.log import logger
+from psgdsim.core.views.rules import named
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.coordinator import members
 from psgdsim.real.coordinator.launching import ProcessManager
-from psgdsim.real.coordinator.members import Joined, Launched, Left, Member
+from psgdsim.real.coordinator.members import Exited, Joined, Launched, Left, Member
 from psgdsim.real.coordinator.membership import Membership
 from psgdsim.real.coordinator.proxy import Proxies
 from psgdsim.real.coordinator.supervisor import Supervisor
@@ -20,16 +23,24 @@ from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
 from psgdsim.real.net.handshake import Claim, Role
 from psgdsim.real.net.tcp import format_address, is_loopback
 
+LAST_CALL: Final = 5.0
+"""How long an elastic run that has enough workers waits for the next one, so that all of one launch begin [s]."""
+
 
 class Rendezvous:
     """Admits processes to a run: at its start, and later as replacements for lost ranks."""
 
     def __init__(self, membership: Membership, proxies: Proxies) -> None:
         self._membership, self._layout, self._proxies = membership, membership.layout, proxies
-        self._readers: set[asyncio.Task[None]] = set()
+        self._readers: dict[asyncio.Task[None], Channel] = {}
 
-    async def wait(self, processes: ProcessManager, supervisor: Supervisor) -> None:
-        """Wait until all processes have joined.
+    async def wait(self, processes: ProcessManager, supervisor: Supervisor, on_wait: Callable[[int], None]) -> None:
+        """Wait until all processes have joined; an elastic run may start without some workers.
+
+        Args:
+            processes: starts the processes.
+            supervisor: handles their failures.
+            on_wait: called with the number of workers that the run still needs, when that may have changed.
 
         Raises:
             PsgdsimError: a process has failed or has not joined in time, or a signal has arrived.
@@ -37,22 +48,45 @@ class Rendezvous:
         membership, layout = self._membership, self._layout
         timeout = layout.settings.join_timeout
         membership.expect_join(timeout)
+        on_wait(self._num_needed)
         while not membership.status().is_complete or not membership.events.empty():
             event = await membership.next_event()
             if event is None:
-                raise self._timeout_error(timeout)
-            if isinstance(event, Launched):
+                self._start_without_missing(supervisor, timeout)
+            elif isinstance(event, Launched):
                 await processes.wait_until_started()
                 if layout.is_launched_here:
                     timeout = launch.JOIN_TIMEOUT
                     membership.expect_join(timeout)
-            elif isinstance(event, Joined):
-                membership.expect_join(timeout)
-                self._report_join(event.member)
             elif isinstance(event, Left) and not layout.is_launched and event.member is not membership.relay:
                 await self._free_rank(event)
+            elif isinstance(event, Joined):
+                self._report_join(event.member)
+            elif isinstance(event, Exited | Left):
+                await supervisor.lose_at_start(event)
             else:
                 await supervisor.check(event)
+            if isinstance(event, Joined | Left):
+                is_last_call = membership.is_by_hand and not self._num_needed and not self._lacks_relay
+                membership.expect_join(min(timeout, LAST_CALL) if is_last_call else timeout)
+                on_wait(self._num_needed)
+
+    @property
+    def _num_needed(self) -> int:
+        """The number of ranks that must still join."""
+        return max(0, (self._layout.min_workers or self._layout.num_ranks) - len(self._membership.present))
+
+    @property
+    def _lacks_relay(self) -> bool:
+        return self._layout.has_relay and self._membership.relay is None
+
+    def _start_without_missing(self, supervisor: Supervisor, timeout: float) -> None:
+        if self._num_needed or self._lacks_relay:
+            raise self._timeout_error(timeout)
+        missing = self._membership.status().missing
+        logger.info(f"the run starts without {named(missing)}")
+        for rank in missing:
+            supervisor.give_up(rank)
 
     def _timeout_error(self, timeout: float) -> PsgdsimError:
         membership, layout = self._membership, self._layout
@@ -72,6 +106,8 @@ class Rendezvous:
     def _report_join(self, member: Member) -> None:
         if not self._layout.is_launched:
             rest = f"; waiting for {self._num_missing} more" if self._num_missing else ""
+            if rest and not self._num_needed and self._membership.is_by_hand:
+                rest += f", or for {LAST_CALL:g} s"
             logger.info(f"{member.name} is at {member.place}{rest}")
 
     async def _free_rank(self, left: Left) -> None:
@@ -88,7 +124,13 @@ class Rendezvous:
         channel = Channel(connection, max(self._layout.settings.heartbeat_timeout, members.HELLO_TIMEOUT))
         member: Member | None = None
         try:
-            member = self._add(claim, await members.greet(channel), channel)
+            hello = await members.greet(channel)
+            if claim.role == Role.WORKER and hello.rank is None and self._layout.takes_spares:
+                await self._keep_as_spare(channel, hello)
+            member = self._add(claim, hello, channel)
+        except ConnectionEnded as error:
+            logger.info(f"the spare at {channel.remote[0]} has left: {error}")
+            return
         except PsgdsimError as error:
             logger.log(self._layout.log_level, f"refused {format_address(*channel.remote)}: {error}")
             with contextlib.suppress(ConnectionEnded):
@@ -98,8 +140,29 @@ class Rendezvous:
             if member is None:
                 await channel.close()
         self._membership.on_join(member)
-        self._readers.add(asyncio.create_task(members.listen(member, self._membership.events)))
+        self._readers[asyncio.create_task(members.listen(member, self._membership.events))] = channel
         self._membership.events.put_nowait(Joined(member))
+
+    async def _keep_as_spare(self, channel: Channel, hello: messages.Hello) -> None:
+        """Wait until a rank is free, and the spares that came earlier have theirs."""
+        spares = self._membership.spares
+        if self._vacant and not spares:
+            return
+        logger.info(f"the worker at {_place(hello, (channel.remote[0], hello.port))} waits as a spare")
+        channel.post(messages.Spare())
+        spares.append(channel)
+        try:
+            while not (self._vacant and spares[0] is channel):
+                await channel.receive()  # its heartbeats
+        finally:
+            spares.remove(channel)
+
+    @property
+    def _vacant(self) -> list[int]:
+        """The free ranks, in the order in which they are given out."""
+        vacant = [rank for rank in self._membership.status().vacant if rank < self._layout.num_ranks]
+        is_elastic = self._layout.min_workers is not None
+        return sorted(vacant, key=lambda rank: is_elastic and rank not in self._layout.first_ranks)
 
     def _add(self, claim: Claim, hello: messages.Hello, channel: Channel) -> Member:
         membership, layout = self._membership, self._layout
@@ -111,6 +174,7 @@ class Rendezvous:
         host = layout.placement[rank].name if layout.placement else "" if is_loopback(address[0]) else hello.machine
         member = Member(Role.WORKER, rank, channel, address, _place(hello, address, host), host)
         member.is_server, member.has_models = rank >= layout.world_size, rank == layout.model_rank
+        member.has_launcher = hello.has_launcher
         if rank in membership.workers:
             member.follow(membership.workers[rank])
         membership.workers[rank] = member
@@ -118,8 +182,7 @@ class Rendezvous:
 
     def _choose_rank(self, claim: Claim, hello: messages.Hello) -> int:
         """Return the rank that a process asks for, or the first vacant one if it was started by hand."""
-        workers, num_ranks = self._membership.workers, self._layout.num_ranks
-        vacant = [rank for rank in self._membership.status().vacant if rank < num_ranks]
+        workers, num_ranks, vacant = self._membership.workers, self._layout.num_ranks, self._vacant
         if claim.role != Role.WORKER or not vacant or (hello.rank is None and self._layout.is_launched):
             raise PsgdsimError(f"all {num_ranks} places of this run are taken")
         if hello.rank is None:
@@ -133,8 +196,8 @@ class Rendezvous:
     async def close(self) -> None:
         """Stop reading from the members, and close their channels."""
         await cancel(*self._readers)
-        for member in self._membership.members:
-            await member.channel.close()
+        for channel in self._readers.values():
+            await channel.close()
 
 
 def _place(hello: messages.Hello, address: messages.Address, host: str = "") -> str:

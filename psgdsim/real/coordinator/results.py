@@ -10,7 +10,7 @@ from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.real.control import messages
 from psgdsim.real.control.messages import MAX_CAUSE
 from psgdsim.real.coordinator.barriers import Training
-from psgdsim.real.coordinator.members import Event, Left, Said, Signalled
+from psgdsim.real.coordinator.members import ABSENT, Event, Left, Said, Signalled
 from psgdsim.real.coordinator.supervisor import Supervisor
 
 REPORT_TIMEOUT: Final = 30.0
@@ -71,10 +71,17 @@ class Collector:
             return False
         return True
 
-    async def collect_partial(self, error: PsgdsimError) -> list[str]:
+    async def collect_partial(
+        self, error: PsgdsimError, *, is_restart: bool = False, is_deserted: bool = False
+    ) -> list[str]:
         """Abort all ranks and collect their partial results, for as long as data keeps arriving.
 
         A second signal ends the wait. No error raised here may hide the original one.
+
+        Args:
+            error: why the run ends.
+            is_restart: whether the workers that were started by hand should join again.
+            is_deserted: whether the last workers leave after a notice.
 
         Returns:
             One line for each missing result.
@@ -83,7 +90,7 @@ class Collector:
         ends = {
             member: loop.time() + REPORT_TIMEOUT
             for member in membership.present
-            if not (member.is_reported or member.is_gone)
+            if not (member.is_reported or member.is_gone or member.is_returning)
         }
         # A process that has replaced another one has no models before its first step.
         fresh = {member.rank for member in ends if member.incarnation > 1 and len(member.rows) == member.num_before}
@@ -91,11 +98,17 @@ class Collector:
         heir = next((member for rank in heirs for member in ends if member.rank == rank), None)
         for member in membership.members:
             member.has_models = member is heir or member.models is not None
-            membership.send_all([member], messages.Abort(str(error)[:MAX_CAUSE], is_heir=member is heir))
+            membership.send_all(
+                [member], messages.Abort(str(error)[:MAX_CAUSE], member is heir, is_restart, is_deserted)
+            )
+        # A signal to a whole job may reach the workers first. They must still be able to send the model.
+        ignores_signal = is_deserted
         while ends:
             event = await _next(membership.events, min(ends.values()))
             if isinstance(event, Signalled):
-                break
+                if not ignores_signal:
+                    break
+                ignores_signal = False
             if isinstance(event, Said) and self._take_safely(event) and event.member in ends:
                 ends[event.member] = loop.time() + REPORT_TIMEOUT
             left = event.member if isinstance(event, Left) else None
@@ -113,7 +126,11 @@ class Collector:
         members = [member for _, member in sorted(self._membership.workers.items())]
         if not any(member.stage == "training" for member in members):
             return  # training had not started
-        silent = [member.name for member in members if member.report is None]
+        silent = [
+            member.name
+            for member in members
+            if member.report is None and not (member.stage == ABSENT or member.progress.has_notice)
+        ]
         if silent:
             yield f"steps and bytes of {', '.join(silent)} are missing: there was no report"
         owner = next((member for member in members if member.models is not None), None)

@@ -13,10 +13,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.errors import ProtocolError, PsgdsimError, ScenarioError
+from psgdsim.base.errors import Interrupted, ProtocolError, PsgdsimError, ScenarioError
+from psgdsim.base.log import logger
 from psgdsim.base.processes import module_command
 from psgdsim.base.signals import signals_to
 from psgdsim.core.trace import Journal, Outcome, Progress
+from psgdsim.core.views.rules import named
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.barriers import Training
 from psgdsim.real.coordinator.checkpoints import Saver
@@ -25,6 +27,7 @@ from psgdsim.real.coordinator.health import Findings
 from psgdsim.real.coordinator.launching import Commands
 from psgdsim.real.coordinator.members import Member, Signalled
 from psgdsim.real.coordinator.membership import Layout
+from psgdsim.real.coordinator.restarts import Restarts
 from psgdsim.real.coordinator.results import Collector
 from psgdsim.real.coordinator.stall import StallDetector
 from psgdsim.real.launchers import launch
@@ -35,7 +38,8 @@ from psgdsim.real.record_format import RecordFile
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.hosts import Host, Hosts
 from psgdsim.scenario.placement import place
-from psgdsim.scenario.schema import RealMode
+
+PAUSED: Final = "paused"
 
 MAX_FRAME: Final = 2**30
 """The largest frame that a process accepts unless told otherwise [byte]."""
@@ -52,6 +56,7 @@ def run_real(
     commands: Commands | None = None,
     max_frame: int = MAX_FRAME,
     make_group: Callable[..., ProcessGroup] = ProcessGroup,
+    restarts: Restarts | None = None,
 ) -> Outcome:
     """Run an experiment as processes that talk TCP.
 
@@ -65,6 +70,7 @@ def run_real(
         commands: how to start a worker and the relay, if not as `psgdsim worker` and `psgdsim relay`.
         max_frame: the largest frame that a process accepts [byte].
         make_group: replaces `ProcessGroup`, as in an emulated run.
+        restarts: decides whether another attempt follows this one; without it, none does.
 
     Returns:
         The outcome. After a failure, `error` is set and the other fields hold the partial results.
@@ -86,6 +92,7 @@ def run_real(
         progress=progress,
         journal=journal,
         make_group=make_group,
+        restarts=restarts,
     )
     with signals_to(coordinator.interrupt):
         return _run_in_a_loop(lambda: coordinator.run(commands or default, max_frame))
@@ -108,10 +115,29 @@ def _choose_token(experiment: Experiment, *, is_launched: bool) -> str:
     return token
 
 
-def _with_address(settings: RealMode) -> RealMode:
-    """Return the settings with an interface name resolved to its address."""
-    address = address_of(settings.host)
-    return settings if address == settings.host else settings.model_copy(update={"host": address})
+def _layout(experiment: Experiment, placement: Sequence[Host], port: int | None) -> Layout:
+    """Return the processes that a run needs; `port` is that of an earlier attempt."""
+    settings, recovery = experiment.scenario.real, experiment.strategy.recovery
+    is_manual, elasticity = settings.processes == "manual" and not placement, recovery.elasticity
+    address = {"host": address_of(settings.host), **({"port": port} if is_manual and port else {})}
+    is_replaced = experiment.is_server_driven and (recovery.survives_loss or recovery.awaits_lost)
+    needed = None if elasticity is None else experiment.world_size if elasticity.waits else elasticity.min_workers
+    return Layout(
+        experiment.world_size,
+        settings.model_copy(update=address),
+        num_servers=experiment.num_ranks - experiment.world_size,
+        model_rank=experiment.counting_ranks[0],
+        has_relay=experiment.topology.multicast != "unicast",
+        placement=placement,
+        min_workers=needed,
+        first_ranks=() if experiment.resumed is None else tuple(experiment.resumed.ranks),
+        takes_spares=is_manual and (elasticity is not None or is_replaced or experiment.task.schedule.is_saved),
+    )
+
+
+def _paused(num_needed: int, missing: Sequence[int]) -> str:
+    """Return the stage of a run that waits for some of its missing ranks."""
+    return f"{PAUSED}: waiting for {f'{num_needed} of ' * (0 < num_needed < len(missing))}{named(missing)}"
 
 
 def _run_in_a_loop(run: Callable[[], Coroutine[Any, Any, Outcome]]) -> Outcome:
@@ -125,7 +151,7 @@ def _run_in_a_loop(run: Callable[[], Coroutine[Any, Any, Outcome]]) -> Outcome:
 
 
 class Coordinator:
-    """The coordinator of one run, from launching the first process to collecting the last report.
+    """The coordinator of one attempt of a run, from launching the first process to collecting the last report.
 
     Args:
         text: the scenario, as the workers get it.
@@ -135,6 +161,7 @@ class Coordinator:
         progress: called with the progress of the first counting rank.
         journal: records the run's stages, and periodically writes partial results.
         make_group: replaces `ProcessGroup`.
+        restarts: decides whether another attempt follows this one.
     """
 
     def __init__(
@@ -148,17 +175,13 @@ class Coordinator:
         progress: Progress | None,
         journal: Journal | None = None,
         make_group: Callable[..., ProcessGroup] = ProcessGroup,
+        restarts: Restarts | None = None,
     ) -> None:
         self._experiment, self._text, self._progress, self._journal = experiment, text, progress, journal
         self._schedule = experiment.task.schedule
-        layout = Layout(
-            experiment.world_size,
-            _with_address(experiment.scenario.real),
-            num_servers=experiment.num_ranks - experiment.world_size,
-            model_rank=experiment.counting_ranks[0],
-            has_relay=experiment.topology.multicast != "unicast",
-            placement=placement,
-        )
+        self._restarts, self._is_again = restarts, restarts is not None and restarts.loss is not None
+        self._signum, self._stage = 0, ""
+        layout = _layout(experiment, placement, None if restarts is None else restarts.port)
         self._group = make_group(layout, token=token, output=output, on_heartbeat=self._note_heartbeat)
         self._membership = self._group.membership
         self._stall = StallDetector()
@@ -172,7 +195,7 @@ class Coordinator:
 
     def interrupt(self, signum: int) -> None:
         """Let a signal end the run; may be called from any thread, at any time."""
-        event = Signalled(signum)
+        event, self._signum = Signalled(signum), signum
         if self._loop is None:
             self._membership.events.put_nowait(event)
             return
@@ -182,36 +205,73 @@ class Coordinator:
     async def run(self, commands: Commands, max_frame: int) -> Outcome:
         """Run to the end, or to the first failure; no process outlives it."""
         error: PsgdsimError | None = None
-        timeout, is_local = 0.0, self._experiment.scenario.real.processes == "local"
-        self._loop = asyncio.get_running_loop()
+        timeout, restarts, is_restart = 0.0, self._restarts, False
+        self._loop, self._max_frame = asyncio.get_running_loop(), max_frame
         try:
-            self._enter(f"{'starting' if is_local else 'waiting for'} {self._experiment.num_ranks} processes")
-            await self._group.start(commands)
-            self._enter("compiling")
-            self._max_frame = max_frame
-            for member in sorted(self._membership.members, key=lambda member: member.rank):
-                self._welcome(member)
-            await self._training.warm_up()
-            is_open = self._experiment.is_server_driven or self._training.views is not None
-            self._membership.on_return = self._welcome if is_open else None
-            self._enter("training")
-            await self._training.run()
+            await self._train(commands)
             self._enter("collecting reports")
             await self._collector.collect()
             self._training.compare_replicas()
             await self._saver.finish()
             timeout = launch.STOP_TIMEOUT
         except PsgdsimError as failure:
-            error = failure
+            error, self._membership.on_return = failure, None
             self._training.fail()
-            self._membership.warnings += await self._collector.collect_partial(failure)
+            if restarts is not None:
+                restarts.port = self._group.port
+                restarts.decide(failure, self._group.supervisor, self._training)
+                is_restart = restarts.is_due and self._membership.is_by_hand
+            is_deserted = self._training.views is not None and self._training.views.is_deserted
+            missing = await self._collector.collect_partial(failure, is_restart=is_restart, is_deserted=is_deserted)
+            self._membership.warnings += missing
+            await self._saver.flush()
+            timeout = launch.STOP_TIMEOUT if is_deserted else 0.0
         finally:
-            await self._group.stop(timeout=timeout)
+            await self._group.stop(timeout=timeout, is_restart=is_restart and not self._signum)
+        if self._signum and restarts is not None and restarts.is_due:
+            error, restarts.is_due = Interrupted(self._signum), False
         return self._outcome(error)
 
+    async def _train(self, commands: Commands) -> None:
+        membership, restarts = self._membership, self._restarts
+        self._note_wait(membership.layout.min_workers or self._experiment.num_ranks)
+        await self._group.start(commands, self._note_wait)
+        self._enter("compiling")
+        for member in sorted(membership.members, key=lambda member: member.rank):
+            self._welcome(member)
+        if self._training.views is not None:
+            membership.on_return = self._welcome
+        await self._training.warm_up()
+        if self._experiment.is_server_driven:
+            membership.on_return = self._welcome
+        self._enter("training")
+        outage = None if restarts is None else restarts.outage
+        await self._training.run(None if restarts is None else restarts.begin(), outage.down if outage else ())
+
     def _enter(self, stage: str) -> None:
-        if self._journal is not None:
+        if self._journal is not None and stage != self._stage:
             self._journal.enter(stage)
+        self._stage = stage
+
+    def _note_wait(self, num_needed: int) -> None:
+        """Report the stage of the rendezvous."""
+        layout = self._membership.layout
+        if self._is_again and not layout.is_launched and num_needed:
+            missing = [rank for rank in self._membership.status().missing if rank < layout.num_ranks]
+            self._enter(_paused(num_needed, missing))
+        else:
+            is_local = layout.settings.processes == "local"
+            self._enter(f"{'starting' if is_local else 'waiting for'} {layout.num_ranks} processes")
+
+    def _note_pause(self) -> bool:
+        """Report whether training is paused, and for whom it waits; return whether it is."""
+        awaited, least = self._training.awaited, self._membership.layout.min_workers or 0
+        stage = _paused(least - len(self._training.counting), awaited)
+        if awaited and stage != self._stage:
+            logger.info(stage)
+        if awaited or self._stage.startswith(PAUSED):
+            self._enter(stage if awaited else "training")
+        return bool(awaited)
 
     def _note_heartbeat(self, member: Member) -> None:
         """Report the counting rank's progress, and check for a deadlock.
@@ -225,12 +285,17 @@ class Coordinator:
         if deadlock is not None:
             raise deadlock
         views = self._training.views
-        if views is not None and views.quorum.paused_until is not None:
+        if views is not None and at.has_notice:
+            views.on_notice(member)
+        elif views is not None and views.quorum.paused_until is not None:
             views.settle()
+        is_paused = self._training.has_begun and self._note_pause()
+        if self._is_again and not self._training.has_begun:  # the live results are still those of the last attempt
+            return
         is_first = member is workers.get(self._training.counting[0]) and at.step > 0
         if is_first:
             self._ask_to_save(at.step)
-        if is_first and self._progress is not None:
+        if is_first and self._progress is not None and not is_paused:
             loss = workers[0].progress.loss if member.is_server else at.loss  # a server has none
             self._progress(at.time, at.step, self._schedule.last_step, loss, self._findings.sent_nbytes)
         if self._journal is not None and self._journal.is_due:
@@ -251,6 +316,7 @@ class Coordinator:
         timeout = scenario.real.heartbeat_timeout
         member.channel.timeout = timeout
         member.stage, member.keep, member.keep_best = "warm-up", self._saver.take, self._saver.take_best
+        member.keep_last = self._saver.take_last
         if self._journal is not None:
             file = RecordFile(self._journal.run_folder, member.rank, member.incarnation, membership.warnings.append)
             member.record = file.add
@@ -270,10 +336,10 @@ class Coordinator:
             first_step=1 if self._experiment.resumed is None else self._experiment.resumed.step + 1,
             incarnation=member.incarnation,
             absent=[
-                other.rank for other in others if other.is_lost or (other is not member and other.stage == "start-up")
-            ]
-            if member.incarnation > 1
-            else [],
+                other.rank
+                for other in others
+                if other.is_lost or (member.incarnation > 1 and other.stage == "start-up")
+            ],
             neighbours=[rank for rank, other in sorted(membership.workers.items()) if other.host == member.host],
             folder=None if self._journal is None else bytes(self._journal.run_folder.absolute()),
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
@@ -10,9 +11,9 @@ from psgdsim.base.errors import RankFailed
 from psgdsim.base.log import logger
 from psgdsim.core.process_group import Recovery, can_replace, recovery
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.failures import find_reason, loss, weight
+from psgdsim.real.coordinator.failures import find_reason, is_common, loss, weight
 from psgdsim.real.coordinator.launching import ProcessManager
-from psgdsim.real.coordinator.members import Event, Exited, Joined, Left, Member, Said
+from psgdsim.real.coordinator.members import ABSENT, Event, Exited, Joined, Left, Member, Said
 from psgdsim.real.coordinator.membership import Membership
 from psgdsim.real.coordinator.proxy import Proxies
 from psgdsim.real.launchers.launch import Child
@@ -26,6 +27,13 @@ class Comeback(NamedTuple):
     at_step: int | None = None
 
 
+class Outage(NamedTuple):
+    """The time at which the scenario's faults let a run restart [s], or infinity, and the ranks that are down then."""
+
+    end: float
+    down: frozenset[int]
+
+
 class Supervisor:
     """Reads the events of a run, and handles those about heartbeats, failures and rejoining ranks.
 
@@ -36,6 +44,7 @@ class Supervisor:
 
     Attributes:
         membership: as given.
+        is_common_error: whether all workers of an elastic run have raised an error.
     """
 
     def __init__(
@@ -47,6 +56,8 @@ class Supervisor:
     ) -> None:
         self.membership = membership
         self._processes, self._proxies, self._on_heartbeat = processes, proxies, on_heartbeat
+        self.is_common_error = False
+        self._former: list[Member] = []
         self._written_off: list[Child] = []  # processes whose loss is handled, so that their exit is no new failure
 
     async def next(self) -> Said | Left:
@@ -83,19 +94,68 @@ class Supervisor:
                 return None
             if former.is_lost:  # its replacement has exited before joining
                 self._written_off.append(event.child)
+                logger.log(membership.layout.log_level, f"{former.name} has not started: {event.child.fate}")
                 return Left(former, event.child.fate)
         present = membership.present
-        left = await loss(event, [member for member in present if member.rank in membership.expendable], present)
-        if left is None:
+        left = await self._own_error(event) or await loss(
+            event, [member for member in present if member.rank in membership.expendable], present
+        )
+        if left is not None:
+            await self._remove(left)
+        return left
+
+    async def _own_error(self, event: Event) -> Left | None:
+        """Return the loss of an elastic worker that has raised an error, unless the others raise one too."""
+        if not (isinstance(event, Said) and isinstance(event.message, messages.Failed) and event.member.failure):
             return None
+        membership, member = self.membership, event.member
+        if membership.layout.min_workers is None or member not in membership.present:
+            return None
+        self.is_common_error = await is_common(member, membership.present, self._former)
+        return None if self.is_common_error else Left(member, f"{event.message.where}: {event.message.cause}")
+
+    async def _remove(self, left: Left) -> None:
         member = left.member
         member.is_lost = True
-        logger.log(membership.layout.log_level, f"{member.name} is lost: {left.cause}; the run continues")
-        self._written_off += [child for child in self._processes.children if child.number == member.rank]
+        self._former.append(member)
+        self._write_off(member.rank)
+        self._proxies.forget(member.rank)
+        if left.is_orderly:
+            logger.info(f"{member.name} has left after a notice (SIGTERM), after step {member.progress.step}")
+            member.channel.post(messages.Shutdown())
+            return
+        level = logging.INFO if member.failure else self.membership.layout.log_level
+        logger.log(level, f"{member.name} is lost: {left.cause}; the run continues")
+        if member.failure:
+            member.channel.post(messages.Refused(f"the run continues without it: {left.cause}"))
         await member.channel.close()
         self._processes.kill(member.rank)
-        self._proxies.forget(member.rank)
-        return left
+
+    def _write_off(self, rank: int) -> None:
+        self._written_off += [child for child in self._processes.children if child.number == rank]
+
+    async def lose_at_start(self, event: Exited | Left) -> None:
+        """Handle the end of a process during the rendezvous, which an elastic run survives if a worker is left.
+
+        Raises:
+            PsgdsimError: the run does not survive it.
+        """
+        membership = self.membership
+        rank = event.child.number if isinstance(event, Exited) else event.member.rank
+        is_last = len(membership.state.lost) + 1 >= membership.layout.world_size
+        if rank not in membership.expendable or is_last or self._is_known(event):
+            await self.check(event)
+        elif rank in membership.workers:
+            await self._lose(event)
+        elif isinstance(event, Exited):
+            logger.info(f"{event.child.name} is lost: {event.child.fate}; the run continues")
+            self.give_up(rank)
+
+    def give_up(self, rank: int) -> None:
+        """Let the run start without a worker that has not joined."""
+        self.membership.mark_absent(rank)
+        self._write_off(rank)
+        self._processes.kill(rank)
 
     async def check(self, event: Event) -> None:
         """Handle an event that is no tolerated loss; raise the error that it means, if any."""
@@ -122,6 +182,10 @@ class Supervisor:
         """Whether a new process may replace a lost rank."""
         return can_replace(self.membership.state)
 
+    def outage(self, _now: float) -> Outage | None:
+        """Return when a run that has failed at this time [s] can restart, if the scenario's faults have ended it."""
+        return None
+
     def evict(self, member: Member, peer: int) -> None:
         """Treat a rank as lost, because it cannot reach a peer."""
         self.membership.events.put_nowait(Left(member, f"it cannot reach {self.membership.layout.name(peer)}"))
@@ -140,7 +204,7 @@ class Supervisor:
         decision = recovery(membership.state, member.rank, is_needed=is_needed)
         if decision is Recovery.FAIL:
             raise left.unexpected()
-        if decision is Recovery.INVITE:
+        if decision is Recovery.INVITE and member.stage != ABSENT and not left.is_orderly:
             logger.info(f"{member.name} is lost; the next worker that joins takes its place")
         elif decision is Recovery.RESTART:
             membership.num_restarts += 1

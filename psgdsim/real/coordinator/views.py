@@ -2,22 +2,95 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
+from psgdsim.base.errors import RankFailed
 from psgdsim.base.log import logger
-from psgdsim.core.views.protocol import View
+from psgdsim.core.views.protocol import CHANGING, COMMITTED, View
 from psgdsim.core.views.quorum import Answer, Quorum
+from psgdsim.core.views.rules import named
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.members import Left, Member
 from psgdsim.real.coordinator.supervisor import Comeback, Supervisor
 
+NOTICE = "it has left after a notice (SIGTERM)"
+
 
 class Views:
-    """Connects the processes of a run to a `Quorum`."""
+    """Connects the processes of a run to a `Quorum`, and lets workers with a notice leave.
+
+    Attributes:
+        is_deserted: whether all workers that have the model want to leave, and are ready to send it.
+    """
 
     def __init__(self, quorum: Quorum, supervisor: Supervisor, clock: Callable[[], float]) -> None:
         self.quorum, self._supervisor, self._clock = quorum, supervisor, clock
         self._membership = supervisor.membership
+        self.is_deserted = False
+        self._leaving: set[Member] = set()
+        self._fresh: set[int] = set()  # members that have not ended a step since they were given a copy
+
+    @property
+    def active(self) -> list[int]:
+        """The members that still end steps, ascending; all members if there are none."""
+        state = self.quorum.state
+        resting = {member.rank for member in self._leaving if not member.is_lost and member.rank in state.waiting}
+        return sorted(state.members - resting or state.members)
+
+    @property
+    def awaited(self) -> list[int]:
+        """The missing workers if training is paused, and otherwise none."""
+        state = self.quorum.state
+        return [] if self.quorum.paused_until is None else sorted(set(range(state.size)) - state.members - state.gone)
+
+    def note_loss(self, rank: int, cause: str, comeback: Comeback) -> None:
+        """Record that a worker is missing before the first view."""
+        if self.quorum.state.elasticity.waits:
+            self.quorum.state.former.add(rank)
+        self.quorum.lose(rank, cause, returns=comeback.returns)
+
+    def begin(self, down: Collection[int]) -> int | None:
+        """Make sure that the first view has a member, though the scenario's faults keep some ranks `down`.
+
+        Returns:
+            The rank that must be given another one's saved state, because none of the checkpoint's ranks is there.
+        """
+        state = self.quorum.state
+        state.members.difference_update(down)
+        state.awaited.difference_update(down)
+        ready = [each.rank for each in self._membership.present if not each.is_returning and each.rank not in down]
+        if state.members or not ready:
+            return None
+        heir = min(ready, key=lambda rank: (rank in state.gone, state.from_time.get(rank, 0.0), rank))
+        state.members.add(heir)
+        return heir
+
+    def on_notice(self, member: Member) -> None:
+        """Let a worker leave as soon as the others lose nothing by that."""
+        self._leaving.add(member)
+        self.settle()
+
+    def _dismiss_leavers(self) -> None:
+        """Dismiss the workers with a notice that are between two views, unless they alone have the model.
+
+        Raises:
+            RankFailed: they alone have it, and all of them are ready to send it.
+        """
+        state, workers = self.quorum.state, self._membership.workers
+        self._leaving = {member for member in self._leaving if not member.is_lost}
+        self._fresh = {rank for rank in self._fresh if workers[rank].progress.step <= state.view.step}
+        holders = state.members - self._fresh or state.members
+        has_heir = any(workers[rank] not in self._leaving for rank in holders)
+        for member in sorted(self._leaving, key=lambda member: member.rank):
+            rank = member.rank
+            if rank not in state.members or (rank in state.waiting and (has_heir or rank not in holders)):
+                self.quorum.lose(rank, NOTICE, returns=True)
+                self._membership.events.put_nowait(Left(member, NOTICE, is_orderly=True))
+        if holders and not has_heir and holders <= state.waiting.keys():
+            self.is_deserted = True
+            step = max(state.waiting[rank].step for rank in holders)
+            cause = "the last workers have left after a notice (SIGTERM)"
+            raise RankFailed(named(holders), f"after step {step}", cause)
 
     def on_ask(self, member: Member, ask: messages.Ask) -> None:
         """Pass on a worker's request."""
@@ -40,6 +113,8 @@ class Views:
         Raises:
             RankFailed: the run cannot continue.
         """
+        if self._leaving and not self.quorum.is_over:
+            self._dismiss_leavers()
         now, before = self._clock(), self.quorum.state.view
         for effect in self.quorum.settle(now):
             member = self._membership.workers[effect.rank]
@@ -47,7 +122,15 @@ class Views:
                 self._supervisor.evict(member, effect.peer)
             elif not member.is_lost:
                 view, verdict = (effect.value, None) if isinstance(effect.value, View) else (None, effect.value)
+                if (
+                    verdict in (COMMITTED, CHANGING) and effect.request.step > before.step
+                ):  # a step, not only its copies
+                    self._fresh.clear()
+                    verdict = CHANGING if self._leaving else verdict
                 reply = messages.Reply(effect.request.kind, effect.request.view, now, view, verdict)
                 self._membership.send_all([member], reply)
-        if (view := self.quorum.state.view) is not before and before.number:
+        if (view := self.quorum.state.view) is before:
+            return
+        self._fresh = self._fresh.intersection(view.members).union(receiver for _, receiver in view.copies)
+        if before.number:
             logger.info(f"step {view.step + 1} begins with ranks {', '.join(map(str, view.members))}")

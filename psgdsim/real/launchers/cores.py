@@ -26,12 +26,20 @@ def share_of(cores: Sequence[int], place: int, num: int) -> Sequence[int]:
 def keep_to_share(place: int, num: int) -> None:
     """Pin all threads of this process to its share of the cores (see `share_of`), if jax computes on the CPU."""
     # Compiled code depends on the cores that jax sees at start-up, which is here at the latest; a simulation sees all.
-    if num < 2 or not hasattr(os, "sched_setaffinity") or not fingerprint.is_on_host():
+    if num < 2 or not (cores := allowed()) or not fingerprint.is_on_host():
         return
-    cores = sorted(os.sched_getaffinity(0))
     if launch.LAUNCHER_VARIABLE in os.environ and len(cores) != os.cpu_count():  # pinned by the launcher
         return
-    mine = share_of(cores, place, num)
-    for thread in Path("/proc/self/task").iterdir():
+    pin(share_of(cores, place, num))
+
+
+def allowed() -> list[int]:
+    """Return the cores that this process may use; none on a system that cannot pin processes."""
+    return sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_setaffinity") else []
+
+
+def pin(cores: Sequence[int]) -> None:
+    """Pin all threads of this process to these cores, if there are any."""
+    for thread in Path("/proc/self/task").iterdir() if cores else ():
         with contextlib.suppress(OSError):  # it has ended
-            os.sched_setaffinity(int(thread.name), mine)
+            os.sched_setaffinity(int(thread.name), cores)

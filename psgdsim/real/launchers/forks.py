@@ -129,7 +129,7 @@ class Forks:
     def close(self) -> None:
         """Release the fork server; end it unless it is shared and fit for another run."""
         self._loop.remove_reader(self._server.channel)
-        is_clean = not self._running and (self._begun is None or self._begun.done())
+        is_clean = not self._running and (self._begun is None or (self._begun.done() and not self._begun.cancelled()))
         if self._server is _kept and is_clean:
             self._server.is_taken.release()
         else:

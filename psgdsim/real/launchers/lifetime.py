@@ -41,8 +41,12 @@ def end_with_parent() -> bool:
 
 
 @contextlib.asynccontextmanager
-async def last_will(save: Callable[[], None]) -> AsyncIterator[None]:
-    """Call a function if a block is cut short: by an exception, by SIGTERM, or by the end of this process's parent."""
+async def last_will(save: Callable[[], None], on_notice: Callable[[], None] | None = None) -> AsyncIterator[None]:
+    """Call a function if a block is cut short: by an exception, by SIGTERM, or by the end of this process's parent.
+
+    With `on_notice`, the first SIGTERM only calls that in the event loop, and the block continues.
+    """
+    loop, has_notice = asyncio.get_running_loop(), False
     is_saving = is_ending = False
 
     @contextlib.contextmanager
@@ -58,7 +62,11 @@ async def last_will(save: Callable[[], None]) -> AsyncIterator[None]:
                 signal.raise_signal(signal.SIGTERM)
 
     def end(*_: object) -> None:
-        nonlocal is_ending
+        nonlocal is_ending, has_notice
+        if on_notice is not None and not has_notice:
+            has_notice = True
+            loop.call_soon_threadsafe(on_notice)
+            return
         is_ending = True
         signal.alarm(LAST_WILL_TIMEOUT)  # a disk that hangs must not keep the process
         if not is_saving:
@@ -74,6 +82,9 @@ async def last_will(save: Callable[[], None]) -> AsyncIterator[None]:
             yield
         except (Exception, asyncio.CancelledError):
             with saving():
+                if has_notice:
+                    stack.callback(signal.alarm, 0)
+                    signal.alarm(LAST_WILL_TIMEOUT)
                 await asyncio.to_thread(save)  # heartbeats continue meanwhile
             raise
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.core.metrics.base import Row
 from psgdsim.core.stop_rules import Schedule
+from psgdsim.real.worker.deadline import Deadline
 
 if TYPE_CHECKING:
     from psgdsim.real.worker.node import RealNode
@@ -24,28 +25,25 @@ class SyncBarrier:
 
     Args:
         schedule: says which steps have a barrier and when the run ends.
-        meet: waits at the barrier after a step, or during it with `is_asking`; returns whether to continue.
+        meet: waits at the barrier after a step; returns whether to continue.
+        deadline: names the step with which `max_time` ends the run; None if it does not.
     """
 
-    def __init__(self, schedule: Schedule, meet: Callable[..., Awaitable[bool]]) -> None:
-        self._schedule, self._meet = schedule, meet
-        self._passed = 0  # the latest step at which the time limit is known not to end the run
+    def __init__(
+        self, schedule: Schedule, meet: Callable[[int], Awaitable[bool]], deadline: Deadline | None = None
+    ) -> None:
+        self._schedule, self._meet, self._deadline = schedule, meet, deadline
 
     async def is_last(self, node: RealNode, step: int) -> bool:
         """Return whether the run ends with a step."""
-        if self._schedule.max_time is None:
+        if self._deadline is None:
             return step >= self._schedule.last_step
-        with node.meeting():
-            goes_on = await self._meet(step, is_asking=True)
-        if goes_on:
-            self._passed = step
-        return not goes_on
+        return await self._deadline.is_last(node, self._schedule, step)
 
     async def decide(self, node: RealNode, step: int) -> bool:
         """Return whether the rank continues after a step."""
-        schedule = self._schedule
-        if not schedule.is_meeting(step) or (step == self._passed and not schedule.is_evaluation(step)):
-            return step < schedule.last_step
+        if not (await self.is_last(node, step) or self._schedule.is_evaluation(step)):
+            return True
         with node.meeting():
             return await self._meet(step)
 

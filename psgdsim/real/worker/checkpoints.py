@@ -5,18 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from psgdsim.base import trees
-from psgdsim.base.errors import ProtocolError, StrategyError
+from psgdsim.base.errors import CheckpointError, ProtocolError, StrategyError
 from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.types import Personal
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import RankLog
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
-from psgdsim.real.last_steps import LastSteps
+from psgdsim.real.last_steps import MAX_STEPS, LastSteps
 from psgdsim.real.worker.barriers import Rows
 from psgdsim.scenario.experiment import Experiment
 
@@ -32,7 +33,7 @@ class CheckpointSender:
     def __init__(self, experiment: Experiment, channel: Channel) -> None:
         self._schedule, self._channel = experiment.task.schedule, channel
         self._counting_ranks = experiment.counting_ranks
-        self._num_needed = len(self._counting_ranks) if experiment.strategy.recovery.elasticity is None else None
+        self._is_elastic = experiment.strategy.recovery.elasticity is not None
         self._last_steps: LastSteps | None = None
         self.asked: set[int] = set()
         self.personal: Personal = {}
@@ -53,6 +54,7 @@ class CheckpointSender:
             self.personal = run_checkpoints.restored(saved.get("personal", {}), None)
             if "state" in saved:
                 self._saved = saved
+            if "log" in saved:
                 log.restore(saved["log"])
         return message
 
@@ -60,13 +62,38 @@ class CheckpointSender:
         """Return the saved state when resuming, and otherwise the given initial state."""
         return state if self._saved is None else run_checkpoints.restored(self._saved["state"], state)
 
-    def guarded(self, welcome: messages.Welcome, log: RankLog) -> contextlib.AbstractAsyncContextManager[None]:
-        """Return a context that saves this rank's last steps on an interruption, if it can access the run folder."""
-        is_wanted = self._schedule.is_saved and log.rank in self._counting_ranks
-        if not is_wanted or welcome.folder is None or not os.access(welcome.folder, os.R_OK | os.W_OK):
+    def guarded(
+        self, welcome: messages.Welcome, log: RankLog, on_notice: Callable[[], None]
+    ) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return a context that saves this rank's last steps on an interruption, if it can access the run folder.
+
+        In an elastic run, the first SIGTERM is no interruption, and calls `on_notice`.
+        """
+        is_saved = self._schedule.is_saved and log.rank in self._counting_ranks
+        if not (is_saved or self._is_elastic):
             return contextlib.nullcontext()
-        self._last_steps = LastSteps(Path(os.fsdecode(welcome.folder)), welcome.run_id, self._num_needed, log)
-        return self._last_steps.guarded()
+        folder = None
+        if is_saved and welcome.folder is not None and os.access(welcome.folder, os.R_OK | os.W_OK):
+            folder = Path(os.fsdecode(welcome.folder))
+        num_needed = None if self._is_elastic else len(self._counting_ranks)
+        self._last_steps = LastSteps(folder, welcome.run_id, num_needed, log, is_only_last=not is_saved)
+        return self._last_steps.guarded(on_notice if self._is_elastic else None)
+
+    def forget(self) -> None:
+        """Save nothing on exit, because the other workers have the model."""
+        self._last_steps, last_steps = None, self._last_steps
+        if last_steps is not None:
+            last_steps.folder = None
+
+    async def hand_over(self, *, is_deserted: bool) -> None:
+        """Send the last steps to the coordinator if this rank could not save them, or if its machine is about to go."""
+        last_steps = self._last_steps
+        if last_steps is None or not (is_deserted or (self._schedule.is_saved and last_steps.folder is None)):
+            return
+        with contextlib.suppress(CheckpointError):  # must not hide why the run ends
+            data = await asyncio.to_thread(last_steps.dumps, 1 if is_deserted else MAX_STEPS)
+            for part in messages.parts("last", data) if data else ():
+                await self._channel.send(part)
 
     def note_evaluation(self, step: int, time: float, rows: Rows) -> None:
         """Keep an evaluation's results in case the coordinator cannot save them."""
@@ -75,14 +102,14 @@ class CheckpointSender:
 
     async def keep(self, log: RankLog, step: int, state: Any, personal: Personal, *, is_end: bool) -> None:
         """Send this rank's state in the background if the step is to be checkpointed."""
+        if self._last_steps is not None and state is not None and not is_end:
+            self._last_steps.hold(step, state, personal)
         if not self._schedule.is_saved:
             return
         if state is None:
             raise StrategyError(
                 "the strategy cannot be saved: its program hands no state to node.checkpoint; use `checkpoint: null`"
             )
-        if self._last_steps is not None and not is_end:
-            self._last_steps.hold(step, state, personal)
         if is_end or step in self.asked or self._schedule.is_checkpoint(step):
             await self.finish()
             plain, leaves = outline(state)  # the program may change its containers

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
-from psgdsim.base.errors import ProtocolError, PsgdsimError
+from psgdsim.base.errors import PeerLost, ProtocolError, PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
@@ -25,6 +25,7 @@ from psgdsim.real.net.tcp import Listener, format_address
 from psgdsim.real.worker import heartbeat as reports
 from psgdsim.real.worker.barriers import AsyncStop, DeferredEvaluations, Rows, StepEnds, SyncBarrier
 from psgdsim.real.worker.checkpoints import CheckpointSender
+from psgdsim.real.worker.deadline import Deadline
 from psgdsim.real.worker.evaluations import RankEvaluations
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.paced_node import NODES
@@ -49,6 +50,9 @@ class Participant:
         listener: where other ranks connect.
         build: makes the experiment from the scenario's text.
         describe: returns the message that says how this rank rounds, and on which device.
+
+    Attributes:
+        is_invited: whether the run restarts, and this process should join it again.
     """
 
     def __init__(
@@ -65,6 +69,10 @@ class Participant:
         self._inbox: asyncio.Queue[messages.Message] = asyncio.Queue()
         self._clock = Clock()
         self._views = ViewRequests(channel, self._clock)
+        self._deadline = Deadline(channel.post)
+        self._has_lost = asyncio.Event()
+        self._present: list[int] = []  # the ranks that warm up together
+        self.is_invited = False
         self._stage = "start-up"
         self._mesh: Mesh | None = None
         self._links: Links | None = None
@@ -98,7 +106,12 @@ class Participant:
             elif main.done():
                 await listening
             await cancel(main)
-            return await self._end(listening.result()) if listening.done() else 1
+            if not listening.done():
+                return 1
+            end = listening.result()
+            is_sound = error is None or isinstance(error, PeerLost)
+            self.is_invited = end.is_restart and is_sound and not self._views.has_notice
+            return await self._end(end)
         except ConnectionEnded as error:
             raise ProtocolError(f"lost the coordinator: {error}") from None
         finally:
@@ -108,27 +121,36 @@ class Participant:
                     await closing.close()
             self._executor.shutdown(wait=False, cancel_futures=True)
 
-    async def _end(self, message: messages.Message) -> int:
+    async def _end(self, message: messages.Abort | messages.Shutdown) -> int:
         """Announce how the run ended; after a failure, send partial results until the rank is dismissed."""
-        if not isinstance(message, messages.Abort):
-            last = 0 if self._node is None else self._node.log.step - 1
-            logger.info(f"the run has ended, after step {last} here")
-            return 0 if self._stage == "reporting" else 1
-        logger.info(f"the run has failed: {message.cause}")
-        reporting = asyncio.create_task(self._report(is_first=message.is_heir, timeout=DEFERRED_TIMEOUT))
+        last = 0 if self._node is None else self._node.log.step - 1
+        has_left = self._views.has_notice and self._stage != "reporting"
+        if isinstance(message, messages.Shutdown):
+            if not self.is_invited:
+                logger.info(f"{'this worker has left' if has_left else 'the run has ended,'} after step {last} here")
+            return 0 if has_left or self._stage in ("reporting", "spare") else 1
+        is_left = has_left and message.is_deserted
+        logger.info(
+            f"the last workers leave, and save step {last}" if is_left else f"the run has failed: {message.cause}"
+        )
+        reporting = asyncio.create_task(self._report_partial(message))
         dismissed = asyncio.create_task(self._listen())
         await asyncio.wait({reporting, dismissed}, return_when=asyncio.FIRST_COMPLETED)
         if reporting.done():
             reporting.result()
+        if self.is_invited or is_left:  # or it might join the attempt that is ending, or reset its own last data
+            await asyncio.wait({dismissed})
         await cancel(reporting, dismissed)
-        return 1
+        return 0 if is_left else 1
 
-    async def _listen(self) -> messages.Message:
+    async def _listen(self) -> messages.Abort | messages.Shutdown:
         """Dispatch the coordinator's messages; return the one that ends the run."""
         while True:
             message = await self._channel.receive()
             if isinstance(message, messages.Refused):
                 raise ProtocolError(f"the coordinator refused this process: {message.reason}")
+            if isinstance(message, messages.Shutdown) and self._views.has_notice and self._checkpoints is not None:
+                self._checkpoints.forget()
             if isinstance(message, messages.Abort | messages.Shutdown):
                 return message
             self._dispatch(message)
@@ -142,6 +164,11 @@ class Participant:
             self._lose(message)
         elif isinstance(message, messages.Reply):
             self._views.on_reply(message)
+        elif isinstance(message, messages.TimeUp | messages.LastStep):
+            self._deadline.on_message(message)
+        elif isinstance(message, messages.Spare):
+            self._stage = "spare"
+            logger.info("all ranks of the run are taken; waiting as a spare")
         elif isinstance(message, messages.Stop) and isinstance(self._ends, AsyncStop):
             self._ends.must_end = True
         elif isinstance(message, messages.Save) and self._checkpoints is not None:
@@ -151,6 +178,7 @@ class Participant:
 
     def _lose(self, lost: messages.Lost) -> None:
         """Drop a lost peer, unless a new process has already replaced it."""
+        self._has_lost.set()
         if self._mesh is not None and self._links is not None and self._links.is_present(lost.rank, lost.incarnation):
             self._mesh.drop(lost.rank, lost.cause)
             self._links.forget(lost.rank)
@@ -160,7 +188,8 @@ class Participant:
         where = format_address(*self._channel.remote)
         logger.info(f"rank {welcome.rank} of {welcome.num_ranks} in run {welcome.name!r} of {where}")
         self._channel.timeout = welcome.heartbeat_timeout
-        self._incarnation = welcome.incarnation
+        self._incarnation, self._stage = welcome.incarnation, "start-up"
+        self._present = [rank for rank in range(welcome.num_ranks) if rank not in welcome.absent]
         self._mesh = Mesh(welcome.rank, welcome.num_ranks, welcome.max_frame, welcome.heartbeat_timeout, welcome.absent)
         self._links = Links(
             welcome,
@@ -214,9 +243,10 @@ class Participant:
             self._ends.since_best = start.since_best or []
         if start.is_mixed and welcome.rank in (replicas := experiment.strategy.replicas(experiment.world_size)):
             self._node.replica = Replica(self._node, aside, len(replicas), experiment.scenario.real.adopt_every)
-        self._stage = "training"
+        self._stage, self._node.after_step = "training", self._views.leave_if_due
+        self._deadline.is_late |= start.is_late
         self._clock.start(start.time)
-        async with self._checkpoints.guarded(welcome, self._node.log):
+        async with self._checkpoints.guarded(welcome, self._node.log, self._views.give_notice):
             if initial is not None:
                 await self._send_evaluation(0, 0.0, initial)
             await self._run_program(self._node, recording)
@@ -231,7 +261,7 @@ class Participant:
     def _choose_ends(self, experiment: Experiment, rank: int) -> StepEnds:
         schedule, counting_ranks = experiment.task.schedule, experiment.counting_ranks
         if experiment.strategy.is_lock_step:
-            return SyncBarrier(schedule, self._meet)
+            return SyncBarrier(schedule, self._meet, None if schedule.max_time is None else self._deadline)
         if rank == counting_ranks[0]:
             is_urgent = schedule.has_target or schedule.is_saved or experiment.task.measures.needs_replicas
             self._deferred = DeferredEvaluations(self._evaluate, self._send_evaluation, is_urgent=is_urgent)
@@ -244,7 +274,11 @@ class Participant:
         schedule, ends, consult = experiment.task.schedule, self._ends, cast(Consult, self._views.consult)
         if phase == WARM_UP:
             is_alone = self._incarnation > 1  # the others are training, and must not wait for its compilations
-            consult = rehearsal([mesh.rank] if is_alone else range(experiment.world_size))
+            consult = (
+                rehearsal(mesh.rank, [mesh.rank], asyncio.Event())
+                if is_alone
+                else rehearsal(mesh.rank, self._present, self._has_lost)
+            )
             schedule = dataclasses.replace(schedule, last_step=1)
             ends = SyncBarrier(schedule, self._meet) if experiment.strategy.is_lock_step and not is_alone else None
         make: Callable[..., RealNode] = RealNode
@@ -283,10 +317,10 @@ class Participant:
         finally:
             self._is_running = False
 
-    async def _meet(self, step: int, is_reached: bool = False, *, is_asking: bool = False) -> bool:  # noqa: FBT001 - see `barriers`
+    async def _meet(self, step: int, is_reached: bool = False) -> bool:  # noqa: FBT001 - see `barriers`
         """Wait at the step barrier for all counting ranks; evaluate if the coordinator asks."""
         self._clock.hold()
-        await self._channel.send(messages.Barrier(step, self._clock(), is_reached, is_asking))
+        await self._channel.send(messages.Barrier(step, self._clock(), is_reached))
         message = await self._inbox.get()
         while isinstance(message, messages.Evaluate):
             assert self._node is not None
@@ -317,7 +351,9 @@ class Participant:
 
     def heartbeat(self) -> messages.Heartbeat:
         """Return a heartbeat with this rank's progress."""
-        return reports.heartbeat(self._latest, is_running=self._is_running)
+        heartbeat = reports.heartbeat(self._latest, is_running=self._is_running)
+        heartbeat.has_notice = self._views.has_notice
+        return heartbeat
 
     async def _report_failure(self, error: BaseException) -> None:
         where = self._stage
@@ -326,6 +362,11 @@ class Participant:
         if not isinstance(error, PsgdsimError):
             traceback.print_exception(error)
         await self._channel.send(reports.failure(where, error))
+
+    async def _report_partial(self, abort: messages.Abort) -> None:
+        if self._checkpoints is not None:
+            await self._checkpoints.hand_over(is_deserted=abort.is_deserted)
+        await self._report(is_first=abort.is_heir, timeout=DEFERRED_TIMEOUT)
 
     async def _report(self, *, is_first: bool, timeout: float | None = None) -> None:
         """Send this rank's results, including the deferred evaluations that finish within the timeout [s]."""

@@ -14,13 +14,15 @@ from typing import Any, Final
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.log import logger
 from psgdsim.base.xla.heap import keep_freed_memory
 from psgdsim.models.host import Host
 from psgdsim.real import fingerprint
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.control.peering import listen_near, listen_within
-from psgdsim.real.launchers import devices, launch, lifetime
+from psgdsim.real.launchers import cores, devices, launch, lifetime
+from psgdsim.real.net.connection import Connection
 from psgdsim.real.net.handshake import Claim, Role
 from psgdsim.real.net.tcp import Listener, stays_here, wait_for
 from psgdsim.real.worker import console
@@ -66,7 +68,7 @@ async def take_part(
     is_started_by_hand: bool = True,
     is_alone: bool = False,
 ) -> int:
-    """Join a run as one rank, until it ends (see `Participant.run`).
+    """Join a run as one rank, until it ends (see `Participant.run`); join it again whenever it restarts.
 
     Args:
         host: where the coordinator listens.
@@ -78,7 +80,18 @@ async def take_part(
         is_alone: whether all others are on this machine.
     """
     secret, level = token.encode(), logging.WARNING if is_started_by_hand else logging.DEBUG
-    connection = await wait_for(host, port, secret, Claim(Role.WORKER), timeout=timeout, level=level)
+    allowed = cores.allowed()
+    while True:
+        connection = await wait_for(host, port, secret, Claim(Role.WORKER), timeout=timeout, level=level)
+        code = await _join(connection, port, secret, build, is_alone=is_alone)
+        if code is not None:
+            return code
+        logger.info("the run restarts from its last checkpoint; this worker joins it again")
+        cores.pin(allowed)
+
+
+async def _join(connection: Connection, port: int, secret: bytes, build: Build, *, is_alone: bool) -> int | None:
+    """Take part in one attempt of a run; return the exit code, or None if the run restarts with this process."""
     listener = _listen(connection.local_host, 0 if is_alone else port, port if stays_here(connection) else None)
     channel = Channel(connection, HEARTBEAT_TIMEOUT)
     start_up, built = contextlib.ExitStack(), list[Experiment]()
@@ -95,10 +108,12 @@ async def take_part(
     participant = Participant(channel, listener, secret, build_in_turns, describe)
     channel.heartbeat = participant.heartbeat
     try:
-        hello = messages.Hello(__version__, os.getpid(), listener.port, socket.gethostname(), launch.asked_rank())
-        await channel.send(hello)
-        return await participant.run()
+        who = os.getpid(), listener.port, socket.gethostname(), launch.asked_rank()
+        await channel.send(messages.Hello(__version__, *who, has_launcher=launch.LAUNCHER_VARIABLE in os.environ))
+        code = await participant.run()
+        return None if participant.is_invited else code
     finally:
+        start_up.close()
         await listener.close()
         await channel.close()
 

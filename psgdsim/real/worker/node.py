@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import contextmanager, nullcontext
 from functools import partial
@@ -67,6 +67,7 @@ class RealNode(Node):
         messages_received: so far.
         on_message: called with each arriving message and its frame's header.
         on_first_message: called when the first message arrives.
+        after_step: awaited with the view and the step, when a step has ended and the run continues.
     """
 
     def __init__(
@@ -102,6 +103,7 @@ class RealNode(Node):
         self.messages_sent = self.messages_received = 0
         self.on_message: Callable[[Message, wire.Header], None] = lambda _message, _header: None
         self.on_first_message: Callable[[], None] = lambda: None
+        self.after_step: Callable[[View, int], Awaitable[None]] | None = None
         self._alarms, self._consult, self._view = 0, consult, View(0, tuple(range(self.world_size)))
         self._keeps_states = schedule.is_saved or consult is not None
         self._arrivals: dict[int, float] = {}
@@ -326,6 +328,8 @@ class RealNode(Node):
                 self.personal = await self.copies.collect()
         if self._checkpoints is not None:
             await self._checkpoints.keep(self.log, step, state, self.personal, is_end=not goes_on)
+        if goes_on and self.after_step is not None:
+            await self.after_step(self._view, step)
         return goes_on
 
     def keep_local(self, local: Mapping[str, Any]) -> None:

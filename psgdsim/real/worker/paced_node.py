@@ -10,6 +10,7 @@ import signal
 import time
 from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from psgdsim.base.errors import PeerLost
@@ -23,10 +24,15 @@ from psgdsim.real.control.channel import Channel
 from psgdsim.real.net.frames import Frame, Sending
 from psgdsim.real.worker.lag import Lag
 from psgdsim.real.worker.node import RealNode
+from psgdsim.real.worker.views import Consult
+from psgdsim.scenario.coordinator import vote_latencies
 from psgdsim.scenario.experiment import Experiment
 
 MAX_MADE_UP: Final = 5e-3
 """A frame's send time is backdated by its sender's wake-up delay, up to this limit [s]."""
+
+TIMER_GRAIN: Final = 1e-3
+"""asyncio rounds its timeouts up to a multiple of this [s]."""
 
 Lane = tuple[int, bool]
 """A FIFO stream of frames, identified by its sender and by whether the frames are multicast."""
@@ -49,6 +55,9 @@ class PacedNode(RealNode):
         self._lag = Lag(lambda text: self._notify(emulation.Behind(text)))
         channel.on_notice = self._handle_notice
         super().__init__(*arguments, **settings)
+        if self._consult is not None:
+            latencies = vote_latencies(experiment.scenario, experiment.topology.build(experiment.num_ranks))[self.rank]
+            self._consult = partial(_consult_from_afar, self._consult, *latencies)
 
     def _notify(self, notice: emulation.Notice, at: float | None = None) -> None:
         self._channel.post(messages.Emulated(notice, time.monotonic() if at is None else at))
@@ -224,6 +233,21 @@ class ShapedNode(PacedNode):
 
 NODES: dict[str, type[PacedNode]] = {"user": ShapedNode, "kernel": PacedNode}
 """The node class for each value of `real.emulate`."""
+
+
+async def _consult_from_afar(consult: Consult, up: float, down: float, request: Request) -> Any:
+    """Delay a vote and its answer by the latencies to and from the coordinator [s]."""
+    if request.kind != "commit":
+        return await consult(request)
+    await _delay(up)
+    answer = await consult(request)
+    await _delay(down)
+    return answer
+
+
+async def _delay(seconds: float) -> None:
+    if seconds >= TIMER_GRAIN / 2:  # less than that is what the loopback takes anyway
+        await asyncio.sleep(seconds - TIMER_GRAIN / 2)
 
 
 def _nbytes(tree: Any) -> int:

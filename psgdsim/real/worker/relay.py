@@ -177,7 +177,7 @@ class Relay:
             rank: the lost rank.
             is_late: whether another process has taken its place already.
         """
-        if not is_late:
+        if not is_late and rank in self._outboxes:
             self._outboxes[rank].abort()
 
     async def flush(self) -> dict[int, int]:
@@ -217,8 +217,9 @@ async def _serve(channel: Channel, listener: Listener, secret: bytes) -> None:
     links: Links | None = None
     tasks: set[asyncio.Task[None]] = set()
 
-    async def begin(links: Links) -> None:
+    async def begin(relay: Relay, links: Links) -> None:
         await links.connect(listener)
+        relay.is_complete.set()  # also if some ranks are absent
         await channel.send(messages.Ready())
 
     try:
@@ -237,11 +238,12 @@ async def _serve(channel: Channel, listener: Listener, secret: bytes) -> None:
                     on_unreachable=channel.post,
                     renew=relay.renew,
                 )
-                tasks.add(asyncio.create_task(begin(links)))
+                tasks.add(asyncio.create_task(begin(relay, links)))
             elif isinstance(message, messages.Reach) and links is not None:
                 links.reach(message)
             elif isinstance(message, messages.Lost) and relay is not None and links is not None:
                 relay.drop(message.rank, is_late=not links.is_present(message.rank, message.incarnation))
+                links.forget(message.rank)
             elif isinstance(message, messages.Collect) and relay is not None:
                 channel.post(messages.RelayReport(await relay.flush()))
     finally:

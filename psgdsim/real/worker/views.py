@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
+from psgdsim.base.log import logger
 from psgdsim.core.views.protocol import COMMITTED, Request, View
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
@@ -14,15 +16,48 @@ from psgdsim.real.control.channel import Channel
 Consult = Callable[[Request], Awaitable[Any]]
 
 
+VOTE_TIMEOUT: Final = 5.0
+"""How long a worker with a notice continues its local steps, so that they may still count in a vote [s]."""
+
+
 class ViewRequests:
-    """Matches the coordinator's replies with the requests of this process."""
+    """Matches the coordinator's replies with the requests of this process, and tells it of a notice."""
 
     def __init__(self, channel: Channel, clock: Clock) -> None:
         self._channel, self._clock = channel, clock
         self._replies: dict[tuple[str, int], asyncio.Future[messages.Reply]] = {}
+        self._notice_time: float | None = None
+        self._vote = Request("commit", 0)
+
+    @property
+    def has_notice(self) -> bool:
+        """Whether this worker has been told that its machine will be taken away."""
+        return self._notice_time is not None
+
+    def give_notice(self) -> None:
+        """Ask to leave. The coordinator ends the view at the next vote, and dismisses the worker when it regroups."""
+        logger.info("SIGTERM: this worker leaves the run at the next vote")
+        self._notice_time = time.monotonic()
+        self._send_rows()
+
+    def _send_rows(self) -> None:
+        """Send heartbeats until the coordinator has all rows, because a worker that leaves sends no report."""
+        while (heartbeat := self._channel.heartbeat()).rows:
+            self._channel.post(heartbeat)
+        self._channel.post(heartbeat)
+
+    async def leave_if_due(self, view: View, step: int) -> None:
+        """Stop for good after a local step, if the worker has had its notice for `VOTE_TIMEOUT`."""
+        is_due = self._notice_time is not None and time.monotonic() - self._notice_time >= VOTE_TIMEOUT
+        if is_due and self._vote.step != step:
+            await self.consult(Request("regroup", view.number, step))
 
     async def consult(self, request: Request) -> Any:
         """Send a request, and return the answer."""
+        if request.kind == "commit":
+            self._vote = request
+        elif request.kind == "regroup" and self.has_notice:
+            self._send_rows()
         key = request.kind, request.view
         future = self._replies[key] = asyncio.get_running_loop().create_future()
         self._channel.post(messages.Ask(request))
@@ -41,12 +76,15 @@ class ViewRequests:
             future.set_result(reply)
 
 
-def rehearsal(members: Sequence[int]) -> Consult:
-    """Return the coordinator of a warm-up, whose members never change."""
+def rehearsal(rank: int, members: Sequence[int], has_lost: asyncio.Event) -> Consult:
+    """Return the coordinator of a warm-up; after the loss of any member, each of the others warms up alone."""
 
     async def consult(request: Request) -> Any:
+        if request.kind == "commit":
+            return COMMITTED
         if request.kind == "watch":
-            await asyncio.Event().wait()
-        return View(1, tuple(members)) if request.kind == "regroup" else COMMITTED
+            await (has_lost if request.view == 1 else asyncio.Event()).wait()
+            return None
+        return None if request.step else View(request.view + 1, (rank,) if request.view else tuple(members))
 
     return consult

@@ -8,7 +8,7 @@ start, and continue when the simulated `cluster` has finished it. With `kernel`,
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
+from typing import Any
 
 from psgdsim.real.coordinator.group import ProcessGroup
 from psgdsim.scenario.experiment import Experiment
@@ -27,4 +27,9 @@ def group_factory(experiment: Experiment, *, has_hosts: bool) -> Callable[..., P
     from psgdsim.runs.emulation.group import EmulatedGroup
 
     limits.check(experiment.scenario, has_hosts=has_hosts)
-    return partial(EmulatedGroup, SimulatedCluster(experiment))
+    begun: list[tuple[float, int, int]] = []  # shared by the attempts of the run
+
+    def make_group(*arguments: Any, **options: Any) -> ProcessGroup:
+        return EmulatedGroup(SimulatedCluster(experiment, begun), *arguments, **options)
+
+    return make_group

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Collection
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -58,7 +60,7 @@ class StandIn(SimNode):
             case emulation.Evicted(peer):
                 self._cluster.faults.evict(self.rank, peer)
             case emulation.Beginning(step):
-                self._cluster.faults.begin_step(self.rank, step)
+                self._cluster.begin_step(self.rank, step)
 
     async def _compute(self, number: int, kernel: Kernel, *arguments: Any) -> None:
         await self.compute(replace(kernel, forwards=()), *arguments)
@@ -83,9 +85,15 @@ class StandIn(SimNode):
 
 
 class SimulatedCluster(Simulation):
-    """The machines, links, changes and faults of an experiment, without its programs; the caller advances its clock."""
+    """The machines, links, changes and faults of an experiment, without its programs; the caller advances its clock.
 
-    def __init__(self, experiment: Experiment) -> None:
+    Args:
+        begun: the time [s], rank and step of each fault at a step that has struck; the cluster adds to it. After a
+            restart, they strike at those times, and not when the ranks repeat the steps.
+    """
+
+    def __init__(self, experiment: Experiment, begun: list[tuple[float, int, int]] | None = None) -> None:
+        self._begun = [] if begun is None else begun
         num_servers = experiment.strategy.num_servers
         strategy = Strategy(_idle, server=_idle if num_servers else None, num_servers=num_servers)
         scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None})
@@ -102,6 +110,8 @@ class SimulatedCluster(Simulation):
         if not at:
             self._listener = on_notice
         self._start_all()
+        for time, rank, step in self._begun:
+            self.env.at(min(time, at), partial(self.faults.begin_step, rank, step))
         if at:
             self.advance(at)
             self._listener = on_notice
@@ -117,6 +127,26 @@ class SimulatedCluster(Simulation):
             elif node.thaw is not None:
                 self._notify(node.rank, emulation.Freeze(returns=True))
         self.partitions.look_again()
+
+    def begin_step(self, rank: int, step: int) -> None:
+        """Trigger the faults that are due when a rank begins this step."""
+        self._begun.append((float(self.env.now), rank, step))
+        self.faults.begin_step(rank, step)
+
+    def run_until_up(self, now: float, num: int, among: Collection[int], limit: float) -> float:
+        """Run on from `now` until `num` of these ranks are up; return that time, infinite if `limit` passes [s]."""
+        self._listener, end = lambda _rank, _notice, _due: None, now + limit
+        while now <= end:
+            then = self.advance(now)
+            if len(set(among) - self.down) >= num:
+                return now
+            now = then
+        return math.inf
+
+    @property
+    def down(self) -> frozenset[int]:
+        """The ranks that have crashed or are frozen."""
+        return frozenset(node.rank for node in self.nodes if not node.is_up or node.thaw is not None)
 
     def advance(self, until: float) -> float:
         """Process all events that are due by `until` [s]; return the time of the next event."""

@@ -10,7 +10,7 @@ from typing import Any
 from psgdsim.base.log import logger
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.coordinator.members import Left, Member, Said
-from psgdsim.real.coordinator.supervisor import Comeback, Supervisor
+from psgdsim.real.coordinator.supervisor import Comeback, Outage, Supervisor
 from psgdsim.runs.emulation.cluster import SimulatedCluster
 from psgdsim.runs.emulation.pacer import Pacer
 
@@ -26,6 +26,7 @@ class FaultInjector(Supervisor):
         super().__init__(*arguments)
         self._cluster, self._pacer = cluster, pacer
         self.killed: dict[Member, emulation.Crash] = {}
+        self._has_struck = False
         self._down: set[int] = set()
         self._frozen: dict[Member, emulation.Freeze] = {}
         self._parted: dict[int, list[messages.Emulated]] = {}  # for ranks that are not ready to receive it
@@ -36,6 +37,7 @@ class FaultInjector(Supervisor):
         """Pass a notice of the cluster to a rank, unless that rank is down."""
         member = self.membership.workers[rank]
         is_up = not (member.is_lost or member.is_returning or member in self.killed)
+        self._has_struck |= isinstance(notice, emulation.Crash | emulation.Freeze)
         match notice:
             case emulation.Restart():
                 self._let_return(rank)
@@ -59,7 +61,11 @@ class FaultInjector(Supervisor):
         if is_up:
             self.killed[member] = crash
             member.channel.post(messages.Emulated(crash, due))
-        if self._frozen.pop(member, None) is not None:
+        is_final = not (is_up or crash.returns)  # a further fault has made its outage permanent
+        if is_final:
+            self.killed[member] = crash
+            self._early.pop(member.rank, None)
+        if self._frozen.pop(member, None) is not None or is_final:
             self._processes.kill(member.rank)
 
     def _thaw(self, member: Member) -> None:
@@ -67,6 +73,17 @@ class FaultInjector(Supervisor):
             self._processes.kill(member.rank, signal.SIGCONT)
         elif member.rank in self._down:  # its heartbeats have timed out just before
             self._let_return(member.rank)
+
+    def outage(self, now: float) -> Outage | None:
+        """Return when the scenario's faults leave enough ranks up again, if they have taken any down."""
+        layout, cluster = self.membership.layout, self._cluster
+        if not self._has_struck:
+            return None
+        self._pacer.hold()
+        late = {rank for fault in cluster.experiment.faults for rank in fault.latecomers}
+        here = [rank for rank, member in self.membership.workers.items() if member.rows or rank not in late]
+        num = min(layout.min_workers or layout.num_ranks, len(here))
+        return Outage(cluster.run_until_up(now, num, here, layout.settings.join_timeout), cluster.down)
 
     def evict(self, member: Member, peer: int) -> None:
         """Let the cluster stop a rank, and start it again when the cut has ended."""
@@ -98,6 +115,8 @@ class FaultInjector(Supervisor):
         while True:
             event = await super().next()
             rank, message = event.member.rank, event.message if isinstance(event, Said) else None
+            if isinstance(message, messages.Ask) and not message.request.view and event.member in self.killed:
+                continue  # it is down at the start of this attempt, and must not become a member
             if isinstance(message, messages.Finished):
                 self._cluster.finish(rank)
             if not (isinstance(event, Said) and isinstance(message, messages.Ready)):

@@ -40,7 +40,7 @@ class EmulatedGroup(ProcessGroup):
 
     # --- the network of the kernel ----------------------------------------------------------------------------
 
-    async def start(self, commands: Commands) -> None:
+    async def start(self, commands: Commands, on_wait: Callable[[int], None] = lambda _: None) -> None:
         """Create the kernel's links if the scenario uses them, and start the processes."""
         if self._layout.settings.emulate == "kernel":
             on_late = partial(self._fall_behind, "the links were")
@@ -50,7 +50,7 @@ class EmulatedGroup(ProcessGroup):
                 self.membership.warnings.append(
                     "the kernel's links copy nothing: multicasts, if any, went as with multicast: relay"
                 )
-        await super().start(commands)
+        await super().start(commands, on_wait)
 
     async def _choose_host(self) -> str:
         return await super()._choose_host() if self._links is None else COORDINATOR
@@ -63,11 +63,11 @@ class EmulatedGroup(ProcessGroup):
         if self._links is not None:
             self._links.set_bandwidths(self._cluster.bandwidths())
 
-    async def stop(self, *, timeout: float) -> None:
+    async def stop(self, *, timeout: float, is_restart: bool = False) -> None:
         """End all processes, and take the links down."""
         self._pacer.hold()
         with self._closing:
-            await super().stop(timeout=timeout)
+            await super().stop(timeout=timeout, is_restart=is_restart)
 
     # --- time -------------------------------------------------------------------------------------------------
 

@@ -25,11 +25,17 @@ def check(scenario: Scenario, *, has_hosts: bool) -> None:
         returns = (
             fault.is_temporary and fault.may_lose_ranks and (fault.effect(Kill) or strategy.recovery.survives_loss)
         )
-        if returns and strategy.recovery.elasticity is None and (strategy.is_lock_step or not strategy.num_servers):
+        is_restarted = scenario.checkpoint is not None and not strategy.recovery.survives_loss
+        if (
+            returns
+            and not is_restarted
+            and strategy.recovery.elasticity is None
+            and (strategy.is_lock_step or not strategy.num_servers)
+        ):
             raise ScenarioError(
                 f"faults.{i}: in real mode only workers of servers that survive their loss can come back, and those of "
                 "synchronous strategies with on_peer_loss drop or wait; got strategy "
-                f"{scenario.strategy.kind!r}: use --mode sim, or leave out restart_after and mttr"
+                f"{scenario.strategy.kind!r}: set checkpoint, use --mode sim, or leave out restart_after and mttr"
             )
     if scenario.real.emulate == "kernel":
         _check_kernel(scenario)

@@ -197,8 +197,13 @@ class Live:
 
     def begin_again(self) -> None:
         """Discard all steps and evaluations because the run restarts from the beginning."""
-        self._num_evals, self._has_restarted = 0, True
+        self._has_restarted = True
         self.best.discard()
+        self.rewind()
+
+    def rewind(self) -> None:
+        """Empty the tables, because a run that restarts reports all its steps and evaluations again."""
+        self._num_evals = 0
         for name in ("steps.csv", "evals.csv", "worker_evals.csv"):
             self.release(name)
         self._steps, self._evals = self._new_tables()

@@ -31,7 +31,7 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, num_mode
     counted = round(sum(_until(report, outcome.time) for report in outcome.reports))
     counted += sum(row.get("samples", 0) for row in outcome.lost_rows)
     saved, strategy = experiment.resumed, experiment.strategy
-    if saved is not None and not outcome.engine and not _has_counts(saved.ranks, experiment.world_size):
+    if saved is not None and not outcome.engine and not _has_counts(saved.ranks, outcome, experiment.world_size):
         counted = round(counted * steps / max(1, steps - saved.step))  # extrapolate to the earlier steps
     has_waste = any(
         report.has_several_blocks or (report.rows and report.rows[-1].get("dropped")) for report in outcome.reports
@@ -47,8 +47,10 @@ def _until(report: RankReport, time: float) -> float:
     return report.samples * time / end if end > time else report.samples
 
 
-def _has_counts(ranks: Mapping[int, Any], world_size: int) -> bool:
-    """Whether the checkpoint of a real run has the samples of all workers."""
+def _has_counts(ranks: Mapping[int, Any], outcome: Outcome, world_size: int) -> bool:
+    """Whether a resumed real run knows the samples of all workers; an elastic one has the rows of former workers."""
+    if outcome.membership is not None:
+        return True
     return all("samples" in ranks.get(rank, {}).get("log", {}) for rank in range(world_size))
 
 

@@ -13,6 +13,7 @@ from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control.messages import Heartbeat
 from psgdsim.real.coordinator.members import Signalled
 from psgdsim.real.coordinator.run import Coordinator
+from psgdsim.scenario.schema import RealMode
 from psgdsim.strategies.base import Strategy
 
 
@@ -24,8 +25,9 @@ def conductor(progress=None):
         strategy=Strategy(None),
         task=SimpleNamespace(schedule=Schedule(1, last_step=6)),
         topology=SimpleNamespace(multicast="unicast"),
-        scenario=SimpleNamespace(real=SimpleNamespace(host="127.0.0.1")),
+        scenario=SimpleNamespace(real=RealMode()),
         resumed=None,
+        is_server_driven=False,
     )
     return Coordinator(experiment, "", token="", progress=progress)
 

@@ -1,0 +1,74 @@
+"""The decision to restart a real run from its last checkpoint, and what its attempts have in common."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+from psgdsim.base.errors import PsgdsimError, RankFailed
+from psgdsim.real.coordinator.barriers import Training
+from psgdsim.real.coordinator.supervisor import Outage, Supervisor
+from psgdsim.scenario.experiment import Experiment
+
+
+class Loss(NamedTuple):
+    """The end of the last attempt that has trained: its training time, and that of the monotonic clock [s]."""
+
+    time: float
+    wall: float
+
+
+class Restarts:
+    """The restarts of one run. Each attempt has a new `Coordinator`, which asks whether another one follows.
+
+    Args:
+        has_checkpoint: returns whether the run has been saved.
+
+    Attributes:
+        is_due: whether the attempt that has just ended is to be followed by another.
+        has_trained: whether that attempt came as far as training.
+        left: the restarts of `real.restarts` that remain.
+        port: the coordinator's port, which workers that are started by hand rely on; None before the first attempt.
+        loss: the loss that the run has to recover from; None before the first.
+        outage: its end, if the scenario's faults have caused it.
+        on_training: called with the training time when an attempt after a loss begins to train [s].
+    """
+
+    def __init__(self, experiment: Experiment, has_checkpoint: Callable[[], bool]) -> None:
+        self._settings, self._is_saved = experiment.scenario.real, experiment.task.schedule.is_saved
+        self._has_checkpoint = has_checkpoint
+        self.is_due = self.has_trained = False
+        self.left = self._settings.restarts
+        self.port: int | None = None
+        self.loss: Loss | None = None
+        self.outage: Outage | None = None
+        self.on_training: Callable[[float], None] = lambda _: None
+
+    def begin(self) -> float | None:
+        """Return the training time at which an attempt begins, which includes the wait [s]; None for the first."""
+        if self.loss is None:
+            return None
+        now = self.loss.time + time.monotonic() - self.loss.wall if self.outage is None else self.outage.end
+        self.on_training(now)
+        return now
+
+    def decide(self, error: PsgdsimError, supervisor: Supervisor, training: Training) -> None:
+        """Record the failure of an attempt, and set `is_due`."""
+        self.has_trained = training.has_begun
+        is_loss = self._is_saved and isinstance(error, RankFailed) and (training.has_begun or self.loss is not None)
+        has_raised = any(member.failure for member in supervisor.membership.present)
+        if training.has_begun:
+            self.loss = Loss(training.time, time.monotonic())
+            self.outage = supervisor.outage(training.time) if is_loss and not has_raised else None
+        if not is_loss or (training.has_begun and supervisor.is_common_error):
+            self.is_due = False
+        elif training.has_begun and self.outage is not None:
+            self.is_due = self.outage.end < math.inf
+        elif supervisor.membership.layout.is_launched:
+            self.is_due = self.left > 0 and (not has_raised or self._has_checkpoint())
+            self.left -= self.is_due
+        else:  # the scenario has worked before, so an error during start-up lies with a machine
+            is_hopeless = training.has_begun and (has_raised or training.has_timed_out)
+            self.is_due = supervisor.membership.is_by_hand and not is_hopeless

@@ -1,0 +1,175 @@
+"""Carry a real run over the loss of its workers: attempt after attempt, each from the last checkpoint."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import shutil
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.base.errors import CheckpointError
+from psgdsim.base.log import logger
+from psgdsim.core import run_checkpoints
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.trace import Outcome
+from psgdsim.runs.results import write_text
+from psgdsim.runs.results.live import Live
+from psgdsim.scenario.experiment import Experiment
+
+if TYPE_CHECKING:
+    from psgdsim.real.coordinator.restarts import Restarts
+
+LOSSES: Final = Path(run_checkpoints.FOLDER, "resumed.json")
+"""The file in which a real run records the work lost to each interruption; a simulation loses nothing."""
+
+Row = dict[str, Any]
+
+
+class Attempts:
+    """The attempts of a real run within one command.
+
+    Args:
+        experiment: the experiment, with the checkpoint of a resumed run.
+        live: the run's live results.
+        losses: the work lost to earlier interruptions.
+        rows: the step rows of a resumed elastic run, which include those of workers that its checkpoint lacks.
+    """
+
+    def __init__(self, experiment: Experiment, live: Live, losses: Sequence[Any], rows: Sequence[Row]) -> None:
+        self._experiment, self._live, self._folder = experiment, live, live.run_folder
+        self._losses, self._rows = list(losses), rows
+        self._restarts: list[dict[str, Any]] = []
+
+    def run(self, attempt: Callable[[Experiment, Restarts], Outcome]) -> Outcome:
+        """Return the outcome of the last attempt that has trained, with the error of the very last."""
+        from psgdsim.real import last_steps
+        from psgdsim.real.coordinator.restarts import Restarts
+
+        folder = self._folder
+        restarts = Restarts(self._experiment, lambda: bool(run_checkpoints.saved_steps(folder)))
+        outcome = self._completed(attempt(self._experiment, restarts))
+        while restarts.is_due:
+            self._go_back(outcome, restarts)
+            restarts.is_due, restarts.has_trained = False, True
+            last = attempt(self._experiment, restarts)
+            outcome = self._completed(last) if restarts.has_trained else replace(outcome, error=last.error)
+        if outcome.error is None:
+            for path in last_steps.files(folder):
+                path.unlink()
+        elif outcome.membership is not None:  # the workers that have left took their evaluations with them
+            self._gather(outcome)
+            if saved := run_checkpoints.saved_steps(folder):
+                logger.info(f"step {saved[-1]} is saved; `psgdsim resume {folder}` continues the run")
+        return outcome
+
+    def summary(self) -> dict[str, Any]:
+        """Return the summary's entries about interruptions, if there were any."""
+        lost = {"resumed": self._losses, "lost_steps": sum(each["lost_steps"] for each in self._losses)}
+        return (lost if self._losses else {}) | ({"restarts": self._restarts} if self._restarts else {})
+
+    def _gather(self, outcome: Outcome) -> tuple[RunState | None, int]:
+        from psgdsim.real import last_steps
+
+        if not last_steps.files(self._folder):
+            return None, 0
+        try:
+            return last_steps.gather(self._folder, last_checkpoint(self._folder), outcome.evals)
+        except CheckpointError as error:
+            logger.info(f"{error}; the ranks' files are kept")
+            return None, 0
+
+    def _go_back(self, outcome: Outcome, restarts: Restarts) -> None:
+        """Prepare the next attempt."""
+        experiment, (state, reached) = self._experiment, self._gather(outcome)
+        state = state or last_checkpoint(self._folder)
+        while state is not None and is_final(state, experiment.task.schedule, is_real=True):
+            state = last_checkpoint(self._folder, before=state.step)
+        loss = describe_loss("failed", state, max(reached, experiment.num_steps(outcome.rows)), experiment.num_ranks)
+        where = "from the beginning" if state is None else f"after step {state.step}"
+        is_counted = restarts.left < experiment.scenario.real.restarts
+        logger.info(f"{outcome.error}\nthe run restarts {where}" + f"; restarts left: {restarts.left}" * is_counted)
+        self._experiment, self._rows = replace(experiment, resumed=state), outcome.rows
+        assert restarts.loss is not None
+        restarts.on_training = partial(self._begin, loss, restarts.loss.time)
+
+    def _begin(self, loss: dict[str, Any], lost_at: float, now: float) -> None:
+        """Record a restart when its training begins."""
+        from psgdsim.real.record_format import FOLDER
+
+        self._losses.append(loss)
+        steps = {key: loss[key] for key in ("after_step", "lost_steps")}
+        self._restarts.append({"time": lost_at, **steps, "wait_s": now - lost_at})
+        note_losses(self._folder, self._losses)
+        self._live.rewind()
+        shutil.rmtree(self._folder / FOLDER, ignore_errors=True)  # a record is that of one attempt
+
+    def _completed(self, outcome: Outcome) -> Outcome:
+        """Add the rows and bytes of the elastic workers that have trained before the checkpoint, and not since."""
+        saved = self._experiment.resumed
+        if saved is None or outcome.membership is None:
+            return outcome
+        own = [row for rank in saved.ranks.values() for row in rank["log"]["rows"]]
+        earlier = {(row["rank"], row["step"]): row for row in (*self._rows, *own) if row["step"] <= saved.step}
+        known = {(row["rank"], row["step"]) for row in outcome.rows}
+        for rank in {rank for rank, _ in earlier}:
+            rows = [earlier[key] for key in sorted(key for key in earlier.keys() - known if key[0] == rank)]
+            outcome.lost_rows += rows
+            outcome.lost_nbytes[rank] = outcome.lost_nbytes.get(rank, 0) + _sent(row["bytes"] for row in rows)
+        return outcome
+
+
+def _sent(counts: Iterable[int]) -> int:
+    """Return the total of a rank's running byte counts, which begin anew with each process."""
+    return int(sum(count for count, later in pairwise([*counts, -1]) if later < count))
+
+
+def last_checkpoint(folder: Path, before: float = math.inf) -> RunState | None:
+    """Return the latest intact checkpoint before a step."""
+    for step in reversed([step for step in run_checkpoints.saved_steps(folder) if step < before]):
+        try:
+            return run_checkpoints.load(folder, step)
+        except CheckpointError as error:
+            logger.info(f"{error}; the one before is used")
+    return None
+
+
+def is_final(state: RunState, schedule: Schedule, *, is_real: bool) -> bool:
+    """Whether a schedule leaves no step after a checkpoint; only those of real runs record the time."""
+    time = max(rank["log"]["rows"][-1]["time"] for rank in state.ranks.values()) if is_real else 0.0
+    return schedule.is_end(state.step, time, None) or schedule.is_stopped(state.evals)
+
+
+def describe_loss(was: str, state: RunState | None, reached: int, num_ranks: int) -> dict[str, Any]:
+    """Describe the steps and ranks that a real run with the status `was` loses by resuming from `state`."""
+    step = 0 if state is None else state.step
+    return {
+        "was": was,
+        "after_step": step,
+        "lost_steps": max(0, reached - step),
+        "lost_ranks": [] if state is None else [rank for rank in range(num_ranks) if rank not in state.ranks],
+    }
+
+
+def earlier_losses(folder: Path) -> list[Any]:
+    """Return the content of `LOSSES`."""
+    try:
+        return list(json.loads((folder / LOSSES).read_bytes()))
+    except (OSError, TypeError, ValueError):
+        return []
+
+
+def note_losses(folder: Path, losses: Sequence[Any]) -> None:
+    """Write `LOSSES`, if the disk allows it."""
+    with contextlib.suppress(OSError):
+        if losses:
+            (folder / LOSSES).parent.mkdir(exist_ok=True)
+            write_text(folder / LOSSES, json.dumps(losses))
+        else:
+            (folder / LOSSES).unlink()
