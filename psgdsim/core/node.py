@@ -274,9 +274,9 @@ class Node(ABC):
         return await operation(self, vector, tag=tag)
 
     def shortcut(
-        self, _operation: Collective, _view: View, _vector: Array, _tag: str, /
+        self, _operation: Collective, _member: Node, _vector: Array, _tag: str, /
     ) -> Coroutine[Any, Any, Any] | None:
-        """Return the driver's fast path for a collective among the members of a view; None if they must run it."""
+        """Return the driver's fast path for a collective of this rank's node in a view; None if there is none."""
         return None
 
     @abstractmethod

@@ -92,6 +92,14 @@ class Counts(NamedTuple):
         return Counts._make([*(num * count for count in self[:-1]), [num * each for each in self.seconds]])
 
 
+class Mark(NamedTuple):
+    """The end of a rank's step: its samples and seconds by activity until then, and the step's row."""
+
+    samples: int = 0
+    seconds: Sequence[float] = (0.0,) * len(ACTIVITIES)
+    row: dict[str, Any] | None = None
+
+
 class Restart(NamedTuple):
     """A restart from a checkpoint, as in `summary.json`.
 
@@ -251,10 +259,9 @@ class RankLog:
         self.step = step + 1
         return row
 
-    @property
-    def samples_in_rows(self) -> int:
-        """The samples of the steps that have ended."""
-        return self._samples_in_rows
+    def mark(self) -> Mark:
+        """Return the end of the last step, for `rewind`."""
+        return Mark(self._samples_in_rows, self._at_step_start, self.rows[-1] if self.rows else None)
 
     def counts(self) -> Counts:
         """Return the counts so far."""
@@ -271,18 +278,14 @@ class RankLog:
         self.staleness[rows[-1]["staleness"]] += num
         self.rows[len(self.rows) if self.keeps_rows else -1 :] = rows
 
-    def rewind(self, step: int, samples: int, row: dict[str, Any] | None) -> None:
-        """Drop the steps after one, given the samples until then and its row; their time goes to the next row."""
+    def rewind(self, step: int, mark: Mark) -> None:
+        """Drop the steps after one, which ended at a mark; their time goes to the next row."""
         while self.rows and self.rows[-1]["step"] > step:
-            lost = self.rows.pop()
-            self._at_step_start = [
-                at - lost[f"{name}_s"] for at, name in zip(self._at_step_start, ACTIVITIES, strict=True)
-            ]
-            self.staleness -= Counter([lost["staleness"]])
-        if row is not None and not (self.rows and self.rows[-1] is row):
-            self.rows.append(row)
-        self.samples = self._samples_in_rows = samples
-        self.step, self._values = step + 1, {}
+            self.staleness -= Counter([self.rows.pop()["staleness"]])
+        if mark.row is not None and mark.row["step"] <= step and not (self.rows and self.rows[-1] is mark.row):
+            self.rows.append(mark.row)
+        self.samples = self._samples_in_rows = mark.samples
+        self.step, self._values, self._at_step_start = step + 1, {}, list(mark.seconds)
 
     def snapshot(self, read: Callable[[Any], Any]) -> dict[str, Any]:
         """Return the state needed to resume this log in another process, without events; see `restore`."""

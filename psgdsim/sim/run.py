@@ -84,9 +84,7 @@ def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None})
     task = replace(experiment.task, schedule=schedule)
     simulation = Simulation(replace(experiment, scenario=scenario, task=task, faults=(), resumed=None), values=Shapes())
-    for node in simulation.nodes:
-        node.log.keeps_rows = False
-    calm = simulation.run()
+    calm = simulation.run_for_totals()
     return calm if calm.error is None else None
 
 

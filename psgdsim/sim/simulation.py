@@ -16,7 +16,7 @@ from psgdsim.base.per_rank import Parted, PerRank
 from psgdsim.base.signals import signals_to
 from psgdsim.core.node import Message
 from psgdsim.core.stop_rules import Score
-from psgdsim.core.trace import Journal, Outcome, Progress
+from psgdsim.core.trace import Journal, Mark, Outcome, Progress
 from psgdsim.scenario.changes import Background, Course
 from psgdsim.scenario.coordinator import vote_latencies
 from psgdsim.scenario.experiment import Experiment
@@ -165,7 +165,7 @@ class Simulation:
         self._error: BaseException | None = None
         self._where = ""
         self.ends = self._barrier()
-        self._must_look = self._has_run_out = False
+        self._must_look, self._has_run_out, self._has_series = False, False, True
         self._signum = self._evaluated = 0
 
     def _coordinator(self) -> Views | None:
@@ -194,6 +194,13 @@ class Simulation:
                 raise
             # A checkpoint can only be resumed the way it was written, which may have been without shortcuts.
         return self._run_without_shortcuts()
+
+    def run_for_totals(self) -> Outcome:
+        """Run without keeping the series of steps and of traffic."""
+        self._has_series = False
+        for node in self.nodes:
+            node.log.keeps_rows = False
+        return self.run()
 
     def _run_without_shortcuts(self) -> Outcome:
         experiment = self.experiment
@@ -258,7 +265,7 @@ class Simulation:
             models=numbers(list(self.first.models)) if has_models else [],
             error=self._as_error(),
             links=self.link_stats.reports(self.env.now),
-            link_bins=self.link_stats.bins(self.env.now),
+            link_bins=self.link_stats.bins(self.env.now) if self._has_series else [],
             network_events=self.notes.network,
             devices=self.values.device_names if isinstance(self.values, SideBySide) else [],
             membership=None if self.views is None else self.views.quorum.history,
@@ -491,10 +498,10 @@ class Simulation:
         """Drop the results after a checkpoint; all programs have been stopped."""
         experiment, step = self.experiment, checkpoint.step
         for node in self.nodes if experiment.strategy.is_lock_step else (self.nodes[i] for i in self._writers()):
-            written = checkpoint.ranks.get(node.rank)
-            node.log.rewind(step, checkpoint.samples.get(node.rank, 0), written and written.row)
+            node.log.rewind(step, checkpoint.marks.get(node.rank, Mark()))
         self.evaluations.rewind(step, has_caught_up=self.resuming.has_caught_up)
         self.resuming.rewind(step)
+        self.collectives.forget()
         self.personal.restore(checkpoint.personal)
         if self.views is not None:
             self.views.rewind(step)

@@ -121,11 +121,12 @@ class Course:
 class Ring:
     """A ring all-reduce of vectors of a fixed size; `nbits` is the size of the message for each chunk [bit].
 
-    `total` holds the link counters of one whole all-reduce (see `Ways.on_links`).
+    `total` holds the link counters of one whole all-reduce (see `Ways.on_links`). With `num_phases`, `total` and
+    `course` cover only the first phases.
     """
 
-    def __init__(self, ways: Ways, nbits: Floats) -> None:
-        num_phases, self._num = 2 * (len(nbits) - 1), len(nbits)
+    def __init__(self, ways: Ways, nbits: Floats, num_phases: int | None = None) -> None:
+        num_phases, self._num = num_phases or 2 * (len(nbits) - 1), len(nbits)
         self.ways = ways
         width = math.ceil(num_phases / MAX_SPANS)
         edges = np.minimum(np.arange(0, num_phases + width, width), num_phases)

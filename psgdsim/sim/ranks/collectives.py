@@ -2,8 +2,8 @@
 
 Once the last worker has entered a collective, each worker's end time is known, and it is woken at that time. Any other
 message in that period would share links with messages that are not simulated, so it raises `Crowded`, and the
-simulation restarts without shortcuts. So does a fault that stops a rank meanwhile; to avoid that, a ring that might
-last until such a fault is simulated message by message.
+simulation restarts without shortcuts. So does a fault that stops a rank meanwhile; to avoid that, the phases of a ring
+that might last until such a fault are simulated message by message.
 """
 
 from __future__ import annotations
@@ -12,40 +12,47 @@ import dataclasses
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 import numpy as np
 import simpy
 
 from psgdsim.base.errors import ProgramError, ScenarioError, SimulationError
-from psgdsim.base.lazy import jax
-from psgdsim.base.units import horizon
+from psgdsim.base.units import ROUNDING
 from psgdsim.core import wire
 from psgdsim.core.collectives import RingInChunks, ring_all_reduce
-from psgdsim.core.collectives.base import offsets
-from psgdsim.core.node import Collective
+from psgdsim.core.collectives.base import JOIN, Group
+from psgdsim.core.node import Collective, Kernel, Node
 from psgdsim.core.views.protocol import View
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.faults import Disconnect
 from psgdsim.sim.disturbances.faults import Faults
 from psgdsim.sim.network import ring_model
 from psgdsim.sim.network.link_stats import LinkStats
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.paths import Paths
-from psgdsim.sim.network.ring_in_chunks import ChunkedRing
 from psgdsim.sim.network.slow_start import SlowStart
 from psgdsim.sim.network.transport import Transport
 from psgdsim.sim.network.virtual_links import with_virtual_links
 from psgdsim.sim.ranks.coroutines import wait
-from psgdsim.sim.ranks.frame_sizes import FrameSizes
 from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.values import Computed
+from psgdsim.sim.ranks.rings import Rings
 from psgdsim.topologies.base import Topology
 
 _NO_PLAIN_RING: Final = (
     "strategy.chunk: expected a ring whose messages never share a link, as in a star, and no changes, "
     "faults, model: fifo or message_overhead.cpu; leave chunk out, and each message is simulated"
 )
+
+
+_JOINED: Final = Kernel(JOIN.name, lambda total: (total,), forwards=(0,))
+"""The last call of a ring, for which a frozen rank waits."""
+
+
+class _Plan(NamedTuple):
+    """How many phases of the ring with a tag take the shortcut; None for all."""
+
+    view: View | None
+    tag: str
+    num_phases: int | None
 
 
 class Crowded(SimulationError):
@@ -85,25 +92,13 @@ def _what(tag: str, vector: Any) -> str:
     return f"{tag!r} of {vector.dtype}{list(vector.shape)}"
 
 
-def ring_ways(experiment: Experiment, topology: Topology, members: Sequence[int]) -> ring_model.Ways | None:
-    """Return the paths of a ring's messages; None if they must be simulated one by one."""
-    model, has_cuts = experiment.scenario.network, any(fault.effect(Disconnect) for fault in experiment.faults)
-    if len(members) < 2 or experiment.changes or has_cuts or model.message_overhead.cpu or model.model == "fifo":
-        return None
-    bandwidth = [link.bandwidth for link in topology.links]
-    paths = Paths(bandwidth, [link.latency for link in topology.links], model.tcp_model)
-    hosts = [topology.host_of(rank) for rank in members]
-    ways = [paths.between(topology, src, dst) for src, dst in zip(hosts, [*hosts[1:], hosts[0]], strict=True)]
-    return ring_model.Ways(ways, bandwidth) if ring_model.Ways.are_apart(ways) else None
-
-
 def check_ring(experiment: Experiment) -> None:
     """Raise `ScenarioError` if the strategy needs the ring shortcut and the network does not allow it."""
     is_needed = experiment.strategy.needs.plain_ring and experiment.world_size > 1
     if not is_needed:
         return
     topology = with_virtual_links(experiment).topology
-    if experiment.faults or ring_ways(experiment, topology, range(experiment.world_size)) is None:
+    if experiment.faults or Rings(experiment, topology, range(experiment.world_size)).ways is None:
         raise ScenarioError(_NO_PLAIN_RING)
 
 
@@ -129,19 +124,16 @@ class Collectives:
     ) -> None:
         self._env, self._experiment, self._topology = env, experiment, topology
         self._transport, self._link_stats, self._nodes, self._faults = transport, link_stats, nodes, faults
-        self._is_enabled, self._sizes = is_enabled, FrameSizes()
+        self._is_enabled, self.has_served = is_enabled, False
+        self.rings = Rings(experiment, topology, range(experiment.world_size))
         self._view: View | None = None
-        self._members: Sequence[int] = range(experiment.world_size)
-        self._by_messages: tuple[View | None, str] | None = None  # the latest ring, if it takes no shortcut
-        self.has_served = False
-        self._rings: dict[Any, tuple[ring_model.Ring, Ints, Ints]] = {}  # keyed by shape, dtype and chunk size
-        self._seconds: dict[Any, float] = {}  # the rings' durations, keyed by shape and dtype
+        self._plan = _Plan(None, "", None)  # of the latest ring
         self._calls: dict[int, _Call] = {}  # the calls of ranks that wait for the others
         self._inside: dict[int, str] = {}  # the tags of ranks that have entered and not finished
 
     @property
     def _num(self) -> int:
-        return len(self._members)
+        return len(self.rings.members)
 
     @property
     def is_busy(self) -> bool:
@@ -151,46 +143,49 @@ class Collectives:
     def covers(self, operation: Collective) -> bool:
         """Return whether an operation has a shortcut."""
         if isinstance(operation, RingInChunks) and self._num > 1:
-            if self._ways is None:
+            if self.rings.ways is None:
                 raise SimulationError(_NO_PLAIN_RING)
             return True
         is_ring = operation is ring_all_reduce and self._num >= 3
-        return is_ring and self._is_enabled and self.slow_start is None and self._ways is not None
+        return is_ring and self._is_enabled and self.slow_start is None and self.rings.ways is not None
 
     def shortcut(
-        self, node: Rank, operation: Collective, view: View | None, vector: Any, tag: str
+        self, node: Rank, operation: Collective, member: Node, vector: Any, tag: str
     ) -> Coroutine[Any, Any, Any] | None:
-        """Return the shortcut of a rank's call, or None; the first rank to call decides for all."""
+        """Return the shortcut of a rank's call, or None; `member` is the rank itself, or its node in a view."""
+        view = None if member is node else member.view
         if view is not None and self._is_enabled and view != self._view:
-            self._enter(view)
-        if not self.covers(operation) or self._by_messages == (view, tag):
+            self._view, self.rings = view, Rings(self._experiment, self._topology, view.members)
+        if not self.covers(operation):
             return None
-        if not self._calls and (view is not None or self._experiment.faults):
-            self._by_messages = None if self._is_undisturbed(node, vector) else (view, tag)
-            if self._by_messages is not None:
-                return None
-        return self._take(node, vector, tag, operation.nbytes if isinstance(operation, RingInChunks) else None)
+        if (view is not None or self._experiment.faults) and not self._calls and (view, tag) != self._plan[:2]:
+            self._plan = _Plan(view, tag, self._num_safe_phases(node, vector))  # the first rank decides for all
+        chunk = operation.nbytes if isinstance(operation, RingInChunks) else None
+        return None if self._plan.num_phases == 0 else self._take(node, member, vector, tag, chunk)
 
-    def _enter(self, view: View) -> None:
-        if tuple(self._members) != view.members:
-            self._rings, self._seconds = {}, {}
-            vars(self).pop("_ways", None)
-        self._view, self._members = view, view.members
+    def _num_safe_phases(self, first: Rank, vector: Any) -> int | None:
+        """Return how many phases of a ring surely end before a fault stops a rank; None if all do.
 
-    def _is_undisturbed(self, first: Rank, vector: Any) -> bool:
-        """Whether a ring that a rank enters first has the network to itself, and should end before any fault."""
-        step, seconds, key = first.log.step, first.step_seconds, (vector.shape, vector.dtype)
+        It is 0 if the network is in use, or if a rank might be through with these phases before all have entered.
+        """
+        step, seconds, members = first.log.step, first.step_seconds, self.rings.members
         is_voted = self._view is not None  # otherwise a rank may begin the next step while others are in the ring
-        if self._transport.is_busy or self._faults.next_step(self._members) <= step + (not is_voted):
-            return False
-        if key not in self._seconds:
-            self._seconds[key] = float(self.ring(vector, None)[0].course(np.zeros(self._num)).ends.max())
-        entry = max(self._nodes[rank].ready_by(step, seconds) for rank in self._members)
-        return horizon(horizon(entry + self._seconds[key])) < self._faults.next_time(of_loss=True)
+        if self._transport.is_busy or self._faults.next_step(members) <= step + (not is_voted):
+            return 0
+        entry = max(self._nodes[rank].ready_by(step, seconds) for rank in members)
+        soonest, latest = self.rings.phase_ends(vector)
+        num = int(np.searchsorted((entry + latest) * (1 + 3 * ROUNDING), self._faults.next_time(of_loss=True)))
+        if num == len(latest):
+            return None
+        return num if num and first.now + soonest[num - 1] > entry else 0
+
+    def forget(self) -> None:
+        """Prepare for steps that are made again."""
+        self._plan = _Plan(None, "", None)
 
     def interruption(self, rank: int) -> Crowded | None:
         """Return the error with which to begin again, if a rank stops while a shortcut relies on it."""
-        is_needed = self._inside and rank in self._members
+        is_needed = self._inside and rank in self.rings.members
         return Crowded(f"rank {rank} stops during a collective") if is_needed else None
 
     @cached_property
@@ -199,13 +194,9 @@ class Collectives:
         links = self._topology.links
         return SlowStart.of(self._experiment.scenario.network.tcp_model, [link.bandwidth for link in links])
 
-    @cached_property
-    def _ways(self) -> ring_model.Ways | None:
-        return ring_ways(self._experiment, self._topology, self._members)
-
     def refuse(self, node: Rank, tag: str) -> None:
         """Raise if a message must not be sent now because a rank is in a collective."""
-        if self._inside and self._by_messages is None:  # a rank that has ended one ring has its links to itself
+        if self._inside and self._plan.num_phases is None:  # a ring's later messages use links that its rank has left
             rank, name = next(iter(self._inside.items()))
             self._fail(f"rank {node.rank} sends {tag!r} while rank {rank} is in collective {name!r}")
 
@@ -219,9 +210,9 @@ class Collectives:
 
     # --- a ring all-reduce ------------------------------------------------------------------------------------
 
-    async def _take(self, node: Rank, vector: Any, tag: str, chunk: float | None) -> Any:
+    async def _take(self, node: Rank, member: Node, vector: Any, tag: str, chunk: float | None) -> Any:
         """Simulate `collectives.ring_all_reduce`, or `RingInChunks` with a `chunk` size [byte]."""
-        self.has_served = True
+        self.has_served, num_phases = True, self._plan.num_phases
         self._check(node, vector, tag)
         self._inside[node.rank] = tag
         call = self._calls[node.rank] = _Call(node.now, tag, vector, _End(self._env))
@@ -235,7 +226,15 @@ class Collectives:
             del self._inside[node.rank]
         node.log.charge_wait("transfer", seconds)
         node.log.count_sent(*sizes)
-        return total
+        return total if num_phases is None else await self._finish(member, vector, tag, num_phases, total)
+
+    async def _finish(self, member: Node, vector: Any, tag: str, first_phase: int, total: Any) -> Any:
+        """Send the remaining messages of a ring, so that a fault can interrupt it; its sum is known already."""
+        group, rings = Group(member, None), self.rings
+        dst, src = (group.place + 1) % group.size, (group.place - 1) % group.size
+        for phase in range(first_phase, rings.num_phases):
+            await group.exchange(dst, rings.part(vector, group.place - phase), src, f"{tag} p{phase}")
+        return (await member.compute(_JOINED, total))[0]
 
     def _check(self, node: Rank, vector: Any, tag: str) -> None:
         wire.check_tag(f"{tag} rs{self._num - 2}")
@@ -255,7 +254,7 @@ class Collectives:
 
     async def _settle(self, node: Rank, chunk: float | None) -> None:
         """Compute the ring's timing once all ranks have entered, and wake each rank when it finishes."""
-        calls, self._calls = [self._calls[rank] for rank in self._members], {}
+        calls, self._calls = [self._calls[rank] for rank in self.rings.members], {}
         course, sent = self.course(calls[0].vector, np.array([call.time for call in calls]), chunk)
         total = await node.compute(ring_model.SUM, [call.vector for call in calls])
         results = zip(calls, course.ends.tolist(), course.transfer.tolist(), sent.tolist(), strict=True)
@@ -268,7 +267,7 @@ class Collectives:
         Returns the timing and, for each rank, the total size of the frames that it sends and of the tensors in them
         [byte].
         """
-        found, sent, _ = self.ring(vector, chunk)
+        found, sent, _ = self.rings.ring(vector, chunk, self._plan.num_phases)
         if self.slow_start is not None:
             begins = starts + self.slow_start.waits(found.ways.paths, sent[:, 0], starts)
             course = found.course(begins)
@@ -277,25 +276,3 @@ class Collectives:
             course = found.course(starts)
         self._link_stats.book(course.traffic)
         return course, sent
-
-    def ring(self, vector: Any, chunk: float | None) -> tuple[ring_model.Ring, Ints, Ints]:
-        """Return the cached result of `_find_ring`."""
-        key = vector.shape, vector.dtype, chunk
-        if key not in self._rings:
-            self._rings[key] = self._find_ring(vector, chunk)
-        return self._rings[key]
-
-    def _find_ring(self, vector: Any, chunk: float | None) -> tuple[ring_model.Ring, Ints, Ints]:
-        """Return the ring for such vectors, the bytes that each rank sends (see `course`), and the frame sizes."""
-        assert self._ways is not None
-        lengths = np.diff(offsets(vector.shape[0], self._num)).tolist()
-        make: Any = jax.ShapeDtypeStruct
-        chunks = {length: Computed(make((length, *vector.shape[1:]), vector.dtype)) for length in set(lengths)}
-        sizes = {length: self._sizes.of(chunk) for length, chunk in chunks.items()}
-        frames = np.array([sizes[length] for length in lengths])
-        overhead = self._experiment.scenario.network.message_overhead.nbytes
-        # A rank sends every chunk twice, except those that its two successors start with.
-        sent = 2 * frames.sum(axis=0) - np.roll(frames, -1, axis=0) - np.roll(frames, -2, axis=0)
-        nbits = 8.0 * (frames[:, 0] + overhead)
-        ring = ring_model.Ring(self._ways, nbits) if chunk is None else ChunkedRing(self._ways, nbits, 8.0 * chunk)
-        return ring, sent, frames[:, 0]

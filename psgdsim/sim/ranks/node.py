@@ -15,9 +15,9 @@ from psgdsim.base.per_rank import Each, Parted, PerRank
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
 from psgdsim.core.mailbox import Loss, Waiter
-from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Take, snapshot
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Take, snapshot
 from psgdsim.core.trace import WRITING, Counts, Moment, RankReport
-from psgdsim.core.views.protocol import Request, View
+from psgdsim.core.views.protocol import Request
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import Clock, Signal
 from psgdsim.sim.disturbances.faults import Faults
@@ -307,13 +307,11 @@ class SimNode(Rank):
 
     async def collective(self, operation: Collective, vector: Any, *, tag: str) -> Any:
         """Compute the result of a collective without simulating its messages, where possible."""
-        return await (self.shortcut(operation, None, vector, tag) or operation(self, vector, tag=tag))
+        return await (self.shortcut(operation, self, vector, tag) or operation(self, vector, tag=tag))
 
-    def shortcut(
-        self, operation: Collective, view: View | None, vector: Any, tag: str
-    ) -> Coroutine[Any, Any, Any] | None:
-        """Return a collective without messages among the members of a view, or all workers, if there is one."""
-        return self._simulation.collectives.shortcut(self, operation, view, vector, tag)
+    def shortcut(self, operation: Collective, member: Node, vector: Any, tag: str) -> Coroutine[Any, Any, Any] | None:
+        """Return a collective without messages for this node, or its node in a view, if there is one."""
+        return self._simulation.collectives.shortcut(self, operation, member, vector, tag)
 
     @property
     def step_seconds(self) -> float:

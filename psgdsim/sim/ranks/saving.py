@@ -11,27 +11,27 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import Personal
 from psgdsim.base.units import horizon
 from psgdsim.core.node import snapshot
+from psgdsim.core.trace import Mark
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.personal import PersonalModels
 from psgdsim.sim.ranks.rank import Rank
 
 
 class Written(NamedTuple):
-    """One rank's part of a checkpoint: its program's state and the size of that [byte], its models and its row."""
+    """One rank's part of a checkpoint: its program's state and the size of that [byte], and its models."""
 
     state: Any
     nbytes: int
     models: Sequence[Any]
-    row: dict[str, Any]
 
 
 @dataclass
 class Checkpoint:
-    """The states after a step by rank, each rank's count of samples, and the workers' local parameters."""
+    """The states after a step by rank, each rank's place in its log, and the workers' local parameters."""
 
     step: int = 0
     ranks: dict[int, Written] = field(default_factory=dict)
-    samples: dict[int, int] = field(default_factory=dict)
+    marks: dict[int, Mark] = field(default_factory=dict)
     personal: Personal = field(default_factory=dict)
 
 
@@ -106,8 +106,8 @@ class Saving:
         self.has_states &= state is not None
         if not checkpoint.ranks:
             self.due_at = node.now + (self._schedule.checkpoint_seconds or math.inf)
-        checkpoint.ranks[node.rank] = Written(snapshot(state), nbytes, node.models, node.log.rows[-1])
-        checkpoint.samples[node.rank] = node.log.samples_in_rows
+        checkpoint.ranks[node.rank] = Written(snapshot(state), nbytes, node.models)
+        checkpoint.marks[node.rank] = node.log.mark()
         self.look()
 
     def look(self) -> None:
@@ -116,6 +116,6 @@ class Saving:
         whole = [step for step, each in self._open.items() if writers and all(rank in each.ranks for rank in writers)]
         if whole:
             self.last = self._open[max(whole)]
-            self.last.samples = {node.rank: node.log.samples_in_rows for node in self._nodes} | self.last.samples
+            self.last.marks = {node.rank: node.log.mark() for node in self._nodes} | self.last.marks
             self.last.personal = self._personal.latest(self._nodes)
             self._open = {step: each for step, each in self._open.items() if step > self.last.step}

@@ -76,6 +76,7 @@ class Skipping:
         self._schedule, self._period = experiment.task.schedule, experiment.strategy.steps.period
         self._first = experiment.strategy.steps.repeats_from or 1
         self._skips_rounds = experiment.compute.is_steady and run.collectives.slow_start is None
+        self._rows = experiment.task.rows(experiment.world_size)
         self._forget(None)
 
     def _forget(self, circumstances: object) -> None:
@@ -130,14 +131,14 @@ class Skipping:
         stop = min(round_end, next_step, run.faults.next_step((node.rank,)) - 1)
         if not (ends := node.draw_steps(stop - first, deadline)):
             return
-        row, last, start = log.rows[-1], first + len(ends) - 1, node.now
+        row, last, start, samples = log.rows[-1], first + len(ends) - 1, node.now, self._rows[node.rank]
         steps = zip(range(first, last + 1), [start, *ends], ends, strict=False)
         rows = [
-            row | row_of(Step(node.rank, step, end, log.sent_nbytes, (end - begin, 0.0, 0.0, 0.0), row["samples"]))
+            row | row_of(Step(node.rank, step, end, log.sent_nbytes, (end - begin, 0.0, 0.0, 0.0), samples))
             for step, begin, end in (steps if log.keeps_rows else list(steps)[-1:])
         ]
         self._pass_until(last)
-        counts = Counts(0, 0, 0, len(ends) * row["samples"], (ends[-1] - start, 0.0, 0.0, 0.0))
+        counts = Counts(0, 0, 0, len(ends) * samples, (ends[-1] - start, 0.0, 0.0, 0.0))
         await node.skip(len(ends), ends[-1], counts, rows)
 
     # --- whole rounds -----------------------------------------------------------------------------------------

@@ -168,7 +168,7 @@ class VectorizedNode(Rank):
         chunk = operation.nbytes if isinstance(operation, RingInChunks) else None
         course, sent = shortcuts.course(vector, self.times, chunk)
         if self.timeline.is_kept:
-            self._record_messages(shortcuts.ring(vector, chunk), tag)
+            self._record_messages(shortcuts.rings.ring(vector, chunk), tag)
         arguments = np.ones(self.world_size, np.float32), Each(vector, self.world_size)
         total = self.values.call(self._simulation.experiment.task.weighted_sum, arguments)
         now = float(self._env.now)

@@ -88,7 +88,7 @@ class ViewNode(Node):
 
     async def collective(self, operation: Collective, vector: Any, *, tag: str) -> Any:
         """Run a collective among the members."""
-        return await (self._node.shortcut(operation, self._view, vector, tag) or operation(self, vector, tag=tag))
+        return await (self._node.shortcut(operation, self, vector, tag) or operation(self, vector, tag=tag))
 
     async def sleep(self, seconds: float) -> None:
         """Wait for some time."""
