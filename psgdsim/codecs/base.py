@@ -22,9 +22,9 @@ A codec only encodes and decodes. The strategy decides which ranks send, receive
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import flatten_util, jax, np
@@ -33,6 +33,37 @@ from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.empty import passing_empty
 
 State = Any
+
+T = TypeVar("T", bound=type)
+
+
+class Carried(NamedTuple):
+    """The arguments of `carry_over`, which a state's class has as its attribute `_carried`."""
+
+    private: Sequence[str] = ()
+    counters: Sequence[str] = ()
+
+
+def carry_over(*, private: Sequence[str] = (), counters: Sequence[str] = ()) -> Callable[[T], T]:
+    """Return a decorator for a `NamedTuple` in a codec's state; it names the fields that outlast a change of members.
+
+    In an elastic run, all other state then starts again from `init`, so that it agrees with a new member's.
+
+    Args:
+        private: the fields that a sender keeps if it stays, such as a residual; `decode` must not depend on them.
+        counters: the scalars that all ranks set to the run's step, so that no count of messages recurs.
+
+    Raises:
+        CodecError: the class has no such field.
+    """
+
+    def decorate(state: Any) -> Any:
+        if unknown := {*private, *counters}.difference(getattr(state, "_fields", ())):
+            raise CodecError(f"carry_over: expected fields of the NamedTuple {state.__name__}; got {sorted(unknown)}")
+        state._carried = Carried(private, counters)  # noqa: SLF001 - no field can have this name
+        return state
+
+    return decorate
 
 
 @dataclass(frozen=True)

@@ -4,11 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Payload, PyTree
-from psgdsim.codecs.base import Codec, Reduction, register_codec
+from psgdsim.codecs.base import Codec, Reduction, carry_over, register_codec
+
+
+@carry_over(private=["residual"])
+class Feedback(NamedTuple):
+    """The state of `error_feedback`.
+
+    Attributes:
+        residual: the error that has not been sent yet.
+        inner: the state of the inner codec.
+        echo: the sender's copy of the receiver's decoder state.
+    """
+
+    residual: Any
+    inner: Any
+    echo: Any
 
 
 @register_codec("error_feedback")
@@ -31,20 +46,20 @@ def error_feedback(codec: Codec) -> Codec:
         codec: the lossy codec.
     """
 
-    def init(like: PyTree) -> tuple[Any, Any, Any]:
-        return jax.tree.map(jnp.zeros_like, like), codec.init(like), codec.init(like)
+    def init(like: PyTree) -> Feedback:
+        return Feedback(jax.tree.map(jnp.zeros_like, like), codec.init(like), codec.init(like))
 
-    def encode(update: PyTree, state: tuple[Any, Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any, Any]]:
+    def encode(update: PyTree, state: Feedback, key: jax.Array) -> tuple[Any, Feedback]:
         residual, encoder, echo = state
         compensated = jax.tree.map(lambda e, g: e + g, residual, update)
         payload, encoder = codec.encode(compensated, encoder, key)
         sent, echo = codec.decode(payload, echo, compensated)
-        return payload, (jax.tree.map(lambda p, s: p - s, compensated, sent), encoder, echo)
+        return payload, Feedback(jax.tree.map(lambda p, s: p - s, compensated, sent), encoder, echo)
 
-    def decode(payload: Payload, state: tuple[Any, Any, Any], like: PyTree) -> tuple[Any, tuple[Any, Any, Any]]:
+    def decode(payload: Payload, state: Feedback, like: PyTree) -> tuple[Any, Feedback]:
         residual, decoder, echo = state
         update, decoder = codec.decode(payload, decoder, like)
-        return update, (residual, decoder, echo)
+        return update, Feedback(residual, decoder, echo)
 
     return replace(
         codec,
@@ -59,21 +74,19 @@ def error_feedback(codec: Codec) -> Codec:
 def _compensated(reduction: Reduction) -> Reduction:
     """Wrap a reduction so that each rank contributes its residual plus its update."""
 
-    def compensate(update: PyTree, state: tuple[Any, Any, Any]) -> Any:
+    def compensate(update: PyTree, state: Feedback) -> Any:
         return jax.tree.map(lambda e, g: e + g, state[0], update)
 
     def of_compensated(start: Callable[..., Any]) -> Callable[..., Any]:
-        def payload(update: PyTree, state: tuple[Any, Any, Any], totals: tuple[Any, ...], key: jax.Array) -> Any:
+        def payload(update: PyTree, state: Feedback, totals: tuple[Any, ...], key: jax.Array) -> Any:
             return start(compensate(update, state), state[1], totals, key)
 
         return payload
 
-    def finish(
-        update: PyTree, state: tuple[Any, Any, Any], totals: tuple[Any, ...], world_size: Any
-    ) -> tuple[Any, Any]:
+    def finish(update: PyTree, state: Feedback, totals: tuple[Any, ...], world_size: Any) -> tuple[Any, Any]:
         compensated = compensate(update, state)
         total, encoder = reduction.finish(compensated, state[1], totals, world_size)
         residual = jax.tree.map(lambda p, s: p - s / world_size, compensated, total)
-        return total, (residual, encoder, state[2])
+        return total, Feedback(residual, encoder, state[2])
 
     return replace(reduction, rounds=tuple(of_compensated(start) for start in reduction.rounds), finish=finish)

@@ -11,7 +11,7 @@ from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.settings import Decay, Positive, Share
 from psgdsim.base.types import Payload, PyTree
-from psgdsim.codecs.base import Codec, flat, register_codec
+from psgdsim.codecs.base import Codec, carry_over, flat, register_codec
 from psgdsim.codecs.indices import Coding
 from psgdsim.codecs.selection import largest_of
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
@@ -21,6 +21,7 @@ WARMUP_RATIOS: Final = (0.25, 0.0625, 0.015625, 0.004)
 """The fraction of the values sent in each warm-up stage."""
 
 
+@carry_over(private=["velocity", "waiting"])
 class Memory(NamedTuple):
     """The sender's state.
 
@@ -35,6 +36,19 @@ class Memory(NamedTuple):
     waiting: Any
     encoder: Any
     echo: Any
+
+
+@carry_over(private=["velocity", "waiting", "encoder"])
+class _DgcMemory(Memory):
+    """The state of `dgc`, whose inner codec only counts the steps of the sender's warm-up."""
+
+
+@carry_over(private=["mean"])
+class _RunningMean(NamedTuple):
+    """The state of `worker_momentum`, and that of its inner codec."""
+
+    mean: Any
+    inner: Any
 
 
 @register_codec("worker_momentum")
@@ -54,17 +68,17 @@ def worker_momentum(codec: Codec, momentum: Decay = 0.9) -> Codec:
         momentum: share of the running mean that is kept per gradient, m.
     """
 
-    def init(like: PyTree) -> tuple[Any, Any]:
-        return jax.tree.map(jax.numpy.zeros_like, like), codec.init(like)
+    def init(like: PyTree) -> _RunningMean:
+        return _RunningMean(jax.tree.map(jax.numpy.zeros_like, like), codec.init(like))
 
-    def encode(update: PyTree, state: tuple[Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any]]:
+    def encode(update: PyTree, state: _RunningMean, key: jax.Array) -> tuple[Any, _RunningMean]:
         mean = jax.tree.map(lambda u, g: momentum * u + (1 - momentum) * g, state[0], update)
         payload, encoder = codec.encode(mean, state[1], key)
-        return payload, (mean, encoder)
+        return payload, _RunningMean(mean, encoder)
 
-    def decode(payload: Payload, state: tuple[Any, Any], like: PyTree) -> tuple[Any, tuple[Any, Any]]:
+    def decode(payload: Payload, state: _RunningMean, like: PyTree) -> tuple[Any, _RunningMean]:
         update, decoder = codec.decode(payload, state[1], like)
-        return update, (state[0], decoder)
+        return update, _RunningMean(state[0], decoder)
 
     return replace(codec, init=init, encode=encode, decode=decode, is_identity=False, reduction=None)
 
@@ -112,7 +126,7 @@ def momentum_correction(
         sent, echo = codec.decode(payload, state.echo, waiting)
         if masking:
             velocity = jax.tree.map(lambda u, s: jnp.where(s == 0, u, 0), velocity, sent)
-        return payload, Memory(velocity, jax.tree.map(lambda v, s: v - s, waiting, sent), encoder, echo)
+        return payload, type(state)(velocity, jax.tree.map(lambda v, s: v - s, waiting, sent), encoder, echo)
 
     def decode(payload: Payload, state: Memory, like: PyTree) -> tuple[Any, Memory]:
         update, decoder = codec.decode(payload, state.encoder, like)
@@ -173,7 +187,7 @@ def dgc(
     def encode(update: PyTree, state: Memory, key: jax.Array) -> tuple[Any, Memory]:
         return codec.encode(update if clip is None else _clipped(update, clip), state, key)
 
-    return replace(codec, encode=encode)
+    return replace(codec, init=lambda like: _DgcMemory(*codec.init(like)), encode=encode)
 
 
 def _clipped(update: PyTree, bound: float) -> Any:

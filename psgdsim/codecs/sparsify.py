@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.settings import Count, Share
 from psgdsim.base.types import Payload, PyTree
-from psgdsim.codecs.base import Codec, flat, register_codec, stateless
+from psgdsim.codecs.base import Codec, carry_over, flat, register_codec, stateless
 from psgdsim.codecs.indices import Coding
 from psgdsim.codecs.selection import largest, random_places
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
@@ -120,20 +120,30 @@ Sent = Callable[[Any, Any], Any]
 Places = Callable[[Any, int], Any]
 
 
-def _shared_places(sent: Sent, places: Places, seed: int) -> Codec:
-    """Return a codec whose state is the number of messages so far."""
+@carry_over(counters=["num"])
+class _Count(NamedTuple):
+    """The number of messages so far. If it restarted at 0 for new members, the same few values would always be sent."""
 
-    def now(count: jax.Array, size: int) -> Any:
-        return places(jax.random.fold_in(jax.random.key(seed), count), size)
+    num: Any
+
+
+def _shared_places(sent: Sent, places: Places, seed: int) -> Codec:
+    """Return a codec whose state is a `_Count`, or the bare number from a checkpoint of psgdsim 0.5."""
+
+    def now(count: _Count, size: int) -> Any:
+        return places(jax.random.fold_in(jax.random.key(seed), *jax.tree.leaves(count)), size)
+
+    def after(count: _Count) -> Any:
+        return jax.tree.map(lambda num: num + 1, count)
 
     def init(_like: jax.Array) -> Any:
-        return jnp.uint32(0)
+        return _Count(jnp.uint32(0))
 
-    def encode(update: jax.Array, count: jax.Array, _key: jax.Array) -> tuple[dict[str, Any], jax.Array]:
-        return {"values": sent(update, now(count, update.size))}, count + 1
+    def encode(update: jax.Array, count: _Count, _key: jax.Array) -> tuple[dict[str, Any], _Count]:
+        return {"values": sent(update, now(count, update.size))}, after(count)
 
-    def decode(payload: dict[str, Any], count: jax.Array, like: jax.Array) -> tuple[jax.Array, jax.Array]:
-        return place_values({"indices": now(count, like.size), **payload}, like), count + 1
+    def decode(payload: dict[str, Any], count: _Count, like: jax.Array) -> tuple[jax.Array, _Count]:
+        return place_values({"indices": now(count, like.size), **payload}, like), after(count)
 
     return Codec(init, encode, decode, is_summable=True)
 

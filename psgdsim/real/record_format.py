@@ -43,7 +43,8 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
         time: when [s].
         answer: what cannot be computed again: sender, group and checksum of a message, the decision at the end of a
             step, an answer about the members, a restored state; hashes of a kernel's result or of the final models; the
-            format, the first step and True, which records without fused steps lack.
+            format, the first step, True (which records without fused steps lack) and True (which those of psgdsim 0.5
+            and earlier lack).
         error: the name and the arguments of the exception that the call raised, if any.
     """
 

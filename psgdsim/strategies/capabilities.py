@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from psgdsim.core.privacy import Budget
 from psgdsim.core.task import Task
@@ -121,12 +122,16 @@ class Recovery:
         awaits_lost: whether they wait for it instead; the run fails if it does not come back.
         needs_all: the reason to show when losing a rank ends the run.
         elasticity: set by `elastic`, whose programs consult a coordinator about the members.
+        invariant: `(states)` -> a description of the flaw, or None. It gets the states that all members passed to
+            `Node.checkpoint` after one step, by `node.rank` and with numpy arrays. Only the search for faults calls it,
+            for strategies in lock step without servers.
     """
 
     survives_loss: bool = False
     awaits_lost: bool = False
     needs_all: str = "the others wait for what each of them sends"
     elasticity: Elasticity | None = None
+    invariant: Callable[[Sequence[Any]], str | None] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

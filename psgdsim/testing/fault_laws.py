@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 import math
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed
+from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed, told
 from psgdsim.base.lazy import jax, np
 from psgdsim.core.node import Kernel
 from psgdsim.core.task import TrainState
@@ -18,6 +18,7 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.node import SimNode
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Digests, numbers
+from psgdsim.strategies import Recovery, Strategy
 from psgdsim.testing.watched import end_if_endless
 
 JUMP: Final = 0.5
@@ -43,6 +44,8 @@ class Observed:
         models: a digest of the models of each.
         updates: the number of updates that its optimizers have counted.
         batches: the sample ids of its last gradient.
+        states: by step and members, the states so far, until all members have ended the step.
+        breaches: the violations of the strategy's invariant.
     """
 
     outcome: Outcome = field(init=False)
@@ -50,6 +53,8 @@ class Observed:
     models: dict[Place, str] = field(default_factory=dict)
     updates: dict[Place, tuple[int, ...]] = field(default_factory=dict)
     batches: dict[Place, list[list[int]]] = field(default_factory=dict)
+    states: dict[tuple[int, tuple[int, ...]], dict[int, Any]] = field(default_factory=dict)
+    breaches: list[str] = field(default_factory=list)
 
     @property
     def losses(self) -> list[float]:
@@ -58,9 +63,10 @@ class Observed:
 
 
 class _ObservedNode(SimNode):
-    def __init__(self, simulation: Simulation, rank: int, observed: Observed) -> None:
+    def __init__(self, simulation: Simulation, rank: int, observed: Observed, strategy: Strategy) -> None:
         super().__init__(simulation, rank)
         self._observed, self._batch = observed, list[list[int]]()
+        self._recovery = strategy.recovery if strategy.is_lock_step and not strategy.num_servers else Recovery()
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         if kernel.rows is not None:
@@ -74,13 +80,32 @@ class _ObservedNode(SimNode):
         seen.ends.append(place)
         seen.models[place], seen.batches[place] = Digests().of(models), self._batch
         seen.updates[place] = tuple(int(numbers(part.step)) for part in parts if isinstance(part, TrainState))
+        if self._recovery.invariant is not None and not seen.breaches:
+            self._hold(self._recovery.invariant, step, state)
         return await super().checkpoint(step, models, state)
+
+    def _hold(self, invariant: Callable[[Sequence[Any]], str | None], step: int, state: Any) -> None:
+        """Check the invariant once all members have ended a step, so that their states need not be kept."""
+        members, own = (tuple(range(self.world_size)), state) if self._recovery.elasticity is None else state
+        states = self._observed.states.setdefault((step, members), {})
+        states[self.rank] = numbers(own)
+        if len(states) < len(members):
+            return
+        del self._observed.states[step, members]
+        try:
+            flaw = invariant([states[rank] for rank in members])
+        except Exception as error:  # it would otherwise pass for the loss of this rank
+            flaw = f"it raises {told(error)}"
+        if flaw is not None:
+            self._observed.breaches.append(f"the strategy's invariant fails after step {step}: {flaw}")
 
 
 def observe(experiment: Experiment, calm: Observed | None = None) -> Observed:
     """Simulate an experiment; given the run without faults, end it with an error if it seems endless."""
     observed, simulation = Observed(), Simulation(experiment, has_shortcuts=False)
-    simulation.nodes[:] = [_ObservedNode(simulation, rank, observed) for rank in range(experiment.num_ranks)]
+    simulation.nodes[:] = [
+        _ObservedNode(simulation, rank, observed, experiment.strategy) for rank in range(experiment.num_ranks)
+    ]
     simulation.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
     if calm is not None:
         end_if_endless(simulation, ENDLESS * calm.outcome.time + experiment.scenario.real.join_timeout)
@@ -101,6 +126,7 @@ def flaws(experiment: Experiment, run: Observed, calm: Observed) -> Iterator[str
         yield from _repeats(run, calm)
         yield from _differences("have counted different numbers of updates for their learning rates", run.updates)
         yield from _differences("have unequal replicas", run.models if strategy.models.is_replicated else {})
+    yield from run.breaches
     yield from _jumps(run, calm)
 
 

@@ -127,7 +127,8 @@ def search_faults(
 
     A run may end with an error that names a lost rank. It must not deadlock, fail otherwise, or lose half its progress
     in the training loss at once. Without servers and in lock step, no rank may apply a step twice or use other samples
-    than without faults, and after every step all ranks must have the same count of updates and equal replicas.
+    than without faults, and after every step all ranks must have the same count of updates and equal replicas. Their
+    states must also keep the strategy's `Recovery.invariant`.
 
     Args:
         scenarios: as plain data; a find is shrunk towards the first one.

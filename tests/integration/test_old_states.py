@@ -3,6 +3,9 @@
 `support/real_checkpoints.tar.xz` holds, by release, a real run of each component that saves state: its scenario and its
 checkpoints after steps 4 and 8. `elastic/` has whole folders of 0.2.0, in which rank 0 is down at the checkpoint and
 returns right after it; those named `resumed` were extended to 10 steps by that release, and recorded.
+
+`support/elastic_record_of_0_5_0.tar.xz` is a recorded run of `sgp` with error feedback, in which rank 0 leaves and
+returns.
 """
 
 from __future__ import annotations
@@ -88,6 +91,13 @@ def test_the_copy_for_a_new_member_is_the_same_frame(name, old):
     """A replay restores the old state, and finds each message by its checksum."""
     folder = old / "elastic" / f"{name} resumed"
     assert psgdsim.replay(folder).params_sha256 == psgdsim.load_run(folder).summary["params_sha256"]
+
+
+def test_a_replay_resets_error_feedback_and_loses_push_weight_as_the_release_did(tmp_path):
+    """Its factors are powers of two, so the compiler's flags do not change its bits."""
+    archive = Path(__file__).parents[1] / "support" / "elastic_record_of_0_5_0.tar.xz"
+    shutil.unpack_archive(archive, tmp_path, filter="data")
+    assert psgdsim.replay(tmp_path).params_sha256 == psgdsim.load_run(tmp_path).summary["params_sha256"]
 
 
 @pytest.mark.real

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
+
+import jax
 import numpy as np
 import pytest
 from churn import scenario, spec
 
 from psgdsim.base.lazy import flatten_util
+from psgdsim.codecs import count_sketch
+from psgdsim.codecs.sparsify import random_places
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.testing.training import run_scenario
@@ -127,3 +132,120 @@ def test_a_run_equals_a_loop_over_the_same_members(name):
     experiment = build(from_dict(scenario(strategy)))
     got = flatten_util.ravel_pytree(run_scenario(experiment).models[0])[0]
     np.testing.assert_allclose(got, loop(Loop(experiment.task)), rtol=0, atol=1e-5)
+
+
+# --- error feedback -------------------------------------------------------------------------------------------------
+
+
+def largest(update, _step):
+    return np.abs(update) >= np.sort(np.abs(update))[-2]
+
+
+@jax.jit
+def places(update, step):
+    """Return the indices of a shared `random_k` in a run without faults."""
+    return random_places(jax.random.fold_in(jax.random.key(0), step - 1), len(update), 2)
+
+
+def drawn(update, step):
+    return np.isin(np.arange(len(update)), places(update, step))
+
+
+def drawn_by_bucket(update, step):
+    return np.append(True, drawn(update[1:], step))  # the bias is a bucket of its own
+
+
+class Senders:
+    """Each worker's residual and momentum; a new member has neither."""
+
+    def __init__(self, mask, momentum=0.0):
+        self.mask, self.momentum, self.kept = mask, momentum, {}
+
+    def mean(self, updates, step):
+        sent, before, self.kept = [], self.kept, {}
+        for rank, update in updates.items():
+            residual, velocity = before.get(rank, (0.0, 0.0))
+            velocity = self.momentum * velocity + update
+            due = residual + velocity
+            sent.append(due * self.mask(due, step))
+            self.kept[rank] = due - sent[-1], velocity
+        return np.mean(sent, axis=0)
+
+
+class Pool:
+    """The sum of the residuals of a reduction, which a join keeps and a loss clears."""
+
+    def __init__(self, codec):
+        self.members, self.residual = set(), 0.0
+        self.decoded = jax.jit(lambda due: codec.decode(codec.encode(due, (), None)[0], (), due)[0])
+
+    def mean(self, updates, _step):
+        due = np.float32(sum(updates.values()) + self.residual * (self.members <= updates.keys()))
+        total = np.asarray(self.decoded(due))
+        self.members, self.residual = set(updates), due - total
+        return np.float64(total) / len(updates)
+
+
+def coded_gradients(loop, senders):
+    x = loop.x[0]
+    for step, members in enumerate(BY_STEP, 1):
+        x = x + loop.move(0, step, senders.mean({rank: loop.gradient(rank, step, x) for rank in members}, step))
+    return x
+
+
+def late_gradients(loop, senders):
+    """A change of members drops the gradients in flight, and leaves the residuals as they were before these."""
+    x, late, num_updates = loop.x[0], {}, 0
+    for step, members in enumerate(BY_STEP, 1):
+        due, late = late, {rank: loop.gradient(rank, step, x) for rank in members}
+        if due.keys() == late.keys():
+            num_updates += 1
+            x = x + loop.move(0, num_updates, senders.mean(due, step - 1))
+    return x
+
+
+def coded_changes(loop, senders):
+    model, buffer = loop.x[0], 0.0
+    for i, members in enumerate(BY_ROUND):
+        loop.admit(members)
+        changes = dict.fromkeys(members, 0.0)
+        for rank, step in itertools.product(members, range(4 * i + 1, 4 * i + 5)):
+            changes[rank] = changes[rank] + loop.move(rank, step, loop.gradient(rank, step, model + changes[rank]))
+        buffer, move = nesterov(buffer, senders.mean(changes, None))
+        model = model + move
+    return model
+
+
+def feedback(**codec):
+    return {"kind": "error_feedback", "codec": codec}
+
+
+TOP_K, SHARED = feedback(kind="top_k", k=2), feedback(kind="random_k", k=2, shared=True)
+SKETCH = {"rows": 1, "columns": 50, "ratio": 0.3}
+CODED = {
+    "all_reduce": (CASES["all_reduce"][0], TOP_K, coded_gradients, lambda: Senders(largest)),
+    "momentum": (
+        CASES["all_reduce"][0],
+        {**TOP_K, "kind": "momentum_correction", "momentum": 0.3},
+        coded_gradients,
+        lambda: Senders(largest, 0.3),
+    ),
+    "buckets": (CASES["buckets"][0], SHARED, coded_gradients, lambda: Senders(drawn_by_bucket)),
+    "double_buffer": (spec("all_reduce", double_buffer=True), SHARED, late_gradients, lambda: Senders(drawn)),
+    "reduction": (
+        CASES["all_reduce"][0],
+        feedback(kind="count_sketch", **SKETCH),
+        coded_gradients,
+        lambda: Pool(count_sketch(**SKETCH)),
+    ),
+    "diloco": (CASES["diloco"][0], TOP_K, coded_changes, lambda: Senders(largest)),
+    "streaming": (CASES["streaming"][0], TOP_K, coded_changes, lambda: Senders(largest)),
+}
+
+
+@pytest.mark.parametrize("name", CODED)
+def test_survivors_keep_their_error_feedback_and_new_members_have_none(name):
+    strategy, codec, loop, senders = CODED[name]
+    experiment = build(from_dict(scenario(strategy, codec=codec)))
+    got = flatten_util.ravel_pytree(run_scenario(experiment).models[0])[0]
+    np.testing.assert_allclose(got, loop(Loop(experiment.task), senders()), rtol=0, atol=1e-5)

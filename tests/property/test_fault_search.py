@@ -15,12 +15,13 @@ import psgdsim
 from psgdsim.cli import main
 from psgdsim.scenario import loads
 from psgdsim.scenario.yaml.writer import write
-from psgdsim.strategies import RESET, all_reduce, register_strategy
+from psgdsim.strategies import RESET, Recovery, all_reduce, elastic, register_strategy, sgp
 from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
 from psgdsim.testing import check_strategy, search_faults
 from psgdsim.testing.faults import churn_scenario
 
 NUM_SCRIPTS = int(os.environ.get("PSGDSIM_FAULT_SCRIPTS", "24"))
+UNEVEN = [[0, 1], [1, 2], [2, 0], [0, 2]]
 
 
 @pytest.mark.timeout(300 + NUM_SCRIPTS)
@@ -73,6 +74,36 @@ def test_a_planted_flaw_is_found_and_shrunk(kind, flaw):
         check_strategy(kind, num_schedules=1, faults=1000)
     print(found.value)
     assert 1 <= len(loads(str(found.value).partition("shows it:\n")[2]).faults) <= 3
+
+
+@register_strategy("drops_weight")
+def drops_weight(tau: int = 0, *, is_uneven: bool = False) -> psgdsim.strategies.Strategy:
+    """Push shares, and forget the weight that is in flight or leaves with a worker."""
+    graph = {"graph": "custom", "edges": UNEVEN} if is_uneven else {}
+    return elastic(sgp(tau=tau, **graph), shared=lambda state: (*state[:3], RESET))
+
+
+@pytest.mark.parametrize("settings", [{"tau": 1}, {"is_uneven": True}], ids=str)
+def test_the_invariant_of_sgp_finds_lost_weight(settings):
+    find = search_faults([churn_scenario({"kind": "drops_weight", **settings}, 3)], 200)
+    assert "invariant fails after step" in find.flaw
+    assert "the push weights of" in find.flaw
+
+
+def test_sgp_keeps_unequal_weights_and_gossip_its_decoders():
+    uneven = churn_scenario(spec("sgp", tau=0, graph="custom", edges=UNEVEN), 3)
+    codec = {"kind": "error_feedback", "codec": {"kind": "ef21", "codec": {"kind": "cast", "dtype": "float16"}}}
+    assert search_faults([uneven, {**churn_scenario(spec("d_psgd"), 3), "codec": codec}], 12) is None
+
+
+@register_strategy("raises_in_invariant")
+def raises_in_invariant() -> psgdsim.strategies.Strategy:
+    """Average gradients, and declare an invariant that has a bug."""
+    return replace(all_reduce(), recovery=Recovery(invariant=lambda states: states[9]))
+
+
+def test_an_error_in_an_invariant_is_a_find_and_not_a_lost_rank():
+    assert "it raises IndexError" in search_faults([churn_scenario("raises_in_invariant", 2)], 10).flaw
 
 
 @pytest.mark.parametrize(("kind", "code"), [("restarts_schedule", 1), ("all_reduce", 0)])

@@ -48,7 +48,7 @@ class RecordingNode(Node):
     async def run(self) -> None:
         """Run the rank's program."""
         task, program = self._experiment.task, self._experiment.strategy.program(self.rank, self.world_size)
-        self._note("begin", 0, (record_format.FORMAT, task.first_step, True))
+        self._note("begin", 0, (record_format.FORMAT, task.first_step, True, True))
         self._flush()  # the process may die before its first message
         try:
             await self._node.jobs.run(self._watched(program(self, task)))

@@ -1,8 +1,8 @@
-"""Replay the records of releases without fused steps. A record identifies each call by its number."""
+"""Replay the records of releases that made other calls. A record identifies each call by its number."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 
 from psgdsim.core.task import Task
 from psgdsim.real.record_format import Entry
@@ -17,6 +17,7 @@ class UnfusedTask(Task):
 
 def as_recorded(task: Task, begin: Entry) -> Task:
     """Return the task with which programs make the calls of a record, given its first entry."""
+    task = replace(task, has_former_views=not any(begin.answer[3:4]))
     if any(begin.answer[2:]):
         return task
     return UnfusedTask(**{each.name: getattr(task, each.name) for each in fields(task)}, is_unfused=True)

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, ClassVar
+
+from psgdsim.base import trees
 
 
 def saved_as(**attributes: str) -> Mapping[str, str]:
     """Return a component's `kept`. Attributes may be renamed; a renamed key needs `run_checkpoints.FORMER_KEYS`."""
     return attributes
+
+
+def unequal(what: str, parts: Iterable[Any]) -> str | None:
+    """Return the flaw for `Recovery.invariant` if parts of the members' states differ in any bit, otherwise None."""
+    return f"the members have unequal {what}" if len({trees.digest(part) for part in parts}) > 1 else None
 
 
 class Stateful:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import functools
+import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import Field
@@ -17,11 +19,11 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Models, Steps, Updates
+from psgdsim.strategies.capabilities import Models, Recovery, Steps, Updates
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.state import Stateful, saved_as
+from psgdsim.strategies.common.state import Stateful, saved_as, unequal
 from psgdsim.strategies.gossip.graphs import DirectedName, GraphName, Mixing, MixingGraph, directed, reverse
 
 Extent = Annotated[int, Field(ge=1, le=100_000)]
@@ -111,8 +113,16 @@ def d_psgd(
         models=Models(is_replicated=False, averages_state=mix == "after_step"),
         updates=Updates(is_weighted=False, sends_models=True),
         steps=Steps(depends_on_time=False),
+        recovery=Recovery(invariant=_unequal_decoders),
     )
-    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET))
+    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET), keeps_feedback=True)
+
+
+def _unequal_decoders(states: Sequence[Any]) -> str | None:
+    """Return a flaw unless all neighbours of a rank decode its messages alike; otherwise the mean would drift."""
+    decoders = [mixer["decoders"] for _, mixer in states]
+    flaws = (unequal("decoders", (each[src] for each in decoders if src in each)) for src in range(len(states)))
+    return next(filter(None, flaws), None)
 
 
 class _Mixer(Stateful):
@@ -154,6 +164,9 @@ def _divide(params: Params, weight: Any) -> Any:
 ONE: Final = Kernel("one", lazy_jit(_one))
 DIVIDE: Final = Kernel("divide", lazy_jit(_divide))
 
+WEIGHT_DRIFT: Final = 1e-2
+"""The tolerance for the sum of the weights: a rounded share such as 1/3 moves it by 3e-8 in every step."""
+
 
 class _Peers(NamedTuple):
     """The destinations and sources of each rank in one step."""
@@ -192,7 +205,8 @@ def sgp(
             `exponential`, all of these in every step; `ring`, the next rank; `complete`, all others; or `custom`.
         tau: number of steps after which received shares are used.
         edges: `[src, dst]` pairs for a `custom` graph.
-        on_peer_loss: as in `d_psgd`. When the workers change, shares in flight are dropped, of x and w alike.
+        on_peer_loss: as in `d_psgd`. When the workers change, shares in flight are dropped, and each continues from
+            x = z and w = 1, so that the weights add up to the number of workers again.
         min_workers: as in `all_reduce`.
     """
 
@@ -235,8 +249,31 @@ def sgp(
         models=Models(is_replicated=False),
         updates=Updates(is_weighted=False, sends_models=True),
         steps=Steps(depends_on_time=False),
+        recovery=Recovery(invariant=functools.partial(_lost_weight, cycle)),
     )
-    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (*state[:3], RESET))
+    wrap = functools.partial(elastic, strategy, on_peer_loss, min_workers, keeps_feedback=True)
+    present, former = wrap(shared=_with_unit_weight), wrap(shared=lambda state: (*state[:3], RESET))
+    return replace(present, worker=lambda node, task: (former if task.has_former_views else present).worker(node, task))
+
+
+def _with_unit_weight(saved: Any) -> Any:
+    """Return a worker's state for a new view: x = z and w = 1.
+
+    No member knows the weight that a loss took away or that was in flight, and the step on z grows as the sum falls.
+    """
+    (_, *rest), _, estimate, *_ = saved
+    return (estimate, *rest), RESET, estimate, RESET
+
+
+def _lost_weight(cycle: Callable[[int], list[_Peers]], states: Sequence[Any]) -> str | None:
+    """Return a flaw unless the weights, with those in flight, add up to the number of members."""
+    peers, total = cycle(len(states)), 0.0
+    for rank, (_, weight, _, _, *in_flight) in enumerate(states):
+        total += float(weight)
+        for (_, sent), step in in_flight:
+            total += float(sent) * (1 - _share(peers[(step - 1) % len(peers)].dsts[rank]))
+    is_kept = math.isclose(total, len(states), rel_tol=WEIGHT_DRIFT)
+    return None if is_kept else f"the push weights of {len(states)} members add up to {total:.4g}"
 
 
 class _Push(Stateful):

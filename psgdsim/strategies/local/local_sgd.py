@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Literal, NamedTuple, Protocol
 
@@ -24,7 +24,7 @@ from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, add_change
 from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.state import Stateful, saved_as
+from psgdsim.strategies.common.state import Stateful, saved_as, unequal
 
 Buffers = Literal["maintain", "reset", "average"]
 
@@ -100,11 +100,15 @@ class Rounds:
         def shared(state: Any) -> Any:
             return with_wire_keys(state | dict.fromkeys(("fresh_opt_state", "average", "average_gradients"), RESET))
 
+        def invariant(states: Sequence[Any]) -> str | None:
+            return unequal("outer states or starts of the round", ((each["synced"], each["base"]) for each in states))
+
+        strategy = replace(strategy, recovery=replace(strategy.recovery, invariant=invariant))
         if self.inner is local_step:
             strategy = replace(strategy, steps=replace(strategy.steps, repeats_from=self.post_local + 1))
         if self.buffers == "average":
             strategy = replace(strategy, updates=replace(strategy.updates, sends_state=True))
-        return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=shared)
+        return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=shared, keeps_feedback=True)
 
 
 async def take_mean(node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:

@@ -22,7 +22,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Steps, Updates
+from psgdsim.strategies.capabilities import Recovery, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.elastic.state import with_wire_keys
@@ -30,7 +30,7 @@ from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import GroupSize, Period, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.state import Stateful, saved_as
+from psgdsim.strategies.common.state import Stateful, saved_as, unequal
 from psgdsim.strategies.common.summable_payloads import Gathered, SummableCodec
 from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, outer_rule
 from psgdsim.strategies.sync.overlap import Channel
@@ -117,9 +117,10 @@ def streaming_diloco(
         check=partial(_check, reducer),
         steps=Steps(period=period),
         updates=Updates(is_in_pieces=True),
+        recovery=Recovery(invariant=_invariant),
         choose=lambda _, codec: {"algorithm": _fitted(reducer, codec).algorithm},
     )
-    return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=_without_codecs)
+    return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=_without_codecs, keeps_feedback=True)
 
 
 def _first_step(fragment: int, num: int, period: int) -> int:
@@ -133,6 +134,14 @@ def _without_codecs(saved: Any) -> Any:
     [fragments] = model.values()  # under either key, because this function also gets its own result
     without = [part | {"channel": with_wire_keys(part["channel"] | {"coder": RESET})} for part in fragments]
     return state, with_wire_keys({"fragments": without})
+
+
+def _invariant(states: Sequence[Any]) -> str | None:
+    """Return a flaw unless all members have the same outer momenta, and the same exchanges in flight."""
+    models = [model["fragments"] for _, model in states]
+    if len({tuple(part["channel"].get("step") for part in parts) for parts in models}) > 1:
+        return "the members have different exchanges in flight"
+    return unequal("outer states", ([part["momentum"] for part in parts] for parts in models))
 
 
 def _fitted(reducer: Reducer, codec: Codec) -> Reducer:

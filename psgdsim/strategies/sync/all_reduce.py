@@ -15,13 +15,13 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.data.assignment import AssignmentName, assign
 from psgdsim.strategies.base import Strategy, register_strategy, with_accumulation
-from psgdsim.strategies.capabilities import Engines, Models, Needs, Steps, Updates
+from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic, refuse_beside
 from psgdsim.strategies.common.fusing import SUPPORTED, can_fuse
 from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.state import Stateful, saved_as
+from psgdsim.strategies.common.state import Stateful, saved_as, unequal
 from psgdsim.strategies.sync.overlap import Buckets, DoubleBuffer
 
 
@@ -117,9 +117,10 @@ def all_reduce(
         needs=Needs(plain_ring=chunk is not None),
         engines=Engines(vectorized=reducer.is_vectorizable and is_plain),
         models=Models(evaluates_average=True, averages_state=not double_buffer),
+        recovery=Recovery(invariant=lambda states: unequal("optimizer states", (own.opt_state for own, _ in states))),
     )
     strategy = with_accumulation(strategy, accumulation)
-    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET))
+    return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET), keeps_feedback=True)
 
 
 def _zeros(num: int) -> Any:

@@ -32,6 +32,7 @@ def elastic(
     *,
     is_local: Callable[[Task, int], bool] = lambda _task, _step: False,
     shared: Callable[[Any], Any] = lambda state: state,
+    keeps_feedback: bool = False,
 ) -> Strategy:
     """Return a strategy whose workers may leave and join.
 
@@ -45,6 +46,8 @@ def elastic(
             so it is no barrier, and no worker joins after it.
         shared: `(state)` -> the state with `RESET` for each part that depends on the members, such as a codec's.
             Those parts start afresh when the members change, and are not copied. It must accept its own result.
+        keeps_feedback: whether workers that stay keep their error feedback in those parts, and whatever else a codec
+            declares with `carry_over`. The residuals of a codec's `Reduction` survive a join, but no loss.
 
     Raises:
         ValueError: the strategy or `min_workers` does not fit.
@@ -58,7 +61,7 @@ def elastic(
         raise ValueError("on_peer_loss: expected a strategy in lock step without servers")
     if strategy.updates.is_postprocessed:
         raise ValueError("on_peer_loss: expected postprocessed(elastic(...)), not the other way round")
-    plan = Plan(strategy, is_local, shared)
+    plan = Plan(strategy, is_local, shared, keeps_feedback)
 
     async def worker(node: Node, task: Task) -> None:
         await ElasticWorker(node, task, plan).run()

@@ -5,11 +5,12 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from psgdsim.base.io.treedef import filled, named_like, outline
-from psgdsim.base.lazy import jax
+from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Payload
+from psgdsim.codecs.base import Carried
 from psgdsim.core.run_checkpoints import FORMER_KEYS
 
 RESET: Final = "start anew"
@@ -37,6 +38,29 @@ def _merged(state: Any, initial: Any) -> Any:
         others = itertools.chain(initial if isinstance(initial, list | tuple) else (), itertools.repeat(None))
         return (list if isinstance(state, list) else tuple)(map(_merged, state, others))
     return initial if isinstance(state, str) and state == RESET else state
+
+
+def carried_over(initial: Any, own: Any, step: int) -> Any:
+    """Return an initial state with the fields that its codecs declare with `carry_over`.
+
+    Args:
+        initial: a program's initial state.
+        own: this worker's state before the members changed; None for a new member.
+        step: the step after which they changed.
+    """
+    if isinstance(initial, dict):
+        entries = own if isinstance(own, dict) else {}
+        return {key: carried_over(child, entries.get(key), step) for key, child in initial.items()}
+    if not isinstance(initial, list | tuple):
+        return initial
+    others = itertools.chain(own if isinstance(own, list | tuple) else (), itertools.repeat(None))
+    children = [carried_over(child, other, step) for child, other in zip(initial, others, strict=False)]
+    if not hasattr(initial, "_fields"):
+        return type(initial)(children)
+    private, counters = getattr(initial, "_carried", Carried())
+    kept = {} if own is None else {name: getattr(own, name) for name in private}
+    counts = {name: np.asarray(step, getattr(initial, name).dtype) for name in counters}
+    return cast(Any, initial)._make(children)._replace(**kept, **counts)
 
 
 def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:

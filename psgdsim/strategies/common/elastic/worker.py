@@ -11,7 +11,7 @@ from psgdsim.core.node import Job, Node, snapshot
 from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import CHANGING, FAILED, Request, View, tag_in
 from psgdsim.strategies.base import Strategy
-from psgdsim.strategies.common.elastic.state import NUM_PARTS, packed, renewed, unpacked
+from psgdsim.strategies.common.elastic.state import NUM_PARTS, carried_over, packed, renewed, unpacked
 from psgdsim.strategies.common.elastic.view import ViewNode, ViewTask
 
 COPY: Final = "state"
@@ -24,6 +24,7 @@ class Plan(NamedTuple):
     strategy: Strategy
     is_local: Callable[[Task, int], bool]
     shared: Callable[[Any], Any]
+    keeps_feedback: bool = False
 
 
 class _ViewEnded(Exception):
@@ -45,6 +46,8 @@ class ElasticWorker:
         self._node, self._task, self._plan = node, task, plan
         self.step, self._was_told_last = 0, False
         self.state: Any = None
+        self._own: Any = None  # the state whose error feedback it keeps when the members change
+        self._peers: tuple[int, ...] = ()  # the members when it had that state
         self._view = View(0, ())
         self._is_revoked = self._is_interruptible = False
         self._tried_at: float | None = None  # when the current step began, if it needs a vote [s]
@@ -55,6 +58,7 @@ class ElasticWorker:
         if saved is not None:
             members, self.state = saved
             self.step, self._view = self._task.first_step - 1, View(0, tuple(members))
+            self._own, self._peers = self.state if node.rank in members else None, self._view.members
         while True:
             wasted, self._tried_at = None if self._tried_at is None else node.now - self._tried_at, None
             answer = await node.consult(Request("regroup", self._view.number, self.step, wasted))
@@ -65,6 +69,8 @@ class ElasticWorker:
         """Train in a view, and return whether the run has ended in it."""
         if self.state is not None and (view.copies or view.members != self._view.members):
             self.state = self._plan.shared(self.state)
+            if self._has_lost_residuals(view):
+                self._own = None
         self._view, self._is_revoked, self._is_interruptible = view, False, False
         self._inner = ViewNode(self._node, view, self)
         job = self._node.spawn(self._work())
@@ -73,6 +79,18 @@ class ElasticWorker:
         watcher.cancel()
         self._inner.close()
         return bool(has_ended)
+
+    def _has_lost_residuals(self, view: View) -> bool:
+        """Return whether a member took along a part of residuals that are only meaningful as a sum.
+
+        In a codec's `Reduction`, each residual holds all differences so far between its worker's updates and the mean.
+        These cancel out over all members. Without one of them, the rest would hit the model in a single step.
+        """
+        strategy, codec = self._plan.strategy, self._task.codec
+        if self._own is None or codec.is_summable or not strategy.updates.is_summed:
+            return False
+        lost = set(self._peers) - set(view.members).difference(receiver for _, receiver in view.copies)
+        return bool(lost) and strategy.choose(len(self._peers), codec).get("algorithm") != "broadcast"
 
     async def _watch(self, job: Job) -> None:
         """Interrupt the program when the view is revoked: it may be waiting for a member that has given up."""
@@ -103,7 +121,7 @@ class ElasticWorker:
             await node.gather(*(node.send(receiver, part, tag=tag) for part in packed(self.state)))
         else:
             parts = [(await node.recv(donor, tag=tag)).payload for _ in range(NUM_PARTS)]
-            self.step, self.state = self._view.step, unpacked(parts)
+            self.step, self.state, self._own = self._view.step, unpacked(parts), None
 
     def _allow_interruption(self) -> None:
         if self._is_revoked or self._inner.has_failed:
@@ -143,7 +161,11 @@ class ElasticWorker:
 
     def restore(self, state: Any) -> Any:
         """Return the state from which the program continues, given its initial state."""
-        return state if self.state is None else renewed(self.state, state)
+        if self.state is None:
+            return state
+        if self._plan.keeps_feedback and not self._task.has_former_views:
+            state = carried_over(state, renewed(self._own, state), self.step)
+        return renewed(self.state, state)
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: Any) -> bool:
         """End a step, and return whether the run continues."""
@@ -151,6 +173,7 @@ class ElasticWorker:
             raise StrategyError("the strategy cannot survive a loss: its program hands no state to node.checkpoint")
         is_changing = self._is_interruptible and await self._commit(step)
         self.step, self.state, members = step, snapshot(state), self._view.members
+        self._own, self._peers = self.state, members
         self._node.record(members=len(members))
         if not await self._node.checkpoint(step, models, (members, self.state)):
             self._allow_interruption()  # the program may still wait for messages in flight
