@@ -107,12 +107,14 @@ class Restart(NamedTuple):
         time: when training stopped [s].
         after_step: the step of the checkpoint; 0 if there was none yet.
         lost_steps: the later steps that had ended.
+        lost_s: the time that training had run since the checkpoint was written or read [s].
         wait_s: the time until training continued: the wait for workers, their start-up and the reading [s].
     """
 
     time: float
     after_step: int
     lost_steps: int
+    lost_s: float
     wait_s: float
 
 

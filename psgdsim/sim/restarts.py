@@ -85,7 +85,10 @@ class Restarts:
     def _stop_all(self) -> None:
         run, last, now = self._run, self._saving.last, self._env.now
         reached = max(row["step"] for rank in run.experiment.counting_ranks for row in _last_row(run.nodes[rank]))
-        self.done.append(Restart(now, last.step, max(0, reached - last.step), 0.0))
+        self.done.append(Restart(now, last.step, max(0, reached - last.step), max(0.0, now - self._saving.since), 0.0))
+        if len(self.done) > 1:  # the reading of the checkpoint may have been cut short
+            before = self.done[-2]
+            self.done[-2] = before._replace(wait_s=min(before.wait_s, now - before.time))
         self._num_left = sum(node.is_up for node in run.nodes)
         for node in [node for node in run.nodes if node.is_up]:
             run.faults.relaunch(node.rank)
@@ -101,6 +104,11 @@ class Restarts:
                 self._env.at_written(time, self.look)
 
     def look(self) -> None:
+        """Decide whether the wait for workers ends, once all that come and go at this time have done so."""
+        if self._is_waiting:
+            self._env.soon(self._decide)
+
+    def _decide(self) -> None:
         """End the wait for workers if enough are there, if the time is up, or if they will never be."""
         if not self._is_waiting:
             return

@@ -44,6 +44,11 @@ class Case:
         return psgdsim.run(scenario, out=self.folder / name, progress=progress, stage=stage, check=False)
 
     @property
+    def saving(self) -> dict[str, Any]:
+        """The scenario's checkpoints, or else some that no restart uses."""
+        return self.scenario.get("checkpoint", {"every": "2 steps", "restart": False})
+
+    @property
     def is_excused(self) -> bool:
         """Whether the run failed because of its faults, or because it diverged."""
         error = self.plain.summary["error"]
@@ -77,7 +82,7 @@ def _check_recording(case: Case) -> None:
     changes: dict[str, Any] = {"trace": "off" if case.scenario["trace"] in (None, "full") else "full"}
     if not {"target", "target_accuracy"} & case.scenario.keys():
         changes["evaluate"] = case.scenario.get("evaluate", {}) | {"every": "1 step"}
-    _assert_same(case.run("recorded", stage=copy_as_killed, checkpoint={"every": "2 steps"}, **changes), case.plain)
+    _assert_same(case.run("recorded", stage=copy_as_killed, checkpoint=case.saving, **changes), case.plain)
     _assert_same(psgdsim.resume(case.folder / "killed"), case.plain)
 
 
@@ -102,7 +107,7 @@ def _check_resume(case: Case) -> None:
             signal.raise_signal(signal.SIGTERM)
 
     if case.plain.summary["steps"] > 3:
-        stopped = case.run("resumed", interrupt, checkpoint={"every": "2 steps"})
+        stopped = case.run("resumed", interrupt, checkpoint=case.saving)
         _assert_same(stopped if stopped.error is None else psgdsim.resume(stopped.folder), case.plain)
 
 

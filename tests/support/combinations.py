@@ -131,6 +131,12 @@ class Drawer:
             strategy = scenario["strategy"] | {"on_peer_loss": policy}
             yield {"strategy": strategy, "faults": [*scenario.get("faults", []), *faults, crash]}
 
+    def restarts(self, scenario: dict[str, Any]) -> Iterator[dict[str, Any]]:
+        ranks = self.random.choice([[0], range(scenario["world_size"])])
+        crashes = [{"kind": "crash", "rank": rank, "at_step": 4, "restart_after": "50 ms"} for rank in ranks]
+        saved = {"every": self.random.choice(["2 steps", "8 ms"]), "write_rate": "1 MB/s", "read_rate": "1 MB/s"}
+        yield {"faults": [*scenario.get("faults", []), *crashes], "checkpoint": saved, "real": {"startup_time": "5 ms"}}
+
     def federations(self, strategy: dict[str, Any]) -> Iterator[dict[str, Any]]:
         clip, noise = self.random.choice([0.1, {"quantile": 0.5}]), self.random.choice(["noise", "epsilon"])
         private, personal = {"privacy": {"clip": clip, noise: 2}}, {"local_parameters": ["*bias"]}
@@ -194,10 +200,13 @@ def draw(seed: int) -> dict[str, Any]:
         grow(drawer.evaluations(scenario.get("evaluate", {})))
     if chance() < 0.2:
         grow(iter([{"timed_as": {"parameters": 100_003, "layers": 3, "width": 32}}]))
-    if chance() < 0.3:
-        grow(drawer.fine_tunings(scenario["model"]))
-    if chance() < 0.5:
-        grow(drawer.churn(scenario))
-    if chance() < 0.7:
-        grow(drawer.federations(scenario["strategy"]))
+    last = [
+        (0.3, lambda: drawer.fine_tunings(scenario["model"])),
+        (0.5, lambda: drawer.churn(scenario)),
+        (0.7, lambda: drawer.federations(scenario["strategy"])),
+        (0.3, lambda: drawer.restarts(scenario)),
+    ]
+    for share, changes in last:
+        if chance() < share:
+            grow(changes())
     return scenario

@@ -23,6 +23,7 @@ from psgdsim.report.metrics import (
     require_metric,
 )
 from psgdsim.report.plots.colours import COLOURS, Style, method_styles
+from psgdsim.report.plots.presence import draw_presence
 from psgdsim.report.plots.text import as_typed
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
 from psgdsim.runs.results.provenance import version_mix
@@ -174,7 +175,8 @@ def plot_timeline(
 ) -> Axes:
     """Draw what each rank computes, sends and receives over time, from `trace.json`; faults lie behind, hatched.
 
-    Network events get their own row below the ranks.
+    Network events get their own row below the ranks. Of a run without events whose workers come and go, it shows
+    when each of them trains.
 
     Args:
         result: the run.
@@ -182,15 +184,28 @@ def plot_timeline(
         ax: where to draw; by default on a new figure.
         title: above the axes.
     """
-    from matplotlib.patches import Patch
-
     axes = new_axes(ax)
     try:
         events = json.loads((result.folder / "trace.json").read_text(encoding="utf-8"))["traceEvents"]
     except FileNotFoundError:
         raise PsgdsimError(f"{result.folder}: no trace.json; expected a run that has ended") from None
     bars = [event for event in events if "cat" in event and event["dur"] > 0]  # the marks of `explain` have no kind
-    num_workers, num_servers = result.summary["world_size"], result.summary.get("num_servers", 0)
+    has_events = any(event["cat"] in _KINDS for event in bars)
+    if not has_events and result.summary.keys() & {"membership", "restarts"}:
+        draw_presence(axes, result.summary, until)
+    else:
+        _draw_events(axes, result.summary, bars, until)
+    axes.set_title(title or "", loc="left", fontsize="medium")
+    axes.spines[["top", "right"]].set_visible(False)
+    return axes
+
+
+def _draw_events(
+    axes: Axes, summary: Mapping[str, Any], bars: Sequence[Mapping[str, Any]], until: float | None
+) -> None:
+    from matplotlib.patches import Patch
+
+    num_workers, num_servers = summary["world_size"], summary.get("num_servers", 0)
     num_ranks = num_workers + num_servers
     rows = [f"rank {i}" for i in range(num_workers)] + [f"rank {num_workers + i} (server)" for i in range(num_servers)]
     rows += ["network"] * any(event["pid"] == num_ranks for event in bars)
@@ -215,9 +230,6 @@ def plot_timeline(
     axes.invert_yaxis()
     axes.set_xlim(0, None if until is None else until * 1e3)
     axes.set_xlabel("time [ms]")
-    axes.set_title(title or "", loc="left", fontsize="medium")
-    axes.spines[["top", "right"]].set_visible(False)
-    return axes
 
 
 def _draw_disturbances(axes: Axes, events: Sequence[Mapping[str, Any]]) -> None:

@@ -54,6 +54,7 @@ class Saving:
 
     Attributes:
         last: that checkpoint; at first, that of step 0 without any state.
+        since: when that was written, or read at a restart [s].
         due_at: the time after which the next step that ends is saved [s].
         has_states: whether the programs hand over their states, as a restart needs.
     """
@@ -74,7 +75,7 @@ class Saving:
     def begin(self, now: float) -> None:
         """Count the interval from `now` [s], when training begins after the last checkpoint."""
         self._open: dict[int, Checkpoint] = {}
-        self._front = self.last.step
+        self._front, self.since = self.last.step, now
         self.due_at = now + (self._schedule.checkpoint_seconds or math.inf)
 
     def pass_until(self, step: int) -> None:
@@ -115,7 +116,7 @@ class Saving:
         writers = self._writers()
         whole = [step for step, each in self._open.items() if writers and all(rank in each.ranks for rank in writers)]
         if whole:
-            self.last = self._open[max(whole)]
+            self.last, self.since = self._open[max(whole)], self._nodes[0].now
             self.last.marks = {node.rank: node.log.mark() for node in self._nodes} | self.last.marks
             self.last.personal = self._personal.latest(self._nodes)
             self._open = {step: each for step, each in self._open.items() if step > self.last.step}

@@ -1,0 +1,53 @@
+"""The timeline of a run without events: which workers train, and which work a restart has lost."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.report.plots.colours import COLOURS
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+_UNITS: Final = {"days": 86400.0, "h": 3600.0, "min": 60.0}
+_STYLES: Final = {"training": COLOURS[0], "lost at a restart": COLOURS[3]}
+
+_Span = tuple[float, float, Sequence[int]]
+
+
+def draw_presence(axes: Axes, summary: Mapping[str, Any], until: float | None) -> None:
+    """Draw a bar for each time in which a worker trains, until a time [s] or the end of the run."""
+    from matplotlib.patches import Patch
+
+    end, size = until or summary["time_s"], summary["world_size"]
+    unit, scale = next(((name, scale) for name, scale in _UNITS.items() if end >= 3 * scale), ("s", 1.0))
+    training = list(_training(summary))
+    lost = [
+        (max(start, each["time"] - each["lost_s"]), min(stop, each["time"]), ranks)
+        for each in summary.get("restarts", ())
+        for start, stop, ranks in training
+        if start < each["time"] and each["time"] - each["lost_s"] < stop
+    ]
+    for colour, spans in zip(_STYLES.values(), (training, lost), strict=True):
+        for rank in range(size):
+            bars = [(start / scale, (stop - start) / scale) for start, stop, ranks in spans if rank in ranks]
+            axes.broken_barh(bars, (rank - 0.42, 0.84), facecolors=colour, linewidth=0)
+    handles = [Patch(color=colour, label=name) for name, colour in _STYLES.items()][: 1 + bool(lost)]
+    axes.legend(handles=handles, loc="lower right", bbox_to_anchor=(1, 1), ncols=2, frameon=False)
+    axes.set(xlim=(0, end / scale), ylim=(size - 0.5, -0.5), xlabel=f"time [{unit}]", ylabel="rank")
+    axes.set_yticks(range(0, size, 1 + (size - 1) // 8))
+
+
+def _training(summary: Mapping[str, Any]) -> Iterator[_Span]:
+    """Yield the start [s], end [s] and workers of each stretch of training."""
+    if "membership" in summary:
+        views = summary["membership"]["views"]
+        stops = [view["time"] - view["recover_s"] - view["detect_s"] for view in views[1:]]
+        for view, stop in zip(views, [*stops, summary["time_s"]], strict=False):
+            yield view["time"], max(stop, view["time"]), view["members"]
+        return
+    starts = [0.0, *(each["time"] + each["wait_s"] for each in summary["restarts"])]
+    stops = [*(each["time"] for each in summary["restarts"]), summary["time_s"]]
+    for start, stop in zip(starts, stops, strict=True):
+        yield start, max(start, stop), range(summary["world_size"])

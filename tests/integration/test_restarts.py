@@ -1,0 +1,185 @@
+"""Simulated runs that restart from checkpoints, and what votes, start-ups and overlapping faults cost."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+from churn import scenario, spec, views
+from matplotlib.figure import Figure
+
+import psgdsim
+from psgdsim.base.errors import RankFailed
+from psgdsim.report import plot_timeline
+from psgdsim.report.explain import explain
+from psgdsim.runs.sweeps.table import Record, row_of
+from psgdsim.sim import restarts
+from psgdsim.testing.training import run_scenario
+
+FAIL = {"kind": "all_reduce"}
+CLOCK = {
+    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+    "compute": {"kind": "constant", "time": "1 s"},
+}
+SAVED = {"checkpoint": {"every": "4 steps"}}
+STATE_NBYTES = 4 * (6 + 6 + 2)  # parameters, momentum, the step and the learning rate
+
+
+def crash(rank, at, length=None):
+    return {"kind": "crash", "rank": rank, "at": f"{at} s", "restart_after": length and f"{length} s"}
+
+
+def all_crash(at, *lengths):
+    return [crash(rank, at, length) for rank, length in enumerate(lengths)]
+
+
+def run(tmp_path, strategy, name="run", **changes):
+    return psgdsim.run(scenario(strategy, **CLOCK | SAVED | changes), out=tmp_path / name)
+
+
+@pytest.mark.parametrize(
+    ("strategy", "changes"),
+    [
+        (FAIL, {"codec": {"kind": "error_feedback", "codec": {"kind": "top_k", "k": 2}}}),
+        ({"kind": "diloco", "period": 3}, {"timed_as": {"parameters": 1000, "layers": 2}}),
+        ({"kind": "parameter_server"}, {}),
+        (spec("sgp"), {}),
+    ],
+    ids=["error feedback", "in mid-round, timed as another model", "with a server", "elastic, with shares in flight"],
+)
+def test_a_restart_repeats_the_lost_steps_with_the_same_bits(strategy, changes):
+    faults = all_crash(6.5, 2, 2, 2, 2) if "on_peer_loss" in strategy else [crash(1, 6.5, 2)]
+    got, calm = (run_scenario(scenario(strategy, faults=each, **CLOCK, **SAVED, **changes)) for each in (faults, []))
+    assert [each.digest for each in got.reports] == [each.digest for each in calm.reports]
+    assert got.restarts == [(6.5, 4, 2, 2.5, 2.0)]
+    assert got.time == calm.time + 4.5
+    assert [row | {"time": 0} for row in got.evals] == [row | {"time": 0} for row in calm.evals]
+    assert [(row["step"], row["samples"]) for row in got.rows] == [(row["step"], row["samples"]) for row in calm.rows]
+
+
+def test_writing_reading_and_starting_take_their_times(tmp_path):
+    saved = {"every": "4 steps", "write_rate": f"{STATE_NBYTES} B/s", "read_rate": f"{STATE_NBYTES // 2} B/s"}
+    result = run(tmp_path, FAIL, faults=[crash(1, 9.5, 3)], checkpoint=saved, real={"startup_time": "20 s"})
+    summary, end = result.summary, 9.5 + 3 + 20 + 2 + 12 + 2  # the crash cuts short the checkpoint of step 8
+    assert summary["restarts"] == [{"time": 9.5, "after_step": 4, "lost_steps": 3, "lost_s": 4.5, "wait_s": 25}]
+    assert (summary["time_s"], summary["efficiency"]) == (end, pytest.approx(16 / end))
+    assert (summary["lost_steps"], summary["samples"], summary["committed_samples"]) == (3, 256, 256)
+    own = result.steps["rank"] == 0
+    assert (result.steps["compute_s"] + result.steps["wait_s"])[own].sum() == end
+    parts = {bound.what: bound.part * end for bound in explain(result.folder).bounds}
+    assert parts["writing checkpoints"] == pytest.approx(3)
+    assert parts["recovery from lost workers, and joins"] == pytest.approx(25)
+
+
+def test_an_interval_in_seconds_counts_virtual_time():
+    outcome = run_scenario(scenario(FAIL, faults=[crash(0, 11.5, 1)], checkpoint={"every": "4.5 s"}, **CLOCK))
+    assert outcome.restarts[0].after_step == 10
+
+
+def test_any_worker_can_continue_from_the_checkpoint_of_others(tmp_path):
+    faults = [crash(3, 0.5, 9), crash(0, 6.5), crash(1, 6.5), crash(2, 6.5, 6)]
+    summary = run(tmp_path, spec("all_reduce"), faults=faults).summary
+    assert views(summary["membership"]) == [(0, [0, 1, 2, 3]), (0, [0, 1, 2]), (4, []), (4, [3]), (7, [2, 3])]
+    assert summary["committed_samples"] == 4 * (4 * 3 + 3 * 1 + 9 * 2)
+    assert summary["efficiency"] == pytest.approx(summary["committed_samples"] / summary["time_s"] / 16)
+
+
+def test_a_run_may_begin_without_workers_and_wait_for_hours(tmp_path):
+    (tmp_path / "counts.csv").write_text("time,count\n0,0\n7200,1\n9000,2\n")
+    faults = [{"kind": "availability", "path": str(tmp_path / "counts.csv")}]
+    summary = run(tmp_path, spec("diloco", min_workers=2), faults=faults).summary
+    assert (summary["time_s"], summary["lost_steps"], summary["efficiency"]) == (9016, 0, pytest.approx(8 / 9016))
+
+
+def test_the_time_limit_ends_a_wait_with_the_last_checkpoint(tmp_path):
+    late = run(tmp_path, FAIL, faults=[crash(1, 6.5, 99)], max_time="20 s").summary
+    short = run(tmp_path, FAIL, "short", faults=[], max_steps=4).summary
+    assert (late["time_s"], late["steps"], late["ended_by"]) == (20, 4, "max_time")
+    assert (late["params_sha256"], late["final"]) == (short["params_sha256"], short["final"])
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"faults": [crash(1, 6.5)]}, "too few workers come back"),
+        ({"faults": [crash(1, 6.5, 9), crash(1, 7)]}, "too few workers come back"),
+        ({"faults": [crash(1, 1.5, 9)], "max_time": "5 s"}, "before the first checkpoint"),
+        ({"faults": [{"kind": "crash", "mtbf": "1 s", "restart_after": "0 s"}]}, "lower checkpoint.every"),
+    ],
+)
+def test_a_run_that_cannot_restart_says_why(changes, words, monkeypatch):
+    monkeypatch.setattr(restarts, "MAX_IN_VAIN", 5)
+    with pytest.raises(RankFailed, match=words):
+        run_scenario(scenario(FAIL, **CLOCK, **SAVED, **changes))
+
+
+@pytest.mark.parametrize("saved", [None, {"every": "4 steps", "restart": False}])
+def test_without_restarts_a_short_crash_in_local_steps_names_the_rank(saved):
+    with pytest.raises(RankFailed, match=r"rank 1: step 10: it crashed at 9\.5 s"):
+        run_scenario(scenario({"kind": "diloco", "period": 8}, faults=[crash(1, 9.5, 0.2)], checkpoint=saved, **CLOCK))
+
+
+def test_an_asynchronous_run_outlives_its_server_and_all_its_workers():
+    strategy = {"kind": "parameter_server", "sync": "async", "on_peer_loss": "drop"}
+    faults = [crash(4, 4.5, 1), *all_crash(10, 1, 2, 3, 4)]
+    outcome = run_scenario(scenario(strategy, faults=faults, **CLOCK, checkpoint={"every": "3 steps"}))
+    assert [(each.time, each.after_step, each.wait_s) for each in outcome.restarts] == [(4.5, 3, 1), (10, 6, 1)]
+    assert [row["step"] for row in outcome.reports[4].rows] == list(range(1, 17))
+
+
+@pytest.mark.parametrize("stop", [5, 9])
+def test_a_run_with_restarts_resumes_like_an_unbroken_one(stop, tmp_path):
+    def interrupt(_time, step, *_):
+        if step == stop:
+            signal.raise_signal(signal.SIGTERM)
+
+    source = scenario(spec("all_reduce"), faults=all_crash(6.5, 1, 3, 3, 3), **CLOCK, **SAVED)
+    whole = psgdsim.run(source, out=tmp_path / "whole").summary
+    psgdsim.run(source, out=tmp_path / "run", progress=interrupt, check=False)
+    resumed = psgdsim.resume(tmp_path / "run").summary
+    assert all(resumed[key] == whole[key] for key in ("params_sha256", "final", "restarts", "membership"))
+
+
+@pytest.mark.parametrize(("latency", "round_trip"), [(None, 0.002), ("100 ms", 0.2), ("0 s", 0)])
+@pytest.mark.parametrize(("kind", "num_votes"), [("all_reduce", 16), ("diloco", 4)])
+def test_a_vote_costs_a_round_trip_to_the_coordinator(kind, num_votes, latency, round_trip):
+    changes = {"faults": [], "real": {"coordinator_latency": latency}, "max_time": "1 h"}
+    changes["topology"] = {"kind": "star", "bandwidth": None, "latency": "1 ms"}
+    drop, fail = (run_scenario(scenario(spec(kind, on_peer_loss=how), **changes)) for how in ("drop", "fail"))
+    assert drop.time == pytest.approx(fail.time + num_votes * round_trip)
+
+
+@pytest.mark.parametrize("kind", ["all_reduce", "diloco", "streaming_diloco"])
+def test_the_time_limit_ends_drop_and_fail_with_the_same_step(kind):
+    changes = {**CLOCK, "faults": [], "max_time": "6.5 s", "max_steps": None, "execution": "batched"}
+    drop, fail = (run_scenario(scenario(spec(kind, on_peer_loss=how), **changes)) for how in ("drop", "fail"))
+    assert (drop.time, drop.reports[0].digest) == (7, fail.reports[0].digest)
+
+
+@pytest.mark.parametrize("first", ["crash", "freeze"])
+@pytest.mark.parametrize("second", ["crash", "freeze"])
+@pytest.mark.parametrize("lengths", [(0.4, 7), (7.2, 0.2)], ids=["the second is longer", "the first is longer"])
+def test_a_worker_is_back_when_the_last_of_its_faults_has_ended(first, second, lengths):
+    keys = {"crash": "restart_after", "freeze": "for"}
+    faults = [
+        {"kind": kind, "rank": 2, "at": f"{at} s", keys[kind]: f"{length} s"}
+        for kind, at, length in zip((first, second), (1.1, 1.3), lengths, strict=True)
+    ]
+    outcome = run_scenario(scenario(spec("all_reduce"), faults=faults, real={"heartbeat_timeout": "1 s"}, **CLOCK))
+    first_after = next(row["time"] for row in outcome.reports[2].rows if row["step"] > 1)
+    assert 8.3 + 1 <= first_after < 8.3 + 2.01
+
+
+def test_efficiency_counts_samples(tmp_path):
+    shares = {"batch_size": None, "global_batch_size": 6, "max_steps": 4}  # 2, 2, 1 and 1 samples
+    result = run(tmp_path, spec("all_reduce"), faults=[crash(0, 0)], **shares)
+    assert result.summary["efficiency"] == pytest.approx(4 / 6)
+
+
+def test_the_table_of_a_sweep_has_the_costs_and_a_timeline_shows_who_trains(tmp_path):
+    result = run(tmp_path, FAIL, faults=[crash(1, 6.5, 1.5)], trace="off")
+    row = row_of(Record(result.folder, "", {}, None))
+    assert (row["efficiency"], row["lost_steps"], row["committed_samples"]) == (pytest.approx(16 / 20), 2, 256)
+    bars = plot_timeline(result, ax=Figure().subplots()).collections
+    spans = [[tuple(path.get_extents().intervalx) for path in bars[i].get_paths()] for i in (0, 4)]
+    assert spans == [[(0, 6.5), (8, 20)], [(4, 6.5)]]
