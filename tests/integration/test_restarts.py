@@ -176,6 +176,14 @@ def test_efficiency_counts_samples(tmp_path):
     assert result.summary["efficiency"] == pytest.approx(4 / 6)
 
 
+def test_runs_without_values_that_time_has_ended_are_ranked_by_throughput(tmp_path):
+    problem = {"model": {"kind": "sized", "parameters": 10}, "data": {"kind": "none"}, "max_time": "12 s"}
+    for every in (2, 5):
+        run(tmp_path, FAIL, str(every), faults=[crash(1, 4.1, 0.4)], checkpoint={"every": f"{every} steps"}, **problem)
+    rows = psgdsim.compare(tmp_path / "5", tmp_path / "2").rows
+    assert [row.measures["lost steps"].mean for row in rows] == [0, 4]
+
+
 def test_the_table_of_a_sweep_has_the_costs_and_a_timeline_shows_who_trains(tmp_path):
     result = run(tmp_path, FAIL, faults=[crash(1, 6.5, 1.5)], trace="off")
     row = row_of(Record(result.folder, "", {}, None))

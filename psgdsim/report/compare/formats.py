@@ -23,8 +23,8 @@ WIDTH: Final = 100
 _HEADERS: Final = {"sent [MB]": "sent", "rows/s": "samples/s"}
 _FIRST: Final = ("test accuracy", "epsilon", "time [s]", "sent [MB]", "speed-up", "test loss")
 _LAST: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
-_NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", *_LAST)
-_PERCENT: Final = ("test accuracy", "waiting", "busiest link")
+_NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", "efficiency", "lost steps", *_LAST)
+_PERCENT: Final = ("test accuracy", "efficiency", "waiting", "busiest link")
 _NARROWEST: Final = 12
 _LATEX: Final = {
     **{character: f"\\{character}" for character in "&%$#_{}"},

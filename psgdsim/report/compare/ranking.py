@@ -40,7 +40,7 @@ class Ranking:
 
     Attributes:
         reading: the runs.
-        metric: the metric whose final value ranks them; None for the time of the whole run.
+        metric: the metric whose final value ranks them; None for `without_metric`.
         target: rank by the time to this value of the metric instead.
     """
 
@@ -49,10 +49,17 @@ class Ranking:
     target: float | None = None
 
     @cached_property
+    def without_metric(self) -> str:
+        """The measure that ranks runs without a metric: their time, or their throughput if time has ended them."""
+        is_timed = all(run.result.summary.get("ended_by") == "max_time" for run in self.reading.runs)
+        return "rows/s" if is_timed else "time [s]"
+
+    @cached_property
     def _sign(self) -> int:
         """1 if smaller values of the metric are better, else -1."""
-        results = [run.result for run in self.reading.runs]
-        return 1 if self.metric is None or is_minimised(results, self.metric) else -1
+        if self.metric is None:
+            return -1 if self.without_metric == "rows/s" else 1
+        return 1 if is_minimised([run.result for run in self.reading.runs], self.metric) else -1
 
     @cached_property
     def _failures(self) -> dict[frozenset[tuple[str, str]], int]:
@@ -66,7 +73,7 @@ class Ranking:
     def measure(self, run: RunResult) -> float:
         """Return the number that ranks a run; it is not finite if the run missed the target or diverged."""
         if self.metric is None:
-            return _TIME(run)
+            return MEASURES[self.without_metric](run)
         return value_of(run, self.metric) if self.target is None else until(self.target, "time", self.metric)(run)
 
     def num_unfinished(self, group: Group) -> int:

@@ -101,6 +101,11 @@ def rate(result: RunResult) -> float:
         return math.nan
 
 
+def summary_number(result: RunResult, key: str) -> float:
+    """Return a number in a run's summary; NaN if it has none."""
+    return _number(result.summary.get(key))
+
+
 def fastest(settings: Sequence[Sequence[RunResult]]) -> Sequence[RunResult]:
     """Return the runs of the setting with the highest throughput; empty if no setting has a throughput."""
     rates = [(interval(list(map(rate, runs))).mean, runs) for runs in settings]

@@ -13,7 +13,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Group, Reading, Run, read
 from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
-from psgdsim.report.compare.statistics import MEASURES, Interval, fastest, interval, speedup, until
+from psgdsim.report.compare.statistics import MEASURES, Interval, fastest, interval, speedup, summary_number, until
 from psgdsim.report.metrics import (
     LOSSES,
     added_metrics,
@@ -35,6 +35,9 @@ if TYPE_CHECKING:
 
 CLOSEST: Final = "closest value"
 """The measure for the best value that the metric of a target had during a run."""
+
+OF_RESTARTS: Final = {"efficiency": "efficiency", "lost steps": "lost_steps"}
+"""The measures of runs that may restart, and their keys in a summary."""
 
 ENDS: Final = ("", " ±", " runs")
 """The suffixes of a measure's column names in a data frame."""
@@ -197,13 +200,16 @@ def _measures(
     results = [run.result for run in reading.runs]
     added = [name for name in added_metrics(results) if name == metric or not name.endswith(SUFFIXES)]
     measures = MEASURES | {name: partial(value_of, metric=name) for name in added}
+    if any("restarts" in each.summary for each in results):
+        measures |= {name: partial(summary_number, key=key) for name, key in OF_RESTARTS.items()}
     if loss is not None:
         target, metric, name = loss, first_metric(results, LOSSES) or "test_loss", f"loss {loss:g}"
     elif target is not None:
         metric = metric or "test_accuracy"
         name = f"{target:g}" if metric == "test_accuracy" else f"{metric} {target:g}"
     elif (metric := metric or first_metric(results, ("test_accuracy", "test_loss"))) is None:
-        return Ranking(reading, None), measures, "time [s]"
+        ranking = Ranking(reading, None)
+        return ranking, measures, ranking.without_metric
     require_metric(results, metric, "compare --target-loss")
     ranking = Ranking(reading, metric, target)
     if target is None:

@@ -69,7 +69,11 @@ def verdict(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str
 def of_settings(found: Comparison, rows: Sequence[int]) -> Iterator[Answer]:
     """Yield the headline numbers of some rows: their means over the seeds, as a range if they differ."""
     owner = f" of {found.metrics_of}" if found.metrics_of else ""
-    labels = {found.by: found.by + owner, "time [s]": "for all steps", "sent [MB]": "sent by all ranks"}
+    labels = {
+        found.by: found.by.replace("rows/s", "samples per second") + owner,
+        "time [s]": "for all steps",
+        "sent [MB]": "sent by all ranks",
+    }
     if CLOSEST in found.rows[0].measures:
         nbytes = next(name for name in found.rows[0].measures if name.startswith("MB to "))
         labels = {found.by: f"to {target_text(found)}", nbytes: "sent until then"}
