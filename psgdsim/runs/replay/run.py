@@ -118,12 +118,14 @@ def _experiment(run: RunResult) -> Experiment:
     if (identity := read_identity(run.folder)) is not None:
         identity.import_plugins()
     experiment = build(scenario.read(run.folder / "scenario.yaml", old_overrides(run.folder)), is_timed=False)
-    first = experiment.counting_ranks[0]
-    begin = next(record_format.read(files[first, 1]), None) if (first, 1) in files else None
+    is_elastic = experiment.strategy.recovery.elasticity is not None  # such a run may lack any rank
+    first, incarnation = min(files) if is_elastic else (experiment.counting_ranks[0], 1)
+    path = files.get((first, incarnation))
+    begin = None if path is None else next(record_format.read(path), None)
     if begin is None:
         raise PsgdsimError(f"{run.folder / record_format.FOLDER}: nothing of rank {first}, which leads the run")
     if begin.call != "begin" or begin.answer[0] != record_format.FORMAT:
-        raise PsgdsimError(f"{files[first, 1]}: expected format {record_format.FORMAT}: use the psgdsim that wrote it")
+        raise PsgdsimError(f"{path}: expected format {record_format.FORMAT}: use the psgdsim that wrote it")
     return replace(experiment, task=as_recorded(replace(experiment.task, first_step=begin.answer[1]), begin))
 
 
