@@ -14,6 +14,7 @@ from churn import scenario, spec, views
 from patience import HEARTBEAT_TIMEOUT
 
 import psgdsim
+from psgdsim.core import run_checkpoints
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator import rendezvous
 
@@ -34,7 +35,7 @@ class Cluster:
     def __init__(self, command: Path, folder: Path) -> None:
         self.workers: list[subprocess.Popen[bytes]] = []
         self.said: list[str] = []
-        self._command, self._folder, self._step = command, folder, 0
+        self._command, self.folder, self._step = command, folder, 0
 
     def start(self, num: int) -> None:
         address = re.findall(r"--connect (\S+)", "\n".join(self.said))[0]
@@ -44,7 +45,7 @@ class Cluster:
         self._script, self._awaited = script, "--connect"
         given = {**given, "real": {**PATIENT, "processes": "manual", "join_timeout": "60 s"}}
         callbacks = {"announce": self._hear, "stage": self._hear, "progress": self._see}
-        return psgdsim.run(given, mode="real", out=self._folder, check=False, **callbacks)
+        return psgdsim.run(given, mode="real", out=self.folder, check=False, **callbacks)
 
     def _hear(self, line: str) -> None:
         self.said.append(line)
@@ -65,7 +66,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster(bin_folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    monkeypatch.setattr(rendezvous, "LAST_CALL", 0.2)
+    monkeypatch.setattr(rendezvous, "LAST_CALL", 60.0)
     welcome = messages.Welcome
     monkeypatch.setattr(messages, "Welcome", lambda **entries: welcome(**entries | {"folder": None}))  # no shared disk
     made = Cluster(bin_folder / "psgdsim", tmp_path / "run")
@@ -75,7 +76,9 @@ def cluster(bin_folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         worker.wait()
 
 
-def test_workers_leave_after_notices_until_none_is_left_and_two_new_ones_lose_no_step(cluster: Cluster) -> None:
+def test_workers_leave_after_notices_until_none_is_left_and_two_new_ones_lose_no_step(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def script() -> Iterator[str | int]:
         cluster.start(4)
         yield "^training"
@@ -86,8 +89,10 @@ def test_workers_leave_after_notices_until_none_is_left_and_two_new_ones_lose_no
             yield 3
         cluster.workers[3].terminate()
         yield "paused: waiting for 1 of ranks 0, 1, 2, 3"
-        assert psgdsim.load_run(cluster._folder).summary["stage"].startswith("paused")
+        assert psgdsim.load_run(cluster.folder).summary["stage"].startswith("paused")
         cluster.start(2)
+        yield "waiting for 2 more"
+        monkeypatch.setattr(rendezvous, "LAST_CALL", 0.0)
         yield "^training"
         yield 3
         for worker in cluster.workers[4:]:
@@ -102,7 +107,7 @@ def test_workers_leave_after_notices_until_none_is_left_and_two_new_ones_lose_no
     assert [steps.count(step) for step in steps[::50]] == run.steps["members"][::50].tolist()
     assert run.summary["samples"] == 4 * len(steps)
     assert run.summary["membership"]["steps_repeated"] == 0
-    assert psgdsim.core.run_checkpoints.saved_steps(run.folder)[-1] == run.summary["steps"]
+    assert run_checkpoints.saved_steps(run.folder)[-1] == run.summary["steps"]
 
 
 def test_a_spare_takes_a_lost_rank_and_the_others_rejoin_a_run_that_needs_all(cluster: Cluster) -> None:
@@ -115,16 +120,14 @@ def test_a_spare_takes_a_lost_rank_and_the_others_rejoin_a_run_that_needs_all(cl
         cluster.workers[0].kill()
         yield "the run restarts after step"
         yield "^training"
-        yield 20
+        yield 30
 
     given = scenario({"kind": "all_reduce"}, **ENDLESS | {"checkpoint": {"every": "10 steps"}}, world_size=2)
     run = cluster.run(given, script())
     [restart] = run.summary["restarts"]
     assert restart["after_step"] in range(10, run.summary["steps"], 10)
-    assert (
-        run.steps["step"].tolist()
-        == [step for step in range(1, run.summary["steps"] + 1) for _ in range(2)][: len(run.steps["step"])]
-    )
+    assert run.steps["step"].tolist()[:60] == [step for step in range(1, 31) for _ in range(2)]
+    assert sum("waits as a spare" in line for line in cluster.said) == 1
 
 
 @pytest.fixture
@@ -171,3 +174,21 @@ def test_a_resumed_run_counts_the_samples_of_a_worker_that_was_lost_before(tmp_p
     again = psgdsim.resume(tmp_path, overrides="max_steps=8").summary
     assert again["samples"] == first.summary["samples"] + 2 * 4
     assert again["bytes"]["sent"] == first.summary["bytes"]["sent"]
+
+
+def test_only_votes_pay_for_a_distant_coordinator_and_a_stall_cancels_no_outage(tmp_path: Path) -> None:
+    faults = [
+        {"kind": "freeze", "rank": 1, "at": "0 s", "for": "200 ms"},
+        {"kind": "crash", "rank": 1, "at": "100 ms", "restart_after": "999 s"},
+    ]
+    more = {
+        "world_size": 2,
+        "max_steps": 10**6,
+        "max_time": "1 s",
+        "real": EMULATED | {"coordinator_latency": "200 ms"},
+    }
+    given = scenario(spec("diloco", period=10**5), **QUICK | {"faults": faults}, **more)
+    run = psgdsim.run(given, mode="real", out=tmp_path)
+    assert (run.summary["ended_by"], run.summary["membership"]["views"][-1]["members"]) == ("max_time", [0])
+    assert run.summary["time_s"] >= 1.39  # its one vote
+    assert run.steps["step"][-1] == run.summary["membership"]["steps_committed"] > 3

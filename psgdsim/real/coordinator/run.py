@@ -124,7 +124,7 @@ def _layout(experiment: Experiment, placement: Sequence[Host], port: int | None)
     needed = None if elasticity is None else experiment.world_size if elasticity.waits else elasticity.min_workers
     return Layout(
         experiment.world_size,
-        settings.model_copy(update=address),
+        settings if address == {"host": settings.host} else settings.model_copy(update=address),
         num_servers=experiment.num_ranks - experiment.world_size,
         model_rank=experiment.counting_ranks[0],
         has_relay=experiment.topology.multicast != "unicast",

@@ -20,16 +20,16 @@ def leave(*arguments, **settings):
         asyncio.run(train(*arguments, **settings))
 
 
-async def train(folder, rank, last, run_id="run", is_cut_short=True):
+async def train(folder, rank, last, run_id="run", is_cut_short=True, members=None):
     log, state = RankLog(rank, lambda: 0.0), {}
-    steps = LastSteps(folder, run_id, 2, log)
+    steps = LastSteps(folder, run_id, None if members else 2, log)
     steps.evals = [] if rank else [{"step": step} for step in range(2, last + 1, 2)]
     async with steps.guarded():
         for step in range(1, last + 1):
             log.count_sent(10, 8)
             log.close_step(step)
             state["w"] = np.full(2, step, np.float32)
-            steps.hold(step, state)
+            steps.hold(step, (members, state) if members else state)
         if is_cut_short:
             raise ConnectionError
 
@@ -51,6 +51,23 @@ def test_without_a_later_step_of_all_the_checkpoint_is_used(tmp_path, other):
     leave(tmp_path, 0, 5)
     leave(tmp_path, 1, **{"last": 5, **other})
     assert gather(tmp_path, BEFORE)[0] is BEFORE
+
+
+def test_the_file_of_a_former_member_does_not_hide_later_steps(tmp_path):
+    leave(tmp_path, 0, 5, members=(0, 1, 2))
+    leave(tmp_path, 1, 51, members=(1, 2))
+    leave(tmp_path, 2, 50, members=(1, 2))
+    leave(tmp_path, 3, 9, run_id="earlier", members=(3,))
+    state, _ = gather(tmp_path, BEFORE)
+    assert (state.step, list(state.ranks), state.evals) == (50, [1, 2], [{"step": 2}, {"step": 4}])
+    assert [path.name for path in (tmp_path / "checkpoints").iterdir()] == ["step-50.safetensors"]
+
+
+def test_a_file_stays_until_a_checkpoint_takes_its_place(tmp_path):
+    leave(tmp_path, 0, 5)
+    assert gather(tmp_path, BEFORE)[0] is BEFORE
+    leave(tmp_path, 1, 5)  # copied from its machine
+    assert gather(tmp_path, BEFORE)[0].step == 5
 
 
 def test_a_damaged_file_is_named(tmp_path):
