@@ -80,10 +80,6 @@ class Schedule:
         """Whether all ranks must wait for the evaluation result after this step."""
         return step >= self.last_step or (self.has_target and self.is_evaluation(step))
 
-    def is_meeting(self, step: int) -> bool:
-        """Whether processes must synchronize after this step, to evaluate or to agree on whether to continue."""
-        return self.max_time is not None or self.is_evaluation(step)
-
     def is_end(self, step: int, time: float, score: Score) -> bool:
         """Whether the run ends after this step.
 

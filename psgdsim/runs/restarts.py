@@ -18,7 +18,7 @@ from psgdsim.base.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
-from psgdsim.core.trace import Outcome
+from psgdsim.core.trace import Outcome, Restart
 from psgdsim.runs.results import write_text
 from psgdsim.runs.results.live import Live
 from psgdsim.scenario.experiment import Experiment
@@ -45,7 +45,7 @@ class Attempts:
     def __init__(self, experiment: Experiment, live: Live, losses: Sequence[Any], rows: Sequence[Row]) -> None:
         self._experiment, self._live, self._folder = experiment, live, live.run_folder
         self._losses, self._rows = list(losses), rows
-        self._restarts: list[dict[str, Any]] = []
+        self._restarts: list[Restart] = []
 
     def run(self, attempt: Callable[[Experiment, Restarts], Outcome]) -> Outcome:
         """Return the outcome of the last attempt that has trained, with the error of the very last."""
@@ -72,7 +72,8 @@ class Attempts:
     def summary(self) -> dict[str, Any]:
         """Return the summary's entries about interruptions, if there were any."""
         lost = {"resumed": self._losses, "lost_steps": sum(each["lost_steps"] for each in self._losses)}
-        return (lost if self._losses else {}) | ({"restarts": self._restarts} if self._restarts else {})
+        restarts = {"restarts": [each._asdict() for each in self._restarts]}
+        return (lost if self._losses else {}) | (restarts if self._restarts else {})
 
     def _gather(self, outcome: Outcome) -> tuple[RunState | None, int]:
         from psgdsim.real import last_steps
@@ -96,16 +97,21 @@ class Attempts:
         is_counted = restarts.left < experiment.scenario.real.restarts
         logger.info(f"{outcome.error}\nthe run restarts {where}" + f"; restarts left: {restarts.left}" * is_counted)
         self._experiment, self._rows = replace(experiment, resumed=state), outcome.rows
-        assert restarts.loss is not None
-        restarts.on_training = partial(self._begin, loss, restarts.loss.time)
+        restarts.on_training = partial(self._begin, loss, restarts)
 
-    def _begin(self, loss: dict[str, Any], lost_at: float, now: float) -> None:
+    def _begin(self, loss: dict[str, Any], restarts: Restarts, now: float) -> None:
         """Record a restart when its training begins."""
         from psgdsim.real.record_format import FOLDER
 
+        assert restarts.loss is not None
+        lost_at, state = restarts.loss.time, self._experiment.resumed
+        since = max([0.0 if state is None else _time_of(state), *(each.time + each.wait_s for each in self._restarts)])
+        self._restarts.append(
+            Restart(lost_at, loss["after_step"], loss["lost_steps"], max(0.0, lost_at - since), now - lost_at)
+        )
         self._losses.append(loss)
-        steps = {key: loss[key] for key in ("after_step", "lost_steps")}
-        self._restarts.append({"time": lost_at, **steps, "wait_s": now - lost_at})
+        if restarts.history is not None:
+            restarts.history.rewind(loss["after_step"], lost_at)
         note_losses(self._folder, self._losses)
         self._live.rewind()
         shutil.rmtree(self._folder / FOLDER, ignore_errors=True)  # a record is that of one attempt
@@ -140,9 +146,13 @@ def last_checkpoint(folder: Path, before: float = math.inf) -> RunState | None:
     return None
 
 
+def _time_of(state: RunState) -> float:
+    return float(max(rank["log"]["rows"][-1]["time"] for rank in state.ranks.values()))
+
+
 def is_final(state: RunState, schedule: Schedule, *, is_real: bool) -> bool:
     """Whether a schedule leaves no step after a checkpoint; only those of real runs record the time."""
-    time = max(rank["log"]["rows"][-1]["time"] for rank in state.ranks.values()) if is_real else 0.0
+    time = _time_of(state) if is_real else 0.0
     return schedule.is_end(state.step, time, None) or schedule.is_stopped(state.evals)
 
 

@@ -59,7 +59,7 @@ async def is_common(failed: Member, present: Sequence[Member], former: Sequence[
 
     Args:
         failed: the worker.
-        present: all ranks that are present.
+        present: all workers that are present.
         former: the processes that were lost before, in order.
     """
     others = [member for member in present if member is not failed and not member.is_returning]

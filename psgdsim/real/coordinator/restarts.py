@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, RankFailed
+from psgdsim.core.views.history import History
 from psgdsim.real.coordinator.barriers import Training
 from psgdsim.real.coordinator.supervisor import Outage, Supervisor
 from psgdsim.scenario.experiment import Experiment
@@ -33,6 +34,7 @@ class Restarts:
         port: the coordinator's port, which workers that are started by hand rely on; None before the first attempt.
         loss: the loss that the run has to recover from; None before the first.
         outage: its end, if the scenario's faults have caused it.
+        history: the views of an elastic run, in all attempts.
         on_training: called with the training time when an attempt after a loss begins to train [s].
     """
 
@@ -44,6 +46,7 @@ class Restarts:
         self.port: int | None = None
         self.loss: Loss | None = None
         self.outage: Outage | None = None
+        self.history: History | None = None
         self.on_training: Callable[[float], None] = lambda _: None
 
     def begin(self) -> float | None:

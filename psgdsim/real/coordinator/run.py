@@ -186,6 +186,8 @@ class Coordinator:
         self._membership = self._group.membership
         self._stall = StallDetector()
         self._training = Training(experiment, self._group.supervisor)
+        if restarts is not None and (views := self._training.views) is not None:
+            views.quorum.history = restarts.history = restarts.history or views.quorum.history
         self._saver = Saver(experiment, journal, lambda: self._training.evals, lambda: self._training.counting)
         self._findings = Findings(self._membership, self._training)
         heirs = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]

@@ -44,7 +44,7 @@ class Supervisor:
 
     Attributes:
         membership: as given.
-        is_common_error: whether all workers of an elastic run have raised an error.
+        is_common_error: whether all workers have raised an error.
     """
 
     def __init__(
@@ -105,13 +105,14 @@ class Supervisor:
         return left
 
     async def _own_error(self, event: Event) -> Left | None:
-        """Return the loss of an elastic worker that has raised an error, unless the others raise one too."""
+        """Return the loss of an expendable worker that has raised an error, unless the others raise one too."""
         if not (isinstance(event, Said) and isinstance(event.message, messages.Failed) and event.member.failure):
             return None
         membership, member = self.membership, event.member
-        if membership.layout.min_workers is None or member not in membership.present:
+        if member.rank not in membership.expendable or member not in membership.present:
             return None
-        self.is_common_error = await is_common(member, membership.present, self._former)
+        workers = [each for each in membership.present if not each.is_server]
+        self.is_common_error = await is_common(member, workers, self._former)
         return None if self.is_common_error else Left(member, f"{event.message.where}: {event.message.cause}")
 
     async def _remove(self, left: Left) -> None:
