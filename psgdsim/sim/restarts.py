@@ -69,7 +69,7 @@ class Restarts:
     def on_crash(self, node: Rank) -> None:
         """Restart at once if the strategy needs all ranks; otherwise its programs find out whether they can go on."""
         self._has_loss = True
-        if not (self._recovery.survives_loss or self._recovery.awaits_lost):
+        if not self._recovery.tolerates_loss:
             self.take(node.rank, RankFailed(f"rank {node.rank}", f"step {node.log.step}", node.fate))
         self.look()
 

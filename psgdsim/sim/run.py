@@ -73,6 +73,8 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
         outcome.devices = [host.device]
     if outcome.error is None and (outcome.membership is not None or experiment.times_checkpoints):
         outcome.calm = _without_faults(experiment, outcome)
+    if (history := outcome.membership) is not None and outcome.calm is not None:
+        history.step_seconds, history.end = outcome.calm.time / experiment.num_steps(outcome.rows), outcome.time
     return outcome
 
 

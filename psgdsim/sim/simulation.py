@@ -11,7 +11,16 @@ from functools import cached_property
 from typing import Any, Final
 
 from psgdsim.base import rng
-from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed, ScenarioError, of_program
+from psgdsim.base.errors import (
+    Deadlock,
+    Interrupted,
+    PeerLost,
+    ProgramError,
+    RankFailed,
+    ScenarioError,
+    StrategyError,
+    of_program,
+)
 from psgdsim.base.per_rank import Parted, PerRank
 from psgdsim.base.signals import signals_to
 from psgdsim.core.node import Message
@@ -163,10 +172,10 @@ class Simulation:
         self._programs: list[Running] = []
         self._left = len(set(self.nodes))
         self._error: BaseException | None = None
-        self._where = ""
+        self._unnoticed: RankFailed | None = None  # a crash from which a rank came back before others missed it
         self.ends = self._barrier()
         self._must_look, self._has_run_out, self._has_series = False, False, True
-        self._signum = self._evaluated = 0
+        self._signum, self._evaluated, self._where = 0, 0, ""
 
     def _coordinator(self) -> Views | None:
         experiment = self.experiment
@@ -423,8 +432,9 @@ class Simulation:
         node = self.nodes[rank]
         if not node.is_returning:
             return
-        if self._is_left_behind(node):
-            self.fail(rank, RankFailed(f"rank {rank}", f"step {node.log.step}", node.fate))
+        strategy = self.experiment.strategy
+        if strategy.is_lock_step and not (strategy.recovery.tolerates_loss or self._is_restarting):
+            self._unnoticed = self._unnoticed or RankFailed(f"rank {rank}", f"step {node.log.step}", node.fate)
         node.restart()
         self.transport.restart(rank)
         self.partitions.look_again()
@@ -433,12 +443,6 @@ class Simulation:
             self._restarts.look()
         else:
             self.faults.begin_step(rank, 1)
-
-    def _is_left_behind(self, node: Rank) -> bool:
-        """Whether a rank has lost steps that the others rely on, even if none of them has missed it yet."""
-        strategy, recovery = self.experiment.strategy, self.experiment.strategy.recovery
-        is_needed = strategy.is_lock_step and not (recovery.survives_loss or recovery.awaits_lost)
-        return is_needed and node.step > 0 and not self._is_restarting
 
     def look(self) -> None:
         """Request a deadlock check after an external event, so that such events do not keep a stuck run alive."""
@@ -471,6 +475,8 @@ class Simulation:
 
     def _as_error(self) -> Exception | None:
         error = self._error
+        if self._unnoticed and isinstance(error, Deadlock | ProgramError | StrategyError):  # it began at step 1 again
+            return self._unnoticed
         if isinstance(error, PeerLost) and self.partitions.has_parted:
             error.add_note("real.heartbeat_timeout says for how long links may carry nothing; a longer one waits")
         return None if error is None else of_program(error, self._where)

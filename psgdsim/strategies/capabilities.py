@@ -133,6 +133,11 @@ class Recovery:
     elasticity: Elasticity | None = None
     invariant: Callable[[Sequence[Any]], str | None] | None = None
 
+    @property
+    def tolerates_loss(self) -> bool:
+        """Whether the programs continue without a lost worker, or wait for it."""
+        return self.survives_loss or self.awaits_lost
+
 
 @dataclass(frozen=True, kw_only=True)
 class Needs:

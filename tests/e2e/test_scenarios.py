@@ -97,6 +97,7 @@ def test_scenario_runs(path: Path, tmp_path: Path) -> None:
     summary = json.loads((tmp_path / "run" / "summary.json").read_text(encoding="utf-8"))
     has_values = load(path).model.build().has_values
     files = FILES | ({"worker_evals.csv"} if load(path).evaluate.per_worker else set())
+    files |= {"checkpoints"} if load(path).checkpoint else set()
     assert {file.name for file in result.folder.iterdir()} == files - (set() if has_values else {"params.npz"})
     assert summary.keys() >= SUMMARY
     assert (summary["status"], summary["mode"], summary["steps"]) == ("completed", "sim", 2)

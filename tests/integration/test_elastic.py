@@ -17,7 +17,8 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.testing.training import run_scenario
 
-TIMEOUT = {"heartbeat_timeout": "200 ms"}
+NEAR = {"coordinator_latency": "0 s"}
+TIMEOUT = {"heartbeat_timeout": "200 ms", **NEAR}
 FEEDBACK = {"kind": "error_feedback", "codec": {"kind": "top_k", "k": 2}}
 
 
@@ -42,7 +43,10 @@ def test_without_faults_the_values_and_bytes_are_those_of_fail(kind):
 
 def test_waiting_for_a_worker_changes_only_the_time():
     faults = [{"kind": "crash", "rank": 0, "at_step": 6, "restart_after": "1 s"}]
-    (got, found), (calm, _) = run(spec("all_reduce", on_peer_loss="wait"), faults=faults), run(faults=[])
+    (got, found), (calm, _) = (
+        run(spec("all_reduce", on_peer_loss="wait"), faults=faults, real=NEAR),
+        run(faults=[], real=NEAR),
+    )
     assert digests(got) == digests(calm)
     assert got.time == pytest.approx(calm.time + found["detect_s"] + found["recover_s"])
     assert (found["steps_repeated"], found["efficiency"]) == (1, pytest.approx(calm.time / got.time))

@@ -103,7 +103,8 @@ def test_a_replay_resets_error_feedback_and_loses_push_weight_as_the_release_did
 @pytest.mark.real
 @pytest.mark.default_flags
 def test_an_elastic_run_resumes_with_its_members(old):
-    expected = psgdsim.load_run(old / "elastic" / "diloco resumed").summary
-    found = psgdsim.resume(old / "elastic" / "diloco", overrides="max_steps=10").summary
-    assert found["params_sha256"] == expected["params_sha256"]
-    assert views(found["membership"]) == views(expected["membership"])
+    """The losses are equal until the next exchange, for which that release had reset the error feedback."""
+    expected = psgdsim.load_run(old / "elastic" / "diloco resumed")
+    found = psgdsim.resume(old / "elastic" / "diloco", overrides="max_steps=10")
+    np.testing.assert_array_equal(*(run.steps["loss"][np.isin(run.steps["step"], (5, 6))] for run in (found, expected)))
+    assert views(found.summary["membership"]) == views(expected.summary["membership"])

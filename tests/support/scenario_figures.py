@@ -41,6 +41,7 @@ MEASURES: dict[str, Callable[[Summary], float]] = {
     "ms": _ms_per_step,
     "extra_ms": lambda summary: _ms_per_step(summary, summary["seconds"]["compute"]),
     "steps": lambda summary: summary["steps"],
+    "efficiency": lambda summary: summary["efficiency"],
     "MB": lambda summary: summary["bytes"]["total"] / 1e6,
     "up": lambda summary: sum(summary["bytes"]["sent"][: summary["world_size"]]) / 1e6,
     "down": lambda summary: sum(summary["bytes"]["sent"][summary["world_size"] :]) / 1e6,

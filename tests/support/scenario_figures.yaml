@@ -31,6 +31,9 @@ ccdc_8nodes:
 ccdc_8nodes_sweep:
   "": accuracy=0.95
   derived: C(8,7) 7/24
+checkpoints_4nodes_sweep:
+  "": efficiency=0.84
+  "checkpoint.every=200 steps": efficiency=0.67
 codecs_8nodes:
   "": MB=21.4 s=5.5 accuracy=0.94
   "codec={kind: identity}": MB=168 s=15.8 accuracy=0.94
@@ -152,6 +155,10 @@ slow_mo_8nodes:
   "strategy={kind: diloco, period: 8}": accuracy=0.96
 speedup_64nodes:
   derived: 126 = 2 * (64 - 1)
+spot_16nodes_sweep:
+  "": efficiency=0.73
+  "row 2": efficiency=0.98
+  "row 3": efficiency=0.96
 ssp_8nodes:
   "": s=4.3 accuracy=0.96
   "strategy.staleness_bound=0": s=8.7 accuracy=0.96

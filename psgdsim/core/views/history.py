@@ -47,12 +47,14 @@ class History:
         changes: one for each view.
         members: the members at the end of the run, or now.
         step_seconds: the time per step of the same run without faults, if that has been simulated [s].
+        end: the end of a simulated run [s]; otherwise that is taken to be the last commit.
     """
 
     def __init__(self, size: int, step: int) -> None:
         self.changes: list[Change] = []
         self.members: tuple[int, ...] = ()
         self.step_seconds: float | None = None
+        self.end: float | None = None
         self._size, self._step, self._first = size, step, step
         self._spans: list[_Span] = []
         self._committed_at = 0.0
@@ -107,13 +109,13 @@ class History:
         """Return the samples in committed steps, given each worker's samples per step."""
         return sum((span.last - span.before) * sum(rows[rank] for rank in span.members) for span in self._spans)
 
-    def efficiency(self, rows: Sequence[int], end: float) -> float | None:
-        """Return the committed samples per second until `end` [s], over those of the run without faults.
+    def efficiency(self, rows: Sequence[int]) -> float | None:
+        """Return the committed samples per second, over those of the run without faults; None if unknown.
 
         Unless that run was simulated, its time per step is taken to be the median between two commits of one view.
         """
         pace = self.step_seconds or (median(self._paces) if self._paces else 0.0)
-        seconds = end - (self.changes[0].time if self._first and self.changes else 0.0)
+        seconds = (self.end or self._committed_at) - (self.changes[0].time if self._first and self.changes else 0.0)
         return self.samples(rows) / sum(rows) * pace / seconds if pace and seconds > 0 else None
 
     def absences(self, end: float) -> Iterator[tuple[float, float, list[int]]]:
@@ -123,8 +125,8 @@ class History:
             if missing := sorted(set(range(self._size)).difference(change.members)):
                 yield change.time, max(stop, change.time), missing
 
-    def summary(self, rows: Sequence[int] | None = None, end: float | None = None) -> dict[str, Any]:
-        """Return the `membership` entry of `summary.json`; by default for equal batches, until the last commit."""
+    def summary(self, rows: Sequence[int] | None = None) -> dict[str, Any]:
+        """Return the `membership` entry of `summary.json`; by default for equal batches."""
         ones = [1] * self._size
         return {
             "steps_committed": self.num_steps,
@@ -132,7 +134,7 @@ class History:
             "mean_workers": self.samples(ones) / self.num_steps if self.num_steps else None,
             "detect_s": sum(change.detect_s for change in self.changes),
             "recover_s": sum(change.recover_s for change in self.changes),
-            "efficiency": self.efficiency(rows or ones, self._committed_at if end is None else end),
+            "efficiency": self.efficiency(rows or ones),
             "baseline": "simulated" if self.step_seconds else "estimated",
             "views": [asdict(change) for change in self.changes],
         }

@@ -135,8 +135,7 @@ def _recovery(experiment: Experiment, outcome: Outcome, steps: int, samples: int
     history, calm, found = outcome.membership, outcome.calm, dict[str, Any]()
     if history is not None:
         rows = experiment.task.rows(experiment.world_size)
-        history.step_seconds = None if calm is None else calm.time / steps
-        found["membership"] = membership = history.summary(rows, outcome.time)
+        found["membership"] = membership = history.summary(rows)
         found |= {"committed_samples": history.samples(rows), "efficiency": membership["efficiency"]}
     elif calm is not None and outcome.time:
         usual = count_samples(experiment, calm, steps, max(1, len(outcome.models)))

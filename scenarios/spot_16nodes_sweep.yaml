@@ -1,0 +1,25 @@
+# Question: on sixteen spot machines, should a job restart from checkpoints, or go elastic?
+# See: all-reduce with restarts waits for every lost machine, and reaches an efficiency of 0.73. Elastic all-reduce
+# reaches 0.98. Elastic DiLoCo reaches 0.96, but trains on the most samples, because it sends less. To compare all:
+# psgdsim sweep spot_16nodes_sweep
+name: spot-16-nodes
+seed: 1
+world_size: 16
+model: {kind: sized, parameters: 124000000}
+data: {kind: none}
+batch_size: 32
+optimizer: {kind: adamw, learning_rate: 0.001}
+strategy: {kind: all_reduce}
+topology: {kind: star, bandwidth: 25 Gbit/s, latency: 100 us}
+compute: {kind: constant, time: 1 s}
+faults:
+  - {kind: crash, mtbf: 12 h, mttr: 20 min}     # or a real trace: {kind: availability, path: us-east-2b_v100_1.json}
+checkpoint: {every: 10 min, write_rate: 200 MB/s, read_rate: 200 MB/s}
+real: {startup_time: 30 s}
+trace: "off"
+max_time: 6 h
+sweep:
+  settings:
+    - {strategy: {kind: all_reduce}}
+    - {strategy: {kind: all_reduce, on_peer_loss: drop}}
+    - {strategy: {kind: diloco, period: 100, on_peer_loss: drop}}
