@@ -98,11 +98,13 @@ def _ended(folder: Path, changed: float) -> State:
 def _state_of_run(folder: Path, changed: float) -> State:
     summary = load_run(folder).summary
     status, part = summary["status"], _part(summary)
-    how = "simulated" if summary["mode"] == "sim" else "over TCP"
+    how, stage = "simulated" if summary["mode"] == "sim" else "over TCP", summary.get("stage", "")
     return State(
         status,
         what=f"{summary['world_size']} worker{'s' * (summary['world_size'] > 1)}, {how}",
-        detail=str(summary.get("error", {}).get("message") or (summary.get("stage", "") if not part else "")),
+        detail=str(
+            summary.get("error", {}).get("message") or (stage if not part or stage.startswith("paused") else "")
+        ),
         part=part,
         left=summary["wall_s"] * (1 - part) / part if part and status == "running" else None,
         accuracy=summary["final"]["test_accuracy"],
