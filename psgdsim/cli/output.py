@@ -192,7 +192,7 @@ def _restarts(found: Sequence[Mapping[str, Any]] | None) -> str | None:
     if not found:
         return None
     lost, waited = (sum(each[name] for each in found) for name in ("lost_steps", "wait_s"))
-    return f"{len(found)} from checkpoints; steps lost: {lost}; {waited:.6g} s until training continued"
+    return f"{len(found)} from checkpoints; steps lost: {lost}; {waited:.6g} s of waiting"
 
 
 def _resumed(loss: Mapping[str, Any]) -> str:

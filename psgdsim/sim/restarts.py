@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from psgdsim.base.errors import PeerLost, RankFailed
 from psgdsim.core.trace import READING, Restart
+from psgdsim.core.views.rules import named
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.disturbances.faults import Faults
@@ -77,6 +78,8 @@ class Restarts:
         """Begin a restart if that is the answer to an error, and return whether it is."""
         if not (isinstance(error, PeerLost | RankFailed) and self._has_loss and self._saving.has_states):
             return False
+        if self._run.views is not None and self._run.views.has_timed_out:
+            return False
         if self._cause is None:
             self._cause = rank, error
             self._env.soon(self._stop_all)  # a program may be running now, and further faults may begin now
@@ -114,19 +117,21 @@ class Restarts:
             return
         run, last = self._run, self._saving.last
         is_late = self._max_time is not None and self._env.now >= self._max_time
-        ranks = {node.rank for node in run.nodes if node.is_up}
+        everyone, ranks = set(range(len(run.nodes))), {node.rank for node in run.nodes if node.is_up}
         possible = ranks | {node.rank for node in run.nodes if node.is_returning}
         if run.views is not None:
             ranks, possible = run.views.eligible(ranks, self._env.now), run.views.eligible(possible)
         if is_late and last.ranks:
             self._end_wait()
             run.end_with(last)
-        elif is_late:
-            self._give_up("max_time has passed before the first checkpoint")
+        elif is_late and not self._are_enough(ranks):
+            self._give_up(f"max_time has passed before the first checkpoint, in a wait for {named(everyone - ranks)}")
         elif self._are_enough(ranks):
             self._begin(last, ranks)
         elif not (self._are_enough(possible) or self._may_run_out):
-            self._give_up("the run cannot restart, because too few workers come back")
+            self._give_up(
+                f"the run cannot restart, because too few workers come back: not {named(everyone - possible)}"
+            )
 
     @property
     def _may_run_out(self) -> bool:

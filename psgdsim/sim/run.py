@@ -87,7 +87,7 @@ def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     task = replace(experiment.task, schedule=schedule)
     simulation = Simulation(replace(experiment, scenario=scenario, task=task, faults=(), resumed=None), values=Shapes())
     calm = simulation.run_for_totals()
-    return calm if calm.error is None else None
+    return _named("time only", calm) if calm.error is None else None
 
 
 def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
@@ -122,7 +122,9 @@ def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:
     if is_outdated(saved):
         return _from_start(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
     if is_timed_otherwise(saved, experiment):
-        return _from_start(experiment, journal, "votes, faults or checkpoints took other times in the saved run")
+        return _from_start(
+            experiment, journal, "the checkpoint does not fit the times of this run's votes and restarts"
+        )
     if not experiment.strategy.models.is_personal:
         return experiment
     schedule = replace(experiment.task.schedule, former_ends=tuple(former_ends(saved)))

@@ -15,10 +15,8 @@ from psgdsim.base.errors import (
     Deadlock,
     Interrupted,
     PeerLost,
-    ProgramError,
     RankFailed,
     ScenarioError,
-    StrategyError,
     of_program,
 )
 from psgdsim.base.per_rank import Parted, PerRank
@@ -30,6 +28,7 @@ from psgdsim.scenario.changes import Background, Course
 from psgdsim.scenario.coordinator import vote_latencies
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.quorum import start_quorum
+from psgdsim.scenario.schema import RealMode
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.disturbances.faults import Faults
 from psgdsim.sim.disturbances.link_changes import BackgroundTraffic, Courses, Delays, LinkConditions
@@ -172,7 +171,6 @@ class Simulation:
         self._programs: list[Running] = []
         self._left = len(set(self.nodes))
         self._error: BaseException | None = None
-        self._unnoticed: RankFailed | None = None  # a crash from which a rank came back before others missed it
         self.ends = self._barrier()
         self._must_look, self._has_run_out, self._has_series = False, False, True
         self._signum, self._evaluated, self._where = 0, 0, ""
@@ -182,6 +180,8 @@ class Simulation:
         if (elasticity := experiment.strategy.recovery.elasticity) is None:
             return None
         quorum = start_quorum(experiment.scenario, elasticity, experiment.faults)
+        if experiment.may_restart and experiment.scenario.real.join_timeout == RealMode().join_timeout:
+            quorum.state.timeout = math.inf  # as in the wait for a restart
         latencies = vote_latencies(experiment.scenario, self.bare)
         return Views(self.env, quorum, self.nodes, self.transport, self.faults, self.fail, latencies)
 
@@ -251,6 +251,10 @@ class Simulation:
             program.cancel()
         if self._pairs is not None:
             self._pairs.finish()
+        if self._error is None and self._restarts is not None:
+            self.resuming.save_unless_saved(
+                self.experiment.num_steps(row for node in self.nodes for row in node.log.rows[-1:])
+            )
         if not isinstance(self._error, Interrupted | None):
             self.resuming.refuse_if_astray()
         self.notes.end_all()
@@ -433,8 +437,8 @@ class Simulation:
         if not node.is_returning:
             return
         strategy = self.experiment.strategy
-        if strategy.is_lock_step and not (strategy.recovery.tolerates_loss or self._is_restarting):
-            self._unnoticed = self._unnoticed or RankFailed(f"rank {rank}", f"step {node.log.step}", node.fate)
+        if node.has_state and strategy.is_lock_step and not (strategy.recovery.tolerates_loss or self._is_restarting):
+            self.fail(rank, RankFailed(f"rank {rank}", f"step {node.log.step}", node.fate))  # no rank has missed it yet
         node.restart()
         self.transport.restart(rank)
         self.partitions.look_again()
@@ -475,8 +479,6 @@ class Simulation:
 
     def _as_error(self) -> Exception | None:
         error = self._error
-        if self._unnoticed and isinstance(error, Deadlock | ProgramError | StrategyError):  # it began at step 1 again
-            return self._unnoticed
         if isinstance(error, PeerLost) and self.partitions.has_parted:
             error.add_note("real.heartbeat_timeout says for how long links may carry nothing; a longer one waits")
         return None if error is None else of_program(error, self._where)

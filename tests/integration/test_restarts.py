@@ -98,6 +98,22 @@ def test_the_time_limit_ends_a_wait_with_the_last_checkpoint(tmp_path):
     assert (late["params_sha256"], late["final"]) == (short["params_sha256"], short["final"])
 
 
+@pytest.mark.parametrize("every", ["4 steps", "4 s"])
+def test_a_run_that_ended_in_a_wait_can_be_extended(every, tmp_path):
+    changes = {"faults": [crash(1, 6.5, 99)], "checkpoint": {"every": every}}
+    run(tmp_path, FAIL, max_time="20 s", **changes)
+    longer = psgdsim.resume(tmp_path / "run", overrides="max_time=110 s").summary
+    whole = run(tmp_path, FAIL, "whole", max_time="110 s", **changes).summary
+    assert all(longer[key] == whole[key] for key in ("steps", "params_sha256", "restarts", "efficiency"))
+
+
+def test_a_pause_loses_nothing_and_ends_only_by_a_timeout_that_was_set(tmp_path):
+    strategy, faults = spec("all_reduce", min_workers=4), [crash(1, 6.5, 7200)]
+    assert run(tmp_path, strategy, faults=faults).summary["restarts"] == []
+    with pytest.raises(RankFailed, match="paused for 3600 s"):
+        run(tmp_path, strategy, "limited", faults=faults, real={"join_timeout": "1 h"})
+
+
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
@@ -114,9 +130,10 @@ def test_a_run_that_cannot_restart_says_why(changes, words, monkeypatch):
 
 
 @pytest.mark.parametrize("saved", [None, {"every": "4 steps", "restart": False}])
-def test_without_restarts_a_short_crash_in_local_steps_names_the_rank(saved):
+@pytest.mark.parametrize("faults", [[crash(1, 9.5, 0.2)], all_crash(9.5, 3, 2, 3, 3)], ids=["short", "of all"])
+def test_without_restarts_a_crash_that_nobody_notices_names_the_rank(faults, saved):
     with pytest.raises(RankFailed, match=r"rank 1: step 10: it crashed at 9\.5 s"):
-        run_scenario(scenario({"kind": "diloco", "period": 8}, faults=[crash(1, 9.5, 0.2)], checkpoint=saved, **CLOCK))
+        run_scenario(scenario({"kind": "diloco", "period": 8}, faults=faults, checkpoint=saved, **CLOCK))
 
 
 def test_an_asynchronous_run_outlives_its_server_and_all_its_workers():

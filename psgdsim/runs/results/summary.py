@@ -131,7 +131,7 @@ def summarize(
 
 
 def _recovery(experiment: Experiment, outcome: Outcome, steps: int, samples: int) -> dict[str, Any]:
-    """Return what faults and checkpoints have cost."""
+    """Return what faults and checkpoints have cost, and how traces were read."""
     history, calm, found = outcome.membership, outcome.calm, dict[str, Any]()
     if history is not None:
         rows = experiment.task.rows(experiment.world_size)
@@ -140,6 +140,8 @@ def _recovery(experiment: Experiment, outcome: Outcome, steps: int, samples: int
     elif calm is not None and outcome.time:
         usual = count_samples(experiment, calm, steps, max(1, len(outcome.models)))
         found |= {"committed_samples": samples, "efficiency": samples / outcome.time * calm.time / usual}
+    if lines := [line for fault in experiment.faults for line in fault.lines()]:
+        found["availability"] = [line.removeprefix("availability: ") for line in lines]
     if outcome.restarts is not None:
         found["lost_steps"] = sum(each.lost_steps for each in outcome.restarts)
         found["restarts"] = [each._asdict() for each in outcome.restarts]

@@ -52,6 +52,7 @@ class Trace(NamedTuple):
 
 
 _JSON: Final = re.compile(r'\s*(\{\s*"|\[\s*\{)')
+_JSON_EVENT: Final = re.compile(r"\s*\[\s*\d[^,\n]*,\s*\"")
 _PLAIN: Final = re.compile(r"\d+(\.\d+)?( [a-z]+)?")
 _EVENTS: Final = {
     **dict.fromkeys(("1", "1.0", "true", "yes", "up", "on"), "up"),
@@ -67,6 +68,8 @@ def read_trace(path: str, unit: str | None) -> Trace:
         ValueError: the file cannot be read, or is not valid; the message begins with the path and the place.
     """
     text = read_text(path, MAX_NBYTES)
+    if _JSON_EVENT.match(text):
+        return _event_lines(text, path, unit)
     if not (path.lower().endswith(".json") or _JSON.match(text)):
         return _table(text, path, unit)
     try:
@@ -183,6 +186,24 @@ def _ticks(document: Any, path: str) -> Trace:
         raise ValueError(f"{path}: data: expected a list of 1 to {MAX_ROWS} counts; got {shown(data)}")
     rows = [Row(path, i * gap, number=_parsed(each, _count, f"{path}: data.{i}")) for i, each in enumerate(data)]
     return Trace(rows, f"SkyPilot's counts, one every {gap:g} s", last_for=gap)
+
+
+def _event_lines(text: str, path: str, unit: str | None) -> Trace:
+    rows = []
+    for number, line in enumerate(text.splitlines(), 1):
+        rows += (
+            _parsed(line, partial(_events_in, f"{path}:{number}", unit or "ms"), f"{path}:{number}")
+            if line.strip()
+            else ()
+        )
+    return Trace(rows, f"SpotServe's events, {_unit_text(unit or 'ms', is_assumed=unit is None)}")
+
+
+def _events_in(place: str, unit: str, line: str) -> list[Row]:
+    match json.loads(line):
+        case [time, str(event), {"nodes": list(nodes)}]:
+            return [Row(place, _seconds(time, unit), str(node), _add_or_remove(event)) for node in nodes]
+    raise ValueError(f'expected an event such as [0, "add", {{"nodes": ["a"]}}]; got {shown(line)}')
 
 
 def _fault_log(records: Sequence[object], path: str, unit: str | None) -> Trace:

@@ -84,6 +84,7 @@ class SimNode(Rank):
         processor: its CPU.
         thaw: while it is frozen, the event that fires when it continues; otherwise None.
         restored: the state that its program continues from after a restart; None for the initial one.
+        has_state: whether its program has ended a step with a state, which a crash loses.
     """
 
     def __init__(self, simulation: Services, rank: int) -> None:
@@ -95,6 +96,7 @@ class SimNode(Rank):
         self.processor = Processor(simulation.env)
         self.thaw: simpy.Event | None = None
         self.restored: Any = None
+        self.has_state = False
         self._alarms, self._longest, self._skips_until = 0, 0.0, 0.0
         self._work_of_step: list[float] = []  # the computations of the last step [s]
         self._waiting: dict[Waiter, Signal] = {}
@@ -414,7 +416,7 @@ class SimNode(Rank):
         """Reset the rank to its initial state, except for the log."""
         self.is_up, self.is_returning, self.fate = True, False, ""
         self._incarnation += 1
-        self.step, self.models, self.restored = 0, (), None
+        self.step, self.models, self.restored, self.has_state = 0, (), None, False
         self.log.step = 1
 
     def begin_after(self, step: int, state: Any) -> None:
@@ -465,7 +467,7 @@ class SimNode(Rank):
         nbytes = await self._write(step, state)
         has_paused = self.now > start
         self._close(step)
-        self.models = models
+        self.models, self.has_state = models, state is not None
         if simulation.saving is not None and nbytes is not None:
             simulation.saving.add(self, state, nbytes)
         if not await simulation.checkpoint(self):

@@ -242,7 +242,7 @@ class Resuming:
         self._former_ends: list[int] = [] if self._saved is None else former_ends(self._saved)
         self._ends = set(self._former_ends)
         self._changed: set[RankValues] = set()
-        self._why = _ASTRAY
+        self._why, self._has_file = _ASTRAY, self._saved is not None
 
     def hold(self) -> None:
         """Keep all values that are in use now: the calling program may end before the last step is saved.
@@ -316,10 +316,15 @@ class Resuming:
         is_late = seconds is not None and monotonic() - self._saved_at >= seconds
         return is_end or is_late or self._schedule.is_checkpoint(step)
 
+    def save_unless_saved(self, step: int) -> None:
+        """Let a run that has ended without a file, after going back to a step, be extended from the start."""
+        if self._journal is not None and not self._has_file:
+            self._journal.save(RunState(step, {0: {_IS_CURRENT: True, _TIMING: None, "ends": []}}, []))
+
     def save(self, step: int, ranks: dict[int, dict[str, Any]], evals: list[dict[str, Any]]) -> None:
         """Write the checkpoint of a step."""
         assert self._journal is not None
-        self._last_step, self._saved_at = step, monotonic()
+        self._last_step, self._saved_at, self._has_file = step, monotonic(), True
         ranks[0]["ends"] = sorted(self._ends | ({step} if step >= self._schedule.last_step else set()))
         ranks[0] |= {_IS_CURRENT: True, _TIMING: self._timing}
         self._journal.save(RunState(step, ranks, evals))

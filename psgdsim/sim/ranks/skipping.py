@@ -29,6 +29,9 @@ from psgdsim.sim.ranks.views import Views
 MIN_ROUNDS: Final = 3
 """Fewer rounds are not worth skipping, which evens out their traffic in `link_series.csv`."""
 
+ALIKE: Final = 1e-7
+"""Rounds are equally long within this fraction; in a ring, parts that differ by one value may delay ranks in turn."""
+
 
 class _Run(Protocol):
     """The parts of a simulation that limit a skip, or must know of it."""
@@ -207,5 +210,6 @@ def _if_steady(rounds: dict[int, _Round], traffic: Floats) -> _Steady | None:
     ends, lengths = [each.end for each in rounds.values()], [each.seconds for each in rounds.values()]
     spread, rounding = max(ends) - min(ends), 1e-13 * max(ends)
     is_apart = spread <= min(each.counts.seconds[0] for each in rounds.values()) + rounding
-    is_steady = is_apart and max(lengths) - min(lengths) <= rounding < min(lengths)
+    is_steady = is_apart and max(lengths) - min(lengths) <= rounding + ALIKE * min(lengths)
+    is_steady &= rounding < min(lengths)
     return _Steady(sum(lengths) / len(lengths), spread, traffic, rounds) if is_steady else None

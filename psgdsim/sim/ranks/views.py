@@ -98,6 +98,12 @@ class Views:
         times = (state.from_time.get(rank, 0.0) for rank in {*state.waiting, *state.awaited} if rank not in later)
         return min(later.values(), default=math.inf), min(times, default=math.inf)
 
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether a pause has lasted for `real.join_timeout`."""
+        state = self.quorum.state
+        return state.paused_since is not None and self._env.now >= state.paused_since + state.timeout
+
     def commit_until(self, step: int, time: float) -> None:
         """Record that all members vote for the rounds up to a step, the last of them at `time` [s]."""
         self.quorum.state.committed = step

@@ -43,6 +43,7 @@ def read(tmp_path, monkeypatch):
         "60,0\n60,1\n180,2\n",
         '{"metadata": {"gap_seconds": 60}, "data": [2, 1, 1.0, 2]}',
         "0,add,a\n0,add,b\n60000,remove,b\n180000,add,c\n",
+        '[0, "add", {"nodes": [1, 2]}]\r\n[60000, "remove", {"nodes": [2]}]\r\n\r\n[180000, "add", {"nodes": [3]}]',
         "time,event,node\n0,add,7\n0,add,9\n60,remove,9\n180,add,9\n",
         "node,state,time\nnode10,down,60\nnode2,up,0\nnode10,up,180\n",
         "time,host,up\n2024-03-30T10:00Z,10.0.0.1,1\n2024-03-30T11:01+01:00,10.0.0.2,0\n2024-03-30 10:03,10.0.0.2,1\n",
