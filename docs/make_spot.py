@@ -48,7 +48,7 @@ def intervals(sweep: Path) -> Figure:
     figure = Figure(figsize=(6, 3.2), layout="constrained")
     axes, line = figure.subplots(), np.geomspace(100, 2400)
     axes.plot(line, daly(line), color="0.4", label="Daly's formula")
-    axes.axvline(np.sqrt(2 * MTBF * WRITE), color="0.4", linestyle=":", label="Young's interval")
+    axes.axvline(np.sqrt(2 * MTBF * WRITE), ymin=0.35, color="0.4", linestyle=":", label="Young's interval")
     axes.plot(seconds, table["efficiency"], "o", markerfacecolor="none", label="simulated, one run each")
     axes.set(xscale="log", xlabel="training between two checkpoints [s]", ylabel="efficiency")
     axes.set_xticks(np.unique(seconds), np.unique(seconds))
