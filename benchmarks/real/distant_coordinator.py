@@ -8,6 +8,7 @@ A step computes for 50 ms: the workers sleep, so that they do not compete for co
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import contextlib
 import re
@@ -38,9 +39,9 @@ SCENARIO: Final = {
     "real": {"processes": "manual", "coordinator_latency": f"{LATENCY} s"},
 }
 CASES: Final[dict[str, tuple[dict[str, Any], dict[str, Any]]]] = {
-    "all_reduce, fail": ({"kind": "all_reduce"}, {"max_steps": 60}),
+    "all_reduce, fail": ({"kind": "all_reduce"}, {}),
     "all_reduce, fail, max_time": ({"kind": "all_reduce"}, {"max_time": "5 s"}),
-    "all_reduce, drop": ({"kind": "all_reduce", "on_peer_loss": "drop"}, {"max_steps": 60}),
+    "all_reduce, drop": ({"kind": "all_reduce", "on_peer_loss": "drop"}, {}),
     "diloco (period 20), drop, max_time": (
         {"kind": "diloco", "period": 20, "on_peer_loss": "drop"},
         {"max_time": "5 s"},
@@ -110,11 +111,16 @@ def run_real(loop: asyncio.AbstractEventLoop, scenario: dict[str, Any], out: Pat
 
 def main() -> None:
     """Print a row per case."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--cases", nargs="+", choices=CASES, default=CASES)
+    parser.add_argument("--steps", type=int, default=60, help="of the cases without max_time")
+    arguments = parser.parse_args()
     loop = asyncio.new_event_loop()
     threading.Thread(target=loop.run_forever, daemon=True).start()
     print("| case | real [ms per step] | simulated | emulated |\n|---|---|---|---|")
-    for name, (strategy, limit) in CASES.items():
-        scenario = {**SCENARIO, "strategy": strategy, **limit}
+    for name in arguments.cases:
+        strategy, limit = CASES[name]
+        scenario = {**SCENARIO, "strategy": strategy, **(limit or {"max_steps": arguments.steps})}
         slowed = {"strategy": {"kind": "sleeping", "case": name}, "plugins": [Path(__file__).stem]}
         emulated = ["real.processes=local", "real.emulate=user"]
         with tempfile.TemporaryDirectory() as folder:

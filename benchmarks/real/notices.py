@@ -5,6 +5,7 @@ python benchmarks/real/notices.py
 
 from __future__ import annotations
 
+import argparse
 import json
 import re
 import subprocess
@@ -19,7 +20,6 @@ import psgdsim
 
 SCENARIO: Final = {
     "name": "notices",
-    "world_size": 4,
     "model": {"kind": "mlp", "hidden": [64]},
     "data": {"kind": "digits"},
     "batch_size": 16,
@@ -67,11 +67,11 @@ class Run:
         print(f"status: {now}")
 
 
-def play(run: Run) -> None:
+def play(run: Run, num_workers: int) -> None:
     """Give the notices, and start the new workers."""
     invitation = run.echo_until(r"--connect (\S+)")
     assert invitation is not None
-    run.start(4, invitation[1])
+    run.start(num_workers, invitation[1])
     run.echo_until(r"process \d+\)$|starts without")
     run.await_stage("training")
     for worker in list(run.workers):
@@ -89,12 +89,15 @@ def play(run: Run) -> None:
 
 def main() -> None:
     """Print what happens, and the steps by their number of workers."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--workers", type=int, default=4)
+    num_workers = parser.parse_args().workers
     with tempfile.TemporaryDirectory() as folder:
         file, out = Path(folder, "notices.yaml"), Path(folder, "run")
-        file.write_text(json.dumps(SCENARIO))
+        file.write_text(json.dumps(SCENARIO | {"world_size": num_workers}))
         run = Run(file, out)
         try:
-            play(run)
+            play(run, num_workers)
         finally:
             for process in (run.coordinator, *run.workers):
                 process.kill()

@@ -173,7 +173,7 @@ class Checkpoints(Section):
     Attributes:
         every: the interval between checkpoints, in addition to the final one.
         keep: the number of checkpoints to keep.
-        restart: whether a simulation restarts from the last one after a loss that would end it.
+        restart: whether the run restarts from the last one after a loss that would end it.
         write_rate: the simulated speed at which a rank writes its state [byte/s]; None for no time.
         read_rate: the same for reading it at a restart.
     """
@@ -181,7 +181,7 @@ class Checkpoints(Section):
     every: Span = Field(description="how often, besides at the end: '50 steps', '1 epoch', '5 min', ...")
     keep: Annotated[int, Field(ge=1, le=1000)] = Field(default=2, description="how many are kept, the last ones")
     restart: bool = Field(
-        default=True, description="whether a simulation restarts from the last one after a loss that would end it"
+        default=True, description="whether the run restarts from the last one after a loss that would end it"
     )
     write_rate: Annotated[Throughput, Field(gt=0)] | None = Field(
         default=None, description="simulated speed at which each rank writes its state while training pauses"
@@ -251,10 +251,10 @@ class RealMode(Section):
     )
     restarts: Annotated[int, Field(ge=0)] = Field(
         default=0,
-        description="how often lost workers are started again, if the strategy continues without them or waits",
+        description="how often lost workers are started again, one by one or, with checkpoint, all together",
     )
     startup_time: Duration = Field(
-        default="0 s", description="in a simulation, the time until a restarted process can take part, such as 30 s"
+        default="0 s", description="simulated and emulated time until a new process can take part, such as 30 s"
     )
     coordinator_latency: Duration | None = Field(
         default=None,

@@ -26,6 +26,18 @@ AS_SCRIPT = (
 """`python FILE` as a command for `-c`, because only those are forked."""
 
 
+def crash_cost(results):
+    assert results["3"].keys() == {"without_s", "in_local_steps", "in_the_ring"}
+
+
+def distant_coordinator(text):
+    assert re.search(r"all_reduce, drop \| [\d.]+ \| 150.2 \|", text)
+
+
+def notices(text):
+    assert "'status': 'completed', 'steps': 3000, 'lost_steps': 0" in text
+
+
 def engines(rows):
     assert [row["engines"][0] for row in rows] == ["vectorized", "vectorized", "arrivals first"]
     for row in rows:
@@ -89,6 +101,7 @@ def ten_thousand(results):
 
 
 TINY = {
+    "crash_cost.py": ("--workers 3 --turns 1", crash_cost),
     "engines.py": ("--workers 40 --gradients 80 --models softmax", engines),
     "large_tables.py": ("--rows 100 --columns 3", large_tables),
     # The gate does not install FedJAX, pfl-research and Flower (3 GB), so only psgdsim's side runs.
@@ -100,6 +113,8 @@ TINY = {
         pytorch_loop,
     ),
     "ranking/run.py": ("8 --steps 2", ranking),
+    "real/distant_coordinator.py": ("--cases 'all_reduce, drop' --steps 2", distant_coordinator),
+    "real/notices.py": ("--workers 2", notices),
     # Nor does it install mpi4py.
     "real/run.py": ("--ranks 2 --turns 1 --rows perceptron,sums --mebibytes 1 --steps 3 --peers pytorch", real),
     "real/storm.py": ("--workers 2 --steps 20 --step-time 0.01", storm),
@@ -108,7 +123,7 @@ TINY = {
     "sync_sgd.py": ("--workers 3 --steps 2 --seconds 0", sync_sgd),
     "ten_thousand.py": ("--workers 40 --rounds 2", ten_thousand),
 }
-REAL = {"plan_quality.py", "real/run.py", "real/storm.py", "recording.py"}
+REAL = {"plan_quality.py", "recording.py", *(script for script in SCRIPTS if script.startswith("real/"))}
 WITH_PYTORCH = {"pytorch_loop.py", "real/run.py"}
 
 
@@ -133,4 +148,4 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
     command = [bin_folder / "python", "-c", AS_SCRIPT, FOLDER / script, *shlex.split(arguments)]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stderr
-    check(ended.stdout if check is ranking else json.loads(ended.stdout)["results"])
+    check(ended.stdout if check in (ranking, notices, distant_coordinator) else json.loads(ended.stdout)["results"])

@@ -39,7 +39,8 @@ class Restarts:
     """
 
     def __init__(self, experiment: Experiment, has_checkpoint: Callable[[], bool]) -> None:
-        self._settings, self._is_saved = experiment.scenario.real, experiment.task.schedule.is_saved
+        self._settings, keeping = experiment.scenario.real, experiment.scenario.checkpoint
+        self._is_allowed = keeping is not None and keeping.restart
         self._has_checkpoint = has_checkpoint
         self.is_due = self.has_trained = False
         self.left = self._settings.restarts
@@ -60,7 +61,7 @@ class Restarts:
     def decide(self, error: PsgdsimError, supervisor: Supervisor, training: Training) -> None:
         """Record the failure of an attempt, and set `is_due`."""
         self.has_trained = training.has_begun
-        is_loss = self._is_saved and isinstance(error, RankFailed) and (training.has_begun or self.loss is not None)
+        is_loss = self._is_allowed and isinstance(error, RankFailed) and (training.has_begun or self.loss is not None)
         has_raised = any(member.failure for member in supervisor.membership.present)
         if training.has_begun:
             self.loss = Loss(training.time, time.monotonic())

@@ -25,7 +25,8 @@ def check(scenario: Scenario, *, has_hosts: bool) -> None:
         returns = (
             fault.is_temporary and fault.may_lose_ranks and (fault.effect(Kill) or strategy.recovery.survives_loss)
         )
-        is_restarted = scenario.checkpoint is not None and not strategy.recovery.survives_loss
+        keeping = scenario.checkpoint
+        is_restarted = keeping is not None and keeping.restart and not strategy.recovery.survives_loss
         if (
             returns
             and not is_restarted

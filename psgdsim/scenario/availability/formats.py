@@ -189,7 +189,7 @@ def _ticks(document: Any, path: str) -> Trace:
 
 
 def _event_lines(text: str, path: str, unit: str | None) -> Trace:
-    rows = []
+    rows: list[Row] = []
     for number, line in enumerate(text.splitlines(), 1):
         rows += (
             _parsed(line, partial(_events_in, f"{path}:{number}", unit or "ms"), f"{path}:{number}")

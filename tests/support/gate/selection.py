@@ -15,7 +15,7 @@ QUICK_SECONDS = 40.0
 LONG_SECONDS = 5.0
 """A test that takes longer needs a reason in `long_tests.txt`."""
 
-SLICE = 0.06
+SLICE = 0.04
 """The share, by recorded time, of the remaining tests that the gate runs in turns."""
 
 UNKNOWN_SECONDS = 1.0
