@@ -121,7 +121,8 @@ def test_scenario_runs(path: Path, tmp_path: Path) -> None:
         ended = [place for place in ended if place[0] in leaders]
     else:
         leaders = range(num_workers + num_servers)
-    assert ended == [(rank, step) for rank in leaders for step in (1, 2)]
+    is_traced = load(path).trace != "off"
+    assert ended == [(rank, step) for rank in leaders for step in (1, 2) if is_traced or step == 2 or not rank]
     # What the folder says of the scenario is all that it takes to run it again.
     again = psgdsim.run(result.folder / "scenario.yaml", out=tmp_path / "again").summary
     assert [again[key] for key in REPEATED] == [summary[key] for key in REPEATED]
