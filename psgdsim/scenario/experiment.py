@@ -20,7 +20,7 @@ from psgdsim.core.metrics.workers import deal_test_samples
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule, Target
 from psgdsim.core.task import Task
-from psgdsim.core.trace import MAX_EVENTS, Level, RankLog, RankReport
+from psgdsim.core.trace import MAX_EVENTS, Level, Outcome, RankLog, RankReport
 from psgdsim.data.report import lines as data_lines
 from psgdsim.models.base import Model
 from psgdsim.scenario.batches import check_batches
@@ -155,6 +155,13 @@ class Experiment:
             rank: [trees.with_leaves(model, personal[rank]) if rank in personal else model for model in models]
             for rank in range(self.world_size)
         }
+
+    def has_undeclared_redundancy(self, outcome: Outcome) -> bool:
+        """Whether workers seem to have shared blocks, although the strategy declares no `Steps.redundancy`."""
+        steps = self.strategy.steps
+        if steps.redundancy is not None or steps.has_epochs:
+            return False
+        return any(report.has_several_blocks for report in outcome.reports)
 
     def num_steps(self, rows: Iterable[Mapping[str, Any]]) -> int:
         """Return the number of steps of a run: the highest step of any counting rank."""

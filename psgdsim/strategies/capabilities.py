@@ -32,6 +32,8 @@ class Steps:
         repeats_from: the step from which all periods make the same calls, with messages only in their last step and
             none in flight after it; or None. The programs must take their steps from `Task.steps`, because a
             simulation without values may then skip steps.
+        redundancy: the number of workers that compute each sample; throughput counts a sample once. With None, a
+            worker that computes several blocks in one call is taken to share them with others, and the run says so.
     """
 
     period: int = 1
@@ -41,10 +43,13 @@ class Steps:
     accumulation: int = 1
     batch_sizes: Callable[[Task, int], Sequence[Sequence[int]]] | None = None
     repeats_from: int | None = None
+    redundancy: int | None = None
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):
             raise ValueError(f"period: expected a whole number of at least 1; got {self.period!r}")
+        if not (self.redundancy is None or (isinstance(self.redundancy, int) and self.redundancy >= 1)):
+            raise ValueError(f"redundancy: expected a whole number of at least 1; got {self.redundancy!r}")
 
     def batches(self, task: Task, world_size: int) -> Sequence[Sequence[int]]:
         """Return for each block of samples the sizes that its batches can have."""

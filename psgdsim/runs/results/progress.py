@@ -22,23 +22,32 @@ def step_metrics(run: RunResult) -> list[str]:
     return [name for name, column in run.steps.items() if column.dtype.kind in "iuf" and name not in NO_METRICS]
 
 
-def count_samples(experiment: Experiment, outcome: Outcome, steps: int, num_models: int) -> int:
+def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: int) -> int:
     """Return the training samples that the workers have computed gradients on by the time of the final model.
 
-    Redundant and dropped gradients do not count: if there are any, a step counts at most one global batch per model.
-    Only the last row of each rank is read, so the result is the same at every level of `trace`.
+    A sample counts once for each model that uses it, however many workers compute it. Only the last row of each rank is
+    read, so the result is the same at every level of `trace`.
     """
     counted = round(sum(_until(report, outcome.time) for report in outcome.reports))
     counted += sum(row.get("samples", 0) for row in outcome.lost_rows)
     saved, strategy = experiment.resumed, experiment.strategy
     if saved is not None and not outcome.engine and not _has_counts(saved.ranks, outcome, experiment.world_size):
         counted = round(counted * steps / max(1, steps - saved.step))  # extrapolate to the earlier steps
-    has_waste = any(
-        report.has_several_blocks or (report.rows and report.rows[-1].get("dropped")) for report in outcome.reports
-    )
-    if not strategy.steps.has_epochs and (has_waste or strategy.engines.arrivals_first is not None):
-        return min(counted, steps * experiment.task.global_rows * num_models)
-    return counted
+    if _has_unused_gradients(experiment, outcome):
+        return min(counted, steps * experiment.task.global_rows * models)
+    return round(counted / (strategy.steps.redundancy or 1))
+
+
+def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
+    """Whether the number of unused gradients is unknown, so that a step counts at most one global batch per model."""
+    strategy = experiment.strategy
+    if strategy.steps.has_epochs:
+        return False
+    if strategy.engines.arrivals_first is not None or experiment.has_undeclared_redundancy(outcome):
+        return True
+    if (strategy.steps.redundancy or 1) > 1 and not strategy.is_lock_step:  # slow workers abandon their copies
+        return True
+    return any(report.rows and report.rows[-1].get("dropped") for report in outcome.reports)
 
 
 def _until(report: RankReport, time: float) -> float:
@@ -54,8 +63,15 @@ def _has_counts(ranks: Mapping[int, Any], outcome: Outcome, world_size: int) -> 
     return all("samples" in ranks.get(rank, {}).get("log", {}) for rank in range(world_size))
 
 
+def num_models(run: RunResult) -> int:
+    """Return the number of models that a run trains at once."""
+    summary = run.summary
+    before_0_9 = summary.get("coded", {}).get("jobs") or len(summary.get("models", [None]))
+    return int(summary.get("num_models", before_0_9))
+
+
 def samples_of(run: RunResult) -> float | None:
-    """Return a run's number of training samples, or None if an old run folder does not record it."""
+    """Return a run's training samples, summed over its models, or None if an old run folder does not record it."""
     summary = run.summary
     if "samples" in summary:
         return float(summary["samples"])
@@ -64,7 +80,7 @@ def samples_of(run: RunResult) -> float | None:
         return None
     rows = scenario.get("global_batch_size") or scenario["batch_size"] * scenario["world_size"]
     if is_lock_step(run) or "num_servers" in summary:
-        return float(rows * summary["steps"] * len(summary.get("models", [None])))
+        return float(rows * summary["steps"] * num_models(run))
     return float(rows * sum(summary["staleness"]["histogram"].values()) / summary["world_size"])
 
 

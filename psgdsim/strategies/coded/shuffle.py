@@ -84,7 +84,9 @@ def coded_shuffle(
         worker,
         check,
         summarize=summarize,
-        steps=Steps(num_blocks=lambda world_size: placement(world_size).num_slots, depends_on_time=False),
+        steps=Steps(
+            num_blocks=lambda world_size: placement(world_size).num_slots, depends_on_time=False, redundancy=redundancy
+        ),
         models=Models(
             is_bitwise=True,
             evaluates_average=True,

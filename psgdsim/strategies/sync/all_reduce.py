@@ -117,7 +117,7 @@ def all_reduce(
     strategy = reducer.strategy(
         plan.work,
         check=plan.check,
-        steps=Steps(num_blocks=plan.num_blocks, repeats_from=None if double_buffer else 1),
+        steps=Steps(num_blocks=plan.num_blocks, repeats_from=None if double_buffer else 1, redundancy=redundancy),
         updates=Updates(is_in_pieces=bucket_size is not None),
         needs=Needs(
             plain_ring=shard is not None, idle_keys={"assignment": "without redundancy"} if redundancy == 1 else {}
