@@ -1,21 +1,29 @@
 """Simulate distributed training, or run it for real over TCP, from one scenario file.
 
-result = psgdsim.run("scenarios/ccdc_8nodes.yaml", mode="sim")
-result.summary["time_s"], result.evals["test_accuracy"]
+run = psgdsim.run("ring_8nodes", overrides={"topology.latency": "5 ms"})
+run.plot(), run.explain(), run.summary["time_s"]
+
+runs = psgdsim.sweep("ring_8nodes", {"world_size": [2, 4, 8]})
+runs.plot("speedup"), psgdsim.compare(runs)
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+# Under private names, which tab completion does not offer.
+import importlib as _importlib
+import typing as _typing
 
 from psgdsim import errors as errors
 from psgdsim._version import __version__ as __version__
 
 __all__ = [
     "RunResult",
+    "Scenario",
     "compare",
     "errors",
+    "explain",
     "load_run",
+    "load_sweep",
     "plan",
+    "plot",
     "register_aggregation",
     "register_attack",
     "register_client_selection",
@@ -35,14 +43,16 @@ __all__ = [
     "sweep",
 ]
 
-if TYPE_CHECKING:
+if _typing.TYPE_CHECKING:
     from psgdsim.codecs.base import register_codec as register_codec
     from psgdsim.comparisons import compare as compare
+    from psgdsim.comparisons import plot as plot
     from psgdsim.core.metrics.base import register_metric as register_metric
     from psgdsim.core.optimizers import register_optimizer as register_optimizer
     from psgdsim.core.optimizers import register_schedule as register_schedule
     from psgdsim.data.base import register_dataset as register_dataset
     from psgdsim.data.base import register_partition as register_partition
+    from psgdsim.explanations import explain as explain
     from psgdsim.models.base import register_model as register_model
     from psgdsim.planning import plan as plan
     from psgdsim.runs.export import save_model as save_model
@@ -51,19 +61,25 @@ if TYPE_CHECKING:
     from psgdsim.runs.results import load_run as load_run
     from psgdsim.runs.resume import resume as resume
     from psgdsim.runs.run import run as run
+    from psgdsim.scenario import Scenario as Scenario
     from psgdsim.strategies.base import register_strategy as register_strategy
     from psgdsim.strategies.common.aggregation import register_aggregation as register_aggregation
     from psgdsim.strategies.common.attacks import register_attack as register_attack
     from psgdsim.strategies.federated.selection import register_client_selection as register_client_selection
+    from psgdsim.sweeps import load_sweep as load_sweep
     from psgdsim.sweeps import sweep as sweep
     from psgdsim.topologies.base import register_topology as register_topology
 else:
     # Imported lazily (PEP 562), so that the command's help stays fast.
     _HOMES = {
         "RunResult": "runs.results",
+        "Scenario": "scenario",
         "compare": "comparisons",
+        "explain": "explanations",
         "load_run": "runs.results",
+        "load_sweep": "sweeps",
         "plan": "planning",
+        "plot": "comparisons",
         "register_aggregation": "strategies.common.aggregation",
         "register_attack": "strategies.common.attacks",
         "register_client_selection": "strategies.federated.selection",
@@ -84,6 +100,7 @@ else:
     }
     _MODULES = (
         "checkpoint",
+        "codecs",
         "collectives",
         "comparisons",
         "data",
@@ -96,18 +113,22 @@ else:
         "per_rank",
         "report",
         "rng",
+        "scenario",
+        "strategies",
         "sweeps",
         "task",
+        "testing",
+        "topologies",
         "units",
     )
 
-    def __getattr__(name: str) -> Any:
+    def __getattr__(name: str) -> object:
         if name in _MODULES:
-            return import_module(f"{__name__}.{name}")
+            return _importlib.import_module(f"{__name__}.{name}")
         if name not in _HOMES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        value = globals()[name] = getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
+        value = globals()[name] = getattr(_importlib.import_module(f"{__name__}.{_HOMES[name]}"), name)
         return value
 
     def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})
+        return sorted({*__all__, *_MODULES, *(name for name in globals() if name.startswith("__"))})

@@ -16,6 +16,7 @@ import pytest
 from gate.durations import without_group
 from hypothesis import HealthCheck, settings
 
+from psgdsim.base.wording import on_the_command_line
 from psgdsim.base.xla.jit import use_cache_on_disk
 from psgdsim.scenario.families import FAMILIES
 
@@ -54,6 +55,13 @@ TINY: dict[str, Any] = {
 def tiny() -> dict[str, Any]:
     """A scenario of three ranks and four steps, for the test to change as it likes."""
     return copy.deepcopy(TINY)
+
+
+@pytest.fixture
+def command_line() -> Iterator[None]:
+    """Messages name flags, as they do for the command."""
+    with on_the_command_line():
+        yield
 
 
 @pytest.fixture(scope="session")

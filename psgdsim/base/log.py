@@ -2,21 +2,30 @@
 
 `logger.info` is for the user's terminal; `logger.debug` goes only to a run's `log.txt`. Records do not reach the root
 logger: to see them, add a handler to `logging.getLogger("psgdsim")`. A `logger.warning` that neither a listener nor a
-handler takes goes to standard error, so that callers in Python see it too.
+handler takes goes to standard error, so that callers in Python see it too. `log_progress` is for a line that the next
+one outdates.
 """
 
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
-from typing import Final
+from typing import Final, NamedTuple
 
 Listener = Callable[[str], None]
 
+
+class _Subscription(NamedTuple):
+    level: int
+    on_message: Listener
+    on_progress: Listener
+
+
 # Per context, so that runs in different threads do not get each other's messages.
-_listeners: Final = ContextVar[tuple[tuple[int, Listener], ...]]("listeners", default=())
+_listeners: Final = ContextVar[tuple[_Subscription, ...]]("listeners", default=())
 
 _public: Final = logging.getLogger("psgdsim")
 _public.setLevel(logging.DEBUG)
@@ -30,8 +39,9 @@ class _Logger(logging.Logger):
         return True
 
     def handle(self, record: logging.LogRecord) -> None:
-        listeners = [listener for level, listener in _listeners.get() if record.levelno >= level]
-        for listener in listeners:
+        listeners = [each for each in _listeners.get() if record.levelno >= each.level]
+        for each in listeners:
+            listener = each.on_progress if hasattr(record, "is_progress") else each.on_message
             listener(record.getMessage())
         if _public.isEnabledFor(record.levelno) and (_public.handlers or not listeners):  # or it is printed twice
             _public.handle(record)
@@ -40,11 +50,37 @@ class _Logger(logging.Logger):
 logger: Final[logging.Logger] = _Logger(_public.name)
 
 
+def log_progress(line: str) -> None:
+    """Log a message that a display may replace with the next one."""
+    logger.info(line, extra={"is_progress": True})
+
+
+def print_message(line: str) -> None:
+    """Print a message to standard error, which keeps standard output for results."""
+    if sys.stderr is not None:
+        sys.stderr.write(f"{line}\n")
+        sys.stderr.flush()
+
+
+def is_printed() -> bool:
+    """Whether the messages of this context have a reader already: a listener, or a handler that prints them."""
+    streams = [each.stream for each in _public.handlers if isinstance(each, logging.StreamHandler)]
+    return bool(_listeners.get()) or sys.stderr in streams or sys.stdout in streams
+
+
+def printed_messages() -> AbstractContextManager[None]:
+    """Print the messages of a block, unless they have a reader already."""
+    return messages_to(None if is_printed() else print_message)
+
+
 @contextmanager
-def messages_to(listener: Listener | None, level: int = logging.INFO) -> Iterator[None]:
+def messages_to(
+    listener: Listener | None, level: int = logging.INFO, *, on_progress: Listener | None = None
+) -> Iterator[None]:
     """Pass the messages of this context, including its asyncio tasks, to a function as well; None adds no listener.
 
-    A thread that logs must be started with `contextvars.copy_context().run`.
+    `on_progress`, if given, gets the lines of `log_progress` instead. A thread that logs must be started with
+    `contextvars.copy_context().run`.
 
     Example:
         >>> with messages_to(print):
@@ -52,7 +88,8 @@ def messages_to(listener: Listener | None, level: int = logging.INFO) -> Iterato
         ...     logger.debug("not shown")
         shown
     """
-    token = _listeners.set((*_listeners.get(), *([] if listener is None else [(level, listener)])))
+    added = [] if listener is None else [_Subscription(level, listener, on_progress or listener)]
+    token = _listeners.set((*_listeners.get(), *added))
     try:
         yield
     finally:

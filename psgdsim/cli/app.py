@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.wording import on_the_command_line
 from psgdsim.cli import (
     calibrate,
     certs,
@@ -87,12 +88,14 @@ def _print_version(is_wanted: bool) -> None:  # noqa: FBT001 - typer calls it so
 
 @app.callback()
 def options(
-    version: Annotated[
+    context: typer.Context,
+    version: Annotated[  # noqa: ARG001 - its callback has handled it
         bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version.")
     ] = False,
-    debug: Annotated[bool, typer.Option("--debug", help="Show the traceback of an error.")] = False,
+    debug: Annotated[bool, typer.Option("--debug", help="Show the traceback of an error.")] = False,  # noqa: ARG001
 ) -> None:
     """Read the options that all commands share."""
+    context.with_resource(on_the_command_line())
 
 
 def worker(

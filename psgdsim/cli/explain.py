@@ -5,17 +5,14 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from psgdsim.cli.scenarios import AsJson
 
 if TYPE_CHECKING:
-    from psgdsim.report.explain import Explanation, WhatIf
-
-MAX_ROWS: Final = 5
-"""The number of bottlenecks listed individually; the rest are summed."""
+    from psgdsim.report.explain import Explanation
 
 
 def explain(
@@ -35,7 +32,6 @@ def explain(
 
     Also marks it on the run's timeline, trace.json, which https://ui.perfetto.dev opens.
     """
-    from psgdsim import load_run
     from psgdsim.cli.output import print_json
     from psgdsim.report import explain as explanations
 
@@ -44,7 +40,7 @@ def explain(
         if as_json:
             print_json(found._asdict() | {"explanation": _plain(found.explanation)})
             return
-        _print_change(found, what_if)
+        typer.echo(f"with {', '.join(what_if)}, simulated:\n{found}")
         return
     from psgdsim.report.explain.timeline import mark
 
@@ -54,38 +50,13 @@ def explain(
     if as_json:
         print_json(_plain(explanation))
         return
-    loaded = load_run(run)
-    how = "simulated" if loaded.summary["mode"] == "sim" else "real"
-    typer.echo(f"{loaded.summary['scenario']}, {how}: {explanation.rounds} steps in {explanation.seconds:.4g} s")
-    _print_bounds(explanation)
-    if explanation.limit is not None:
-        typer.echo(explanation.limit.advice)
-
-
-def _print_change(found: WhatIf, changes: list[str]) -> None:
-    step, before = found.seconds / max(1, found.steps), found.seconds_before / max(1, found.steps_before)
-    typer.echo(f"with {', '.join(changes)}, simulated:")
-    change = f" ({100 * (step / before - 1):+.0f} %)" if before else ""
-    typer.echo(f"a step takes {step:.4g} s instead of {before:.4g} s{change}")
-    typer.echo(
-        f"{found.steps} steps take {found.seconds:.4g} s; {found.steps_before} took {found.seconds_before:.4g} s"
-    )
-    if found.explanation is not None:
-        _print_bounds(found.explanation)
-
-
-def _print_bounds(explanation: Explanation) -> None:
-    typer.echo("      share  steps dominated  cause")
-    rows = [(bound.part, bound.rounds, bound.what) for bound in explanation.bounds[:MAX_ROWS]]
-    if rest := explanation.bounds[MAX_ROWS:]:
-        rows.append((sum(bound.part for bound in rest), sum(bound.rounds for bound in rest), "others"))
-    for part, rounds, what in rows:
-        typer.echo(f"{100 * part:9.0f} %  {rounds:>15}  {what}")
+    typer.echo(explanation)
 
 
 def _plain(explanation: Explanation | None) -> dict[str, Any] | None:
     if explanation is None:
         return None
     found = asdict(explanation)
-    del found["marks"]
+    for key in ("marks", "folder", "subject"):
+        del found[key]
     return {**found, "bounds": [bound._asdict() for bound in explanation.bounds]}

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import json
 import math
 import os
-import re
 import sys
 import textwrap
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any, TextIO
 
 import typer
 
@@ -23,9 +20,6 @@ if TYPE_CHECKING:
     from psgdsim.cli.verify.checks import Check
     from psgdsim.runs.results import RunResult
     from psgdsim.scenario.catalogue import ParameterRow, PartRow
-
-MAX_SPANS: Final = 4
-"""With more ranges of ranks, the summary only counts the devices."""
 
 
 def complete_streams() -> None:
@@ -97,38 +91,12 @@ def _print_table(rows: Iterable[PartRow]) -> None:
 
 def print_summary(summary: Mapping[str, Any], folder: object) -> None:
     """Print the key numbers of a run."""
-    final = summary.get("final") or {}
-    sent, large = summary.get("bytes") or {}, summary.get("timed_as")
-    rows = {
-        "status": summary.get("status"),
-        "mode": summary.get("mode"),
-        "engine": summary.get("engine"),
-        "devices": _devices(summary.get("devices") or [], is_by_rank=summary.get("mode") == "real"),
-        "time": _seconds(summary.get("time_s")),
-        "wall time": _seconds(summary.get("wall_s")),
-        "steps": summary.get("steps"),
-        "ended by": summary.get("ended_by"),
-        "resumed": "; ".join(map(_resumed, summary.get("resumed", ()))) or None,
-        "restarts": _restarts(summary.get("restarts")),
-        **_membership(summary.get("membership")),
-        **_efficiency(summary),
-        "timed as": large and f"{large['parameters']:,} parameters of {large['dtype']}",
-        "results of": large and f"the small model, of {large['small_parameters']:,} parameters",
-        "per device": _memory(summary.get("device_memory")),
-        "test accuracy": _number(final.get("test_accuracy"), ".4f"),
-        "test loss": _number(final.get("test_loss"), ".6g"),
-        "train loss": _number(final.get("train_loss"), ".6g"),
-        "perplexity": _number(final.get("test_perplexity"), ".4g"),
-        **{name: _number(final.get(name), ".6g") for name in summary.get("metrics", ())},
-        **_privacy(summary.get("privacy")),
-        "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
-        "bytes sent": _number(sent.get("total"), ",d"),
-        "folder": folder,
-    }
+    from psgdsim.report.summary import summary_rows
+
+    rows = summary_rows(summary, folder)
     width = max(14, *map(len, rows))
     for name, value in rows.items():
-        if value is not None:
-            typer.echo(f"{name:<{width}} {value}")
+        typer.echo(f"{name:<{width}} {value}")
 
 
 def finish(result: RunResult, *, is_json: bool, is_named: bool = True) -> None:
@@ -143,73 +111,6 @@ def finish(result: RunResult, *, is_json: bool, is_named: bool = True) -> None:
             later = " or a later one" * (result.summary["mode"] == "real")  # ranks may have saved by themselves
             result.error.add_note(f"to continue after step {steps[-1]}{later}: psgdsim resume {result.folder}")
         raise result.error
-
-
-def _devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
-    """Return the devices of a run in one line: with their ranks, or only counted by model if there are many.
-
-    Example:
-        >>> _devices(["cpu", "cpu", "gpu 0 (A100)", "cpu"], is_by_rank=True)
-        'cpu: ranks 0-1, 3; gpu 0 (A100): rank 2'
-        >>> _devices([f"gpu {rank % 8} (A100)" for rank in range(64)], is_by_rank=True)
-        'gpu (A100): 64 ranks'
-    """
-    if len(names) < 2:
-        return names[0] if names else None
-    spans: dict[str, list[str]] = {}
-    for name, group in itertools.groupby(range(len(names)), key=names.__getitem__):
-        first, *others = group
-        spans.setdefault(name, []).append(f"{first}-{others[-1]}" if others else str(first))
-    if is_by_rank and sum(map(len, spans.values())) <= MAX_SPANS:
-        return "; ".join(f"{name}: rank{'s' * (names.count(name) > 1)} {', '.join(spans[name])}" for name in spans)
-    models = Counter(re.sub(r" \S+ \(", " (", name, count=1) for name in names)
-    unit = "rank" if is_by_rank else "device"
-    return "; ".join(f"{model}: {num} {unit}{'s' * (num > 1)}" for model, num in models.items())
-
-
-def _privacy(found: Mapping[str, Any] | None) -> dict[str, str]:
-    if found is None or found.get("epsilon") is None:
-        return {}
-    return {"epsilon": "{epsilon:.4g} at delta {delta:g}, with noise {noise:g}".format(**found)}
-
-
-def _membership(found: Mapping[str, Any] | None) -> dict[str, Any]:
-    if found is None or not found["steps_committed"]:
-        return {}
-    return {
-        "workers": f"{found['mean_workers']:.3g} on average; changes of membership: {len(found['views']) - 1}",
-        "steps repeated": found["steps_repeated"],
-        "time lost": f"{found['detect_s']:.3g} s detecting, {found['recover_s']:.3g} s recovering",
-    }
-
-
-def _memory(nbytes: Mapping[str, int] | None) -> str | None:
-    if nbytes is None:
-        return None
-    parts = ", ".join(f"{name} {nbytes[name] / 1e9:.4g}" for name in ("parameters", "gradients", "optimizer"))
-    capacity = f" of {nbytes['capacity'] / 1e9:.4g}" if nbytes["capacity"] else ""
-    return f"{nbytes['total'] / 1e9:.4g}{capacity} GB without activations: {parts}"
-
-
-def _efficiency(summary: Mapping[str, Any]) -> dict[str, Any]:
-    found = summary.get("membership") or {"efficiency": summary.get("efficiency"), "baseline": "simulated"}
-    efficiency = _number(found["efficiency"], ".3f")
-    return {"efficiency": efficiency and f"{efficiency} of the samples per second without faults ({found['baseline']})"}
-
-
-def _restarts(found: Sequence[Mapping[str, Any]] | None) -> str | None:
-    if not found:
-        return None
-    lost, waited = (sum(each[name] for each in found) for name in ("lost_steps", "wait_s"))
-    return f"{len(found)} from checkpoints; steps lost: {lost}; {waited:.6g} s of waiting"
-
-
-def _resumed(loss: Mapping[str, Any]) -> str:
-    return f"after step {loss['after_step']} (steps lost: {loss['lost_steps']}, ranks anew: {len(loss['lost_ranks'])})"
-
-
-def _seconds(value: Any) -> str | None:
-    return None if value is None else f"{value:.6g} s"
 
 
 def print_message(line: str) -> None:
@@ -232,10 +133,6 @@ def print_check(check: Check) -> None:
     error = "exact" if check.error is None else f"{check.error:.1e} of {check.tolerance:.1e}"
     numbers = f"expected {check.expected:<14} got {check.got:<14} error {error:<18}"
     typer.echo(f"{verdict}  {check.name:<48} {numbers} {check.source}")
-
-
-def _number(value: Any, form: str) -> str | None:
-    return None if value is None else format(value, form)
 
 
 def give_up_stdout(error: OSError) -> None:

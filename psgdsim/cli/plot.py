@@ -18,8 +18,8 @@ def plot(
         typer.Option(
             metavar="speedup|accuracy|bytes|loss|loss-bytes|target|throughput|breakdown|staleness|timeline|utilisation"
             "|workers",
-            help="What to draw (default: speedup; with --x, --y or --best-of, a metric; with --target but no --x, "
-            "or for a plan, target).",
+            help="What to draw (default: speedup if the number of workers varies; else, or with --x, --y or "
+            "--best-of, a metric; with --target but no --x, or for a plan, target).",
         ),
     ] = None,
     target: Annotated[float | None, typer.Option(help="A test accuracy or value of --y, as in compare.")] = None,
@@ -46,6 +46,9 @@ def plot(
         str | None,
         typer.Option(metavar="KEY", help="The setting over which target and throughput are drawn, instead of ranks."),
     ] = None,
+    all_models: Annotated[
+        bool, typer.Option("--all-models", help="The speed-up of all models that a run trains, not of one.")
+    ] = False,
     out: Annotated[
         Path | None,
         typer.Option("--out", "-o", metavar="FILE", help="The plot, .svg, .pdf or .png (default: KIND.svg)."),
@@ -56,6 +59,7 @@ def plot(
     from psgdsim.base.log import messages_to
     from psgdsim.base.units import TIME
     from psgdsim.cli.output import check_target, print_message
+    from psgdsim.report.compare.groups import read_named
     from psgdsim.report.compare.plans import plan_among
     from psgdsim.report.plots.dispatch import default_kind
     from psgdsim.report.plots.dispatch import plot as draw
@@ -66,13 +70,16 @@ def plot(
         end = None if until is None else TIME.parse(until)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="'--until'") from None
-    default = default_kind(target, x, y, best_of)
-    default = "target" if default == "speedup" and plan_among(folders) else default
-    file = out or Path(f"{kind or (y if y and default == 'accuracy' else default)}.svg")
     with messages_to(lambda line: print_message(f"note: {line}")):
         axes = draw(
             *folders, kind=kind, target=target, over=over, title=title, y=y, x=x, best_of=best_of, by=by, log=log,
-            until=end, size=size, csv=csv,
+            until=end, size=size, csv=csv, all_models=all_models,
         )  # fmt: skip
+    if out is None and kind is None:
+        runs = read_named(folders).runs
+        kind = default_kind(runs, target=target, x=x, y=y, best_of=best_of, all_models=all_models)
+        kind = "target" if plan_among(folders) and not any((x, y, best_of)) else kind
+        kind = y if y and kind == "accuracy" else kind
+    file = out or Path(f"{kind}.svg")
     save_plot(axes, file)
     typer.echo(file)

@@ -31,11 +31,11 @@ def resume(
     Use it for runs that were killed or stopped, or to extend completed runs. A scenario's `checkpoint` sets how often
     its runs are saved; an unfinished run without one starts again from the beginning.
     """
-    from psgdsim.cli.progress import TerminalProgress
+    from psgdsim.runs.console.progress import ProgressLine
 
     with ExitStack() as stack:
         settings = [] if hosts else join_group(_scenario_file(folder), [], 0, stack)
-        progress = stack.enter_context(TerminalProgress())
+        progress = stack.enter_context(ProgressLine())
         from psgdsim.runs.resume import resume as resume_run
 
         result = resume_run(

@@ -106,9 +106,9 @@ def run_and_print(
     is_json: bool,
 ) -> None:
     """Run a scenario, show its progress and print its summary; a failed run raises its error after the summary."""
-    from psgdsim.cli.progress import TerminalProgress
+    from psgdsim.runs.console.progress import ProgressLine
 
-    with TerminalProgress() as progress:
+    with ProgressLine() as progress:
         from psgdsim.runs.run import run as run_scenario
 
         result = run_scenario(
@@ -123,5 +123,6 @@ def run_and_print(
             track=track,
             hosts=hosts,
             check=False,
+            reuse=False,
         )
     output.finish(result, is_json=is_json, is_named=out is not None)

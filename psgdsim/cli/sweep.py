@@ -37,6 +37,10 @@ def sweep(
         typer.Option(metavar="FILE", help="Real mode: run on the machines in this file, as many runs at once as fit."),
     ] = None,
     recompute_old: RecomputeOld = False,
+    baseline: Annotated[
+        bool | None,
+        typer.Option(help="Add plain SGD on one worker, for speed-ups (default: if a simulated sweep needs it)."),
+    ] = None,
 ) -> None:
     """Run a scenario with every combination of some settings.
 
@@ -56,9 +60,13 @@ def sweep(
         executor=executor,
         hosts=hosts,
         recompute_old=recompute_old,
+        baseline=baseline,
         announce=output.print_message,
     )
     typer.echo(result.folder / "sweep.csv")
     failed = int((result.table["status"] == "failed").sum())
     if failed:
-        raise PsgdsimError(f"{failed} of {len(result.table['status'])} runs failed; sweep.csv says why")
+        first = str(result.table["error"][result.table["status"] == "failed"][0]).partition("\n")[0]
+        raise PsgdsimError(
+            f"{failed} of {len(result.table['status'])} runs failed; sweep.csv says why; the first: {first}"
+        )

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from psgdsim.base import trees
 from psgdsim.base.lazy import np
+from psgdsim.base.wording import for_caller
 from psgdsim.models import hub, torch_files
 from psgdsim.models.tuning import dotted, hint, listed
 
@@ -153,7 +154,8 @@ def _check(arrays: Mapping[str, Any], shapes: Shapes, optional: Collection[str])
     if missing := [name for name in shapes if name not in arrays and name not in optional]:
         raise ValueError(
             f"expected {listed(missing)}, too; only adapters and arrays that `trainable` names may be missing. A run's "
-            "files have no frozen parameters; give its folder, or `psgdsim export RUN --to safetensors`"
+            "files have no frozen parameters; give its folder, or "
+            f"{for_caller('`psgdsim export RUN --to safetensors`', 'the file of psgdsim.save_model')}"
         )
 
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import itertools
 import math
+import os
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import fmean
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
+from psgdsim.base.display import Block, Displayed
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.search import CLOSE, Objective, Search
 from psgdsim.planning.trials import Arm, Trial
@@ -63,9 +65,9 @@ class Range(NamedTuple):
     indices: range
 
 
-@dataclass(frozen=True)
-class Plan:
-    """The methods that reach a target first; printing it gives the answer in words.
+@dataclass(frozen=True, repr=False)
+class Plan(Displayed):
+    """The methods that reach a target first. It prints as the answer in words, and goes wherever a folder goes.
 
     Attributes:
         folder: the sweep's folder, with `plan.csv`, `plan.svg`, `plan.pdf` and `winner.yaml`.
@@ -194,6 +196,14 @@ class Plan:
         from psgdsim.planning.text import lines
 
         return "\n".join(lines(self))
+
+    def _blocks(self) -> Iterable[Block]:
+        from psgdsim.planning.text import blocks
+
+        return blocks(self)
+
+    def __fspath__(self) -> str:
+        return os.fspath(self.folder)
 
 
 def candidates_of(search: Search, index: int, wider: Mapping[tuple[Arm, int], float]) -> Iterator[tuple[str, Point]]:

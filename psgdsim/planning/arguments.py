@@ -9,16 +9,19 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim.base import units
 from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.wording import for_caller
 from psgdsim.core.metrics.base import GOALS, Criterion, metrics
 from psgdsim.planning.axis import Axis, read_axis
 from psgdsim.planning.methods import merged
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.diagnostics import override_label
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.privacy import ends_at_epsilon
 from psgdsim.scenario.schema import PLANNED, STOP_RULES
-from psgdsim.scenario.sweep import as_yaml, read_assignments
+from psgdsim.scenario.sweep import read_assignments
+from psgdsim.scenario.yaml.writer import as_yaml
 
 NUM_EVALUATIONS: Final = 50
 EVALUATED_ROWS: Final = 1000
@@ -54,7 +57,7 @@ def check_axis(source: Source, baseline: Mapping[str, str], axis: Axis) -> None:
             scenario.read(source, as_assignments(merged(baseline, axis.setting(index))))
     except ScenarioError as error:
         why = str(error).partition("\n")[0]
-        raise ScenarioError(why.replace(f"--set {axis.key}", f"over {axis.key}") if axis.key else why) from None
+        raise ScenarioError(why.replace(override_label(axis.key), f"over {axis.key}") if axis.key else why) from None
 
 
 def check_arguments(
@@ -128,7 +131,7 @@ def read_wider(source: Source, base: Scenario, common: Mapping[str, str], wider:
         raise ScenarioError(f"wider: expected a scenario with timed_as; got {wider[0]} without it")
     if base.timed_as is None:
         return {}
-    changes, model = read_assignments(wider, "--wider"), base.model.document()
+    changes, model = read_assignments(wider, for_caller("--wider", "wider")), base.model.document()
     if not changes and isinstance(model.get("width"), int):
         changes = {"model.width": str(2 * model["width"])}
     elif not changes and isinstance(model.get("hidden"), list) and model["hidden"]:
@@ -136,5 +139,5 @@ def read_wider(source: Source, base: Scenario, common: Mapping[str, str], wider:
     try:
         scenario.read(source, as_assignments(merged(common, changes)))
     except ScenarioError as error:
-        raise ScenarioError(str(error).partition("\n")[0].replace("--set ", "wider ")) from None
+        raise ScenarioError(str(error).partition("\n")[0].replace(override_label(""), "wider ")) from None
     return changes

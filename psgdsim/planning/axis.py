@@ -9,7 +9,8 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base import units
 from psgdsim.base.errors import ScenarioError, shown
-from psgdsim.scenario.sweep import as_yaml, split_values
+from psgdsim.scenario.sweep import split_values
+from psgdsim.scenario.yaml.writer import as_yaml
 
 PER_DECADE: Final = 2
 """The number of values that a range gets for each factor of ten."""

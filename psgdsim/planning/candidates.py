@@ -15,8 +15,9 @@ from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.families import FAMILIES
-from psgdsim.scenario.sweep import Setting, as_yaml
+from psgdsim.scenario.sweep import Setting
 from psgdsim.scenario.timed_as import has_rank
+from psgdsim.scenario.yaml.writer import as_yaml
 
 BUCKET: Final = 25 * 2**20
 """The size of the buckets of PyTorch's DDP [byte]; larger models get them, and the chunks of NCCL."""

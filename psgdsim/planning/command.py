@@ -14,7 +14,7 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import table_text
-from psgdsim.base.log import logger, messages_to
+from psgdsim.base.log import log_progress
 from psgdsim.models.base import Model
 from psgdsim.planning import arguments, text
 from psgdsim.planning import notes as remarks
@@ -26,13 +26,16 @@ from psgdsim.planning.trials import Arm, Runs, Trial, Trials
 from psgdsim.planning.widths import wider_steps
 from psgdsim.report.compare.plans import ANSWER, LISTING, Listing, is_plan
 from psgdsim.report.units import time_text
+from psgdsim.runs.console import console
 from psgdsim.runs.results import write_text
 from psgdsim.runs.sweeps.executors import fitting, use_executor
 from psgdsim.runs.sweeps.outdated import outdated_runs, reuse_warning
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.diagnostics import override_label
 from psgdsim.scenario.objects import Data, WithObjects, given_objects
+from psgdsim.scenario.overrides import Overrides, assignments_of
 from psgdsim.scenario.sweep import read_assignments
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
@@ -57,11 +60,13 @@ def plan(
     budget: str | float | None = None,
     seeds: int = 3,
     wider: Sequence[str] = (),
-    overrides: Sequence[str] = (),
+    overrides: Overrides = (),
     out: str | os.PathLike[str] | None = None,
     jobs: int | None = None,
     executor: str = "local",
     recompute_old: bool = False,
+    quiet: bool = False,
+    progress: bool | None = None,
     announce: Callable[[str], None] | None = None,
 ) -> Plan:
     """Find the method that reaches a target first, in simulation, for each value of a setting.
@@ -89,7 +94,9 @@ def plan(
         jobs: as in `sweep`.
         executor: likewise.
         recompute_old: likewise.
-        announce: called with a line for each stage of the search.
+        quiet: likewise.
+        progress: likewise.
+        announce: as in `run`; it is also called with a line for each stage of the search.
 
     Raises:
         PsgdsimError: an argument or the scenario is not valid, or no method can run it.
@@ -102,17 +109,20 @@ def plan(
     started, limit, axis = time.monotonic(), arguments.read_budget(budget), arguments.read_over(over or {})
     arguments.check_arguments(target_loss, target, metric, minimise, seeds)
     source = WithObjects(source, given_objects(model, data))
+    overrides = assignments_of(overrides)
     base, notes = scenario.read(source, overrides), list(source.notes)
     metric, target = (
         ("test_loss", target_loss) if target_loss is not None else arguments.target_of(base, metric, target)
     )
-    common, criterion, experiment = arguments.common_changes(source, base, read_assignments(overrides), metric, notes)
+    common, criterion, experiment = arguments.common_changes(
+        source, base, read_assignments(overrides, override_label("").strip()), metric, notes
+    )
     candidates, steps = Candidates(source, common, base, experiment, axis.key), int(experiment.task.schedule.last_step)
     arguments.check_axis(source, merged(common, candidates.variants[0].setting), axis)
     second = arguments.read_wider(source, base, common, wider)
     folder = Path("runs") / f"{base.name}-plan" if out is None else Path(out)
     with (
-        messages_to(announce),
+        console(quiet=quiet, announce=announce, progress=progress) as shown,
         use_executor(executor) as place,
         session(
             folder, "sim", fitting(place, source.objects, "sim", jobs), jobs, is_quiet=True, recompute_old=recompute_old
@@ -141,6 +151,8 @@ def plan(
         notes[-1] += "; the budget cut the search short: repeat the command to continue it"
     found = replace(found, notes=tuple(notes), samples=trials.runs.samples)
     _write(found, source, _listing(found, trials))
+    for warning in (note for note in notes if note.startswith("warning")):
+        shown.say(warning)
     return found
 
 
@@ -163,7 +175,7 @@ def _explore(search: Search, candidates: Candidates, seeds: int) -> None:
 def _default_target(search: Search, baseline: Variant, notes: list[str]) -> float:
     """Return what the baseline reaches in the scenario's steps, rounded to three digits that it has reached."""
     trials, tuning, middle = search.trials, search.tuning, len(search.indices) // 2
-    logger.info(f"running {baseline.method}, for a target")
+    log_progress(f"running {baseline.method}, for a target")
     if trials.scenario(baseline, middle).timed_as is None:
         trial, until, how = Trial(tuning.own_arm(baseline), middle), trials.steps, "at the scenario's learning rate"
     else:

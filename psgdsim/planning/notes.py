@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from statistics import fmean
 from typing import Final
 
+from psgdsim.base.wording import for_caller
 from psgdsim.planning.answer import Plan
 from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.methods import Variant
@@ -74,11 +75,13 @@ def _about_bands(plan: Plan, wider: Mapping[str, str]) -> str:
     if not all(plan.baseline in points for points in plan.points if points):
         return f"warning: bands and break-evens need {plan.baseline} to reach the target; raise max_steps"
     if not wider:
-        return "warning: steps are those of one small model; for a band, name a second one with --wider KEY=VALUE"
+        option = for_caller("--wider KEY=VALUE", 'wider=["KEY=VALUE"]')
+        return f"warning: steps are those of one small model; for a band, name a second one with {option}"
     firsts = (pair for points in plan.points for pair in [*points.items()][:1])
     if any(point.wider is None for method, point in firsts if method != plan.baseline):
         return "warning: the second small model has not run for all winners, so they have no band"
-    return f"the second small model has {', '.join(map('='.join, wider.items()))}, and one seed (--wider)"
+    changes = ", ".join(map("=".join, wider.items()))
+    return f"the second small model has {changes}, and one seed ({for_caller('--wider', 'wider=')})"
 
 
 def omissions(plan: Plan, search: Search, candidates: Candidates) -> Iterator[str]:

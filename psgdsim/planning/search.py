@@ -8,7 +8,7 @@ from statistics import fmean
 from typing import Final, Literal
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.log import logger
+from psgdsim.base.log import log_progress
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.trials import Arm, Progress, Trial, Trials
 from psgdsim.planning.tuning import Tuning
@@ -128,7 +128,7 @@ class Search:
         """Find each variant's best settings, and measure them at all values of the axis."""
         if not variants:
             return
-        logger.info(f"tuning {', '.join(dict.fromkeys(each.method for each in variants))}")
+        log_progress(f"tuning {', '.join(dict.fromkeys(each.method for each in variants))}")
         tuning, places = self.tuning, [len(self.indices) // 2] if self._is_timing else self.indices
         leaders = tuning.tune([(each, place) for each in variants for place in places], first_steps)
         self.trials.measure(dict.fromkeys(leaders, tuning.horizon))
@@ -167,7 +167,7 @@ class Search:
         while hopeful := [trial for trial, lead in self.ahead().items() if self._may_arrive(trial, lead)]:
             if self.is_late():
                 return
-            logger.info(f"continuing {'; '.join(dict.fromkeys(trial.arm.variant.name for trial in hopeful))}")
+            log_progress(f"continuing {'; '.join(dict.fromkeys(trial.arm.variant.name for trial in hopeful))}")
             lengths = {trial: self.tuning.longer(trial.arm.variant, self.trials[trial].length) for trial in hopeful}
             self.trials.measure({each: lengths[trial] for trial in hopeful for each in self.alike(trial)})
 
@@ -253,5 +253,5 @@ class Search:
             missing = {trial: length for trial, length in lengths.items() if trial not in self.trials.progress}
             if not missing or self.is_late():
                 return
-            logger.info(f"confirming {'; '.join(dict.fromkeys(trial.arm.name for trial in missing))}")
+            log_progress(f"confirming {'; '.join(dict.fromkeys(trial.arm.name for trial in missing))}")
             self.trials.measure(missing)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.display import Block, Table, as_lines
 from psgdsim.planning import factors
 from psgdsim.report.compare.plans import ANSWER
 from psgdsim.report.units import bytes_text, time_text
@@ -29,14 +30,23 @@ def lines(plan: Plan) -> list[str]:
 
 
 def all_lines(plan: Plan) -> list[str]:
-    """Return the target, the winner of each range, the close calls, the notes and the files."""
+    """Return the whole answer as text."""
+    return as_lines(blocks(plan))
+
+
+def blocks(plan: Plan) -> Iterator[Block]:
+    """Yield the target, the winner of each range, the close calls, the notes and the files."""
+    yield f"target: {plan.target}"
     header = [plan.axis.key, "winner", "time", "sent", f"against {plan.baseline}"]
-    table = _aligned([header, *(_row(plan, *pair) for pair in _spans(plan).items())])
-    of_large = []
+    yield Table(header, [_row(plan, *pair) for pair in _spans(plan).items()])
+    yield from _close_calls(plan)
     if plan.is_timed and (cells := factors.table(plan)):
-        of_large = ["", factors.caption(plan), *_aligned(cells), "", *factors.sentences(plan)]
+        yield from ("", factors.caption(plan))
+        yield Table(cells[0], cells[1:])
+        yield from ("", *factors.sentences(plan))
+    yield from plan.notes
     files = ", ".join(name for name in ("winner.yaml", *PLOTS, "plan.csv") if (plan.folder / name).exists())
-    return [f"target: {plan.target}", *table, *_close_calls(plan), *of_large, *plan.notes, f"in {plan.folder}: {files}"]
+    yield f"in {plan.folder}: {files}"
 
 
 def winners(plan: Plan) -> list[str]:
@@ -96,12 +106,6 @@ def _close_calls(plan: Plan) -> Iterator[str]:
     for methods, indices in places.items():
         at = f" at {', '.join(plan.axis.values[i] for i in indices)}" if plan.axis.key else ""
         yield f"too close to call{at}: {', '.join(methods)}"
-
-
-def _aligned(rows: list[list[str]]) -> list[str]:
-    columns = [column for column in zip(*rows, strict=True) if any(column)]
-    padded = [[cell.ljust(max(map(len, column))) for cell in column] for column in columns]
-    return ["  ".join(row).rstrip() for row in zip(*padded, strict=True)]
 
 
 def rows(plan: Plan) -> Iterator[dict[str, Any]]:

@@ -25,7 +25,7 @@ from psgdsim.runs.sweeps.plan import Job, Source, as_assignments, job_of, named
 from psgdsim.runs.sweeps.table import read_records
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.privacy import has_noise_for_length
-from psgdsim.scenario.sweep import as_yaml
+from psgdsim.scenario.yaml.writer import as_yaml
 
 _UNTIMED: Final = {"timed_as": "null", "compute": "{kind: constant, time: 1 ms}"}
 _SAVED: Final = {"every": f"{10**9} steps", "keep": 1}

@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from psgdsim.base.log import logger
+from psgdsim.base.log import log_progress
 from psgdsim.planning.methods import Variant, merged, neighbour
 from psgdsim.planning.search import MAX_LEADERS, Search
 from psgdsim.planning.trials import Arm, Trial, Trials
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.sweep import as_yaml
 from psgdsim.scenario.timed_as import has_rank, width_of, with_rank_times
+from psgdsim.scenario.yaml.writer import as_yaml
 
 NEAR: Final = 2
 """The best methods at a value of the axis are leaders if they cost at most this multiple of the first."""
@@ -37,7 +37,7 @@ def wider_steps(search: Search, baseline: str, wider: Mapping[str, str]) -> dict
     found: dict[tuple[Arm, int], float] = {}
     for reference, leaders in groups.items():
         if leaders and not search.is_late():
-            logger.info(f"with a wider model: {', '.join(dict.fromkeys(arm.variant.name for arm, _ in leaders))}")
+            log_progress(f"with a wider model: {', '.join(dict.fromkeys(arm.variant.name for arm, _ in leaders))}")
             found |= _Wider(search, reference, wider).steps(leaders)
     return found
 

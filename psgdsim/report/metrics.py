@@ -12,6 +12,7 @@ from psgdsim.base.log import logger
 from psgdsim.core.privacy import EPSILON
 from psgdsim.runs.results import RunResult, progress
 from psgdsim.runs.results.provenance import is_of_early_release
+from psgdsim.runs.sweeps.table import added_baselines
 
 Quantity = Literal["time", "bytes", "step", "samples", "epsilon"]
 
@@ -21,14 +22,15 @@ METRICS = {"test_accuracy": "test accuracy", "test_loss": "test loss", "train_lo
 LOSSES = ("test_loss", "train_loss")
 
 
-def rows_per_second(result: RunResult) -> float:
+def rows_per_second(result: RunResult, *, all_models: bool = True) -> float:
     """Return a run's throughput in training samples per second (virtual time in `sim`, wall time in `real`).
 
-    This is `samples` divided by `time_s` of its summary. A sample counts once per step and model, however many ranks
-    computed it.
+    A sample counts once per step, however many ranks computed it.
 
     Args:
         result: a run of at least one step that took time.
+        all_models: whether to add up the samples of all models, if the run trains several. Tables and plots show the
+            throughput of one.
 
     Raises:
         PsgdsimError: the run has no step, took no time, or did not record its samples.
@@ -39,15 +41,18 @@ def rows_per_second(result: RunResult) -> float:
     samples = progress.samples_of(result)
     if samples is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to get its throughput")
-    return float(samples / time)
+    return float(samples / time / (1 if all_models else progress.num_models(result)))
 
 
-def speedups(runs: Sequence[RunResult], baseline: RunResult | None = None) -> dict[int, float]:
+def speedups(
+    runs: Sequence[RunResult], baseline: RunResult | None = None, *, all_models: bool = False
+) -> dict[int, float]:
     """Return the speed-up of each run: its throughput relative to that of one rank.
 
     Args:
         runs: one per world size. A fixed global batch gives strong scaling; a fixed batch per rank gives weak scaling.
-        baseline: the run of one rank; by default the one among `runs`.
+        baseline: the run of one rank; by default the one among `runs`, or else the one that their sweep has added.
+        all_models: whether to add up the samples of all models that a run trains; by default it is that of one.
 
     Returns:
         world size -> speed-up, in the order of the world sizes.
@@ -63,11 +68,11 @@ def speedups(runs: Sequence[RunResult], baseline: RunResult | None = None) -> di
                 f"two runs of world size {size}, {by_size[size].folder} and {result.folder}; expected one of each"
             )
         by_size[size] = result
-    reference = by_size.get(1) if baseline is None else baseline
+    reference = baseline or by_size.get(1) or next(iter(added_baselines(runs)), None)
     if reference is None or reference.summary["world_size"] != 1:
         raise PsgdsimError(f"speed-up compares with one rank; got runs of world size {list(by_size)} and no baseline")
     unit = rows_per_second(reference)
-    return {size: rows_per_second(result) / unit for size, result in by_size.items()}
+    return {size: rows_per_second(result, all_models=all_models) / unit for size, result in by_size.items()}
 
 
 def label_of(metric: str, results: Iterable[RunResult] = ()) -> str:
@@ -195,7 +200,7 @@ def require_epsilon(results: Mapping[str, Sequence[RunResult]]) -> None:
 
 
 def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Return the training samples up to some steps, counted as in the summary: without redundant or dropped ones."""
+    """Return the training samples up to some steps, of one model and without redundant or dropped ones."""
     total, rows = progress.samples_of(result), result.steps
     if total is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to plot over them")
@@ -204,7 +209,7 @@ def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> n
     if has_counts and len(rows["step"]) and _only_kept_rank(rows) is None:
         counts = np.bincount(progress.model_steps(result, steps, times), np.nan_to_num(rows["samples"]), len(steps) + 1)
         share = share[-1] * counts[:-1].cumsum() / counts[:-1].sum() if counts[:-1].any() else share
-    return np.asarray(total * share)
+    return np.asarray(total / progress.num_models(result) * share)
 
 
 def _evaluated(result: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:

@@ -11,8 +11,8 @@ from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.lazy import np
 from psgdsim.core.columns import ACTIVITIES, Activity
 from psgdsim.core.metrics.workers import SUFFIXES
-from psgdsim.report.compare.groups import SIZE, Group, Run, groups
-from psgdsim.report.compare.statistics import Interval, fastest, interval, speedup
+from psgdsim.report.compare.groups import Run
+from psgdsim.report.compare.speedup import Curve, baselines, curves_of, speedup
 from psgdsim.report.metrics import Quantity, metric_over
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.summary import WORKER_COLUMNS
@@ -147,7 +147,7 @@ def busiest_links(run: RunResult, num: int) -> tuple[np.ndarray, dict[str, np.nd
     return (wide[:-1] + wide[1:]) / 2, {name: load[:, names.index(name)] for name in list(run.summary["links"])[:num]}
 
 
-def speedup_curves(runs: Sequence[Run]) -> dict[str, dict[int, Interval]]:
+def speedup_curves(runs: Sequence[Run]) -> dict[str, Curve]:
     """Return the speed-up over ranks of each setting, with its margin over seeds.
 
     All curves have one baseline, the fastest setting on one rank, so that the higher curve is the faster one.
@@ -155,28 +155,11 @@ def speedup_curves(runs: Sequence[Run]) -> dict[str, dict[int, Interval]]:
     Raises:
         PsgdsimError: there is no run of one rank that took time.
     """
-    measure = speedup(baseline(runs).runs)
-    curves: dict[str, dict[int, Interval]] = {}
-    for group in groups(runs, SIZE):
-        found: dict[int, list[float]] = {}
-        for run in group.runs:
-            found.setdefault(run.summary[SIZE], []).append(measure(run))
-        curves[group.name] = {size: interval(found[size]) for size in sorted(found)}
-    return curves
-
-
-def baseline(runs: Sequence[Run]) -> Group:
-    """Return the fastest setting on one rank; raise `PsgdsimError` if there is none."""
-    alone = groups([run for run in runs if run.result.summary[SIZE] == 1], SIZE)
-    best = fastest([group.runs for group in alone])
-    if not best:
-        why = "those took no time: give the scenario a `compute`" if alone else "there is no run with world_size=1"
-        raise PsgdsimError(f"speed-up compares with one rank; {why}")
-    return next(group for group in alone if group.runs is best)
+    return curves_of(runs, speedup(baselines(runs)))
 
 
 def sizes_to_name(sizes: Sequence[int]) -> Sequence[int]:
     """Return the sizes to label on a logarithmic axis: only powers of two if not all fit."""
-    if all(4 * larger >= 5 * smaller for smaller, larger in pairwise(sizes)):
+    if sizes[-1] < 10 or all(4 * larger >= 5 * smaller for smaller, larger in pairwise(sizes)):
         return sizes
     return [2**power for power in range((sizes[0] - 1).bit_length(), sizes[-1].bit_length())]

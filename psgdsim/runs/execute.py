@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import CheckpointError, ScenarioError
-from psgdsim.base.log import logger, messages_to
+from psgdsim.base.log import log_progress, logger, messages_to
 from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, Progress, Watcher
@@ -119,7 +119,7 @@ def execute_prepared(
     if isinstance(progress, Watcher):
         live.on_status = progress.note
     if not is_named:
-        logger.info(f"run folder: {folder}")
+        log_progress(f"run folder: {folder}")
     try:
         with messages_to(live.add_line, logging.DEBUG):
             attempts = Attempts(experiment, live, start.losses, start.rows)

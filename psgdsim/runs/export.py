@@ -11,15 +11,17 @@ from typing import Final
 from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
 from psgdsim.base.log import logger, messages_to
 from psgdsim.base.types import Params
+from psgdsim.base.wording import for_caller
 from psgdsim.models import weights
 from psgdsim.models.base import Model
 from psgdsim.runs.results import RunResult, load_run, personal
+from psgdsim.runs.results.read import objects_for
 from psgdsim.runs.results.trained import task_of, with_state
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE
 from psgdsim.runs.tracking.follow import follow
 from psgdsim.runs.tracking.trackers import check
-from psgdsim.scenario.objects import Data, given_objects
+from psgdsim.scenario.objects import Data
 
 FORMATS: Final = {
     "safetensors": "",
@@ -99,10 +101,12 @@ def save_model(
         raise ScenarioError(f"no format is called {to!r}; {nearest(to, FORMATS)}")
     run, path = load_run(folder), Path(out)
     if path.exists():
-        raise ScenarioError(f"{path}: exists; an export never overwrites: choose another --out or remove it")
+        raise ScenarioError(
+            f"{path}: exists; an export never overwrites: choose another {for_caller('--out', 'out=')} or remove it"
+        )
     with messages_to(announce):
         params = _chosen_params(run, client, best=best)
-    task = task_of(run.folder, given_objects(model, data), needs_data=to != "safetensors")
+    task = task_of(run.folder, objects_for(folder, model, data), needs_data=to != "safetensors")
     prepared = task.model.setup.prepared
     writers = {"safetensors": lambda arrays, file: weights.save(file, arrays)} if prepared is None else prepared.writers
     if to not in writers:
@@ -123,5 +127,8 @@ def _chosen_params(run: RunResult, client: int | None, *, best: bool) -> Params:
     if client is not None:
         return run.client_params(client)
     if (run.folder / personal.FILE).exists():
-        logger.warning("the server's model has the initial values of local_parameters; --client saves a personal one")
+        client_flag = for_caller("--client", "client=")
+        logger.warning(
+            f"the server's model has the initial values of local_parameters; {client_flag} saves a personal one"
+        )
     return run.best_params if best else run.params

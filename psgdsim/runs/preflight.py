@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Literal
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.wording import for_caller, for_real_mode, for_resuming, for_simulation, setting_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
+from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.recovery import is_unused
 from psgdsim.scenario import Scenario, placement
 from psgdsim.scenario.experiment import Experiment, limit_key
@@ -36,7 +38,7 @@ def read_hosts(path: str | os.PathLike[str] | Hosts | None, mode: Mode, resolved
     if path is None:
         return None
     if mode != "real":
-        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add --mode real")
+        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {for_real_mode()}")
     machines = path if isinstance(path, Hosts) else find_hosts(path)
     placement.place(resolved, machines)
     return machines
@@ -45,26 +47,25 @@ def read_hosts(path: str | os.PathLike[str] | Hosts | None, mode: Mode, resolved
 def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
     """Refuse to resume a run that has met a stop rule."""
     saved, schedule, resolved = experiment.resumed, experiment.task.schedule, experiment.scenario
+    to_continue = f"to continue, {for_caller('--set', 'let overrides= set')}"
     if saved is not None and schedule.last_step <= saved.step:
         if ends_at_epsilon(resolved) and limit_key(resolved, schedule) == "target":
             spent = f"{folder}: the run has spent its epsilon by step {saved.step}"
-            raise ScenarioError(f"{spent}; to continue, --set a higher target.value or target=null")
+            raise ScenarioError(f"{spent}; {to_continue} a higher target.value or target=null")
         both = f"; the earlier of epochs={resolved.epochs} and max_steps={resolved.max_steps} ends it"
         raise ScenarioError(
-            f"{folder}: the run has ended after step {saved.step}; to continue, --set epochs or max_steps"
+            f"{folder}: the run has ended after step {saved.step}; {to_continue} epochs or max_steps"
             + both * (None not in (resolved.epochs, resolved.max_steps))
         )
     if saved is not None and schedule.is_target_met(saved.evals):
         reached, advice = f"target_accuracy={resolved.target_accuracy}", "a higher one or target_accuracy=null"
         if resolved.target is not None:
             reached, advice = f"{resolved.target.metric} {resolved.target.value:g}", "target.value or target=null"
-        raise ScenarioError(
-            f"{folder}: the run has reached {reached} by step {saved.step}; to continue, --set {advice}"
-        )
+        raise ScenarioError(f"{folder}: the run has reached {reached} by step {saved.step}; {to_continue} {advice}")
     if saved is not None and resolved.target is not None and schedule.is_stalled(saved.evals):
         raise ScenarioError(
             f"{folder}: by step {saved.step}, {resolved.target.metric} has not improved for "
-            f"target.patience={resolved.target.patience} evaluations; to continue, --set a higher one or target=null"
+            f"target.patience={resolved.target.patience} evaluations; {to_continue} a higher one or target=null"
         )
 
 
@@ -72,13 +73,14 @@ def _refuse_simulation_only(resolved: Scenario) -> None:
     needs_driver = {"changes": resolved.changes, "faults": any(spec.build().needs_driver for spec in resolved.faults)}
     for key, is_needed in needs_driver.items():
         if is_needed and resolved.real.emulate == "none":
+            emulation = for_caller("--emulate user", setting_advice("real.emulate", "user"))
             raise ScenarioError(
                 f"{key}: real mode cannot carry these out; got {len(getattr(resolved, key))} in scenario "
-                f"{resolved.name!r}: use --emulate user, --mode sim, or --set {key}=[]"
+                f"{resolved.name!r}: use {emulation}, {for_simulation()}, or {setting_advice(key, '[]')}"
             )
     if not resolved.model.build().has_values:
         raise ScenarioError(
-            f"model: {resolved.model.kind!r} has no values that could be trained for real: use --mode sim"
+            f"model: {resolved.model.kind!r} has no values that could be trained for real: use {for_simulation()}"
         )
 
 
@@ -91,6 +93,16 @@ def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> 
     except OSError as error:
         raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
     if is_taken:
-        advice = "; `psgdsim resume` completes its run if that was killed" * (folder / "live").exists()
-        raise PsgdsimError(f"{folder}: not empty; a run never overwrites: choose another --out or remove it{advice}")
+        other = f"choose another {for_caller('--out', 'out=')} or remove it"
+        raise PsgdsimError(f"{folder}: not empty; a run never overwrites: {other}{_about_content(folder)}")
     return folder
+
+
+def _about_content(folder: Path) -> str:
+    """Return what else can be done with the run in a folder, if it has one."""
+    if (folder / "live").exists():
+        return f"; {for_caller('`psgdsim resume`', for_resuming(folder))} completes its run if that was killed"
+    status = read_summary(folder).get("status")
+    if status in ("stopped", "failed"):
+        return f"; its run has {status}, and {for_resuming(folder)} continues it"
+    return for_caller("", f"; psgdsim.load_run({str(folder)!r}) opens its run") if status == "completed" else ""

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.log import logger
+from psgdsim.base.wording import for_resuming
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
@@ -66,7 +67,7 @@ class Attempts:
         elif outcome.membership is not None:  # the workers that have left took their evaluations with them
             self._gather(outcome)
             if saved := run_checkpoints.saved_steps(folder):
-                logger.info(f"step {saved[-1]} is saved; `psgdsim resume {folder}` continues the run")
+                logger.info(f"step {saved[-1]} is saved; {for_resuming(folder)} continues the run")
         return outcome
 
     def summary(self) -> dict[str, Any]:

@@ -13,13 +13,15 @@ from typing import Any
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import occupy_standard_streams
-from psgdsim.base.log import logger, messages_to
+from psgdsim.base.log import logger
+from psgdsim.base.wording import for_caller
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Progress
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard
+from psgdsim.runs.console import console
 from psgdsim.runs.execute import Prepared, execute_prepared, prepare
 from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
@@ -38,14 +40,15 @@ from psgdsim.runs.results.identity import (
 from psgdsim.runs.results.inputs import input_files
 from psgdsim.runs.results.old_settings import old_meanings, with_override
 from psgdsim.runs.results.progress import scenario_data, step_times
+from psgdsim.runs.results.read import objects_for
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
-from psgdsim.scenario.objects import Data, Objects, WithObjects, given_objects, is_of_object, objects_of
+from psgdsim.scenario.objects import Data, Objects, WithObjects, is_of_object, objects_of
+from psgdsim.scenario.overrides import Overrides, assignments_of
 from psgdsim.scenario.privacy import has_noise_for_length
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
-from psgdsim.scenario.sweep import as_yaml
 from psgdsim.scenario.yaml.reader import parse
-from psgdsim.scenario.yaml.writer import write
+from psgdsim.scenario.yaml.writer import as_yaml, write
 
 
 def resume(
@@ -53,9 +56,10 @@ def resume(
     *,
     model: Model | None = None,
     data: Data | None = None,
-    overrides: str | Sequence[str] = (),
+    overrides: Overrides = (),
     hosts: str | os.PathLike[str] | None = None,
-    progress: Progress | None = None,
+    quiet: bool = False,
+    progress: Progress | bool | None = None,
     announce: Callable[[str], None] | None = None,
     stage: Callable[[str], None] | None = None,
     check: bool = True,
@@ -70,8 +74,9 @@ def resume(
         folder: the folder of a run that was killed, was stopped or failed, or of a completed run to extend.
         model: the object that the run was given, if that cannot be imported.
         data: likewise.
-        overrides: changes to the stop rules, such as `"epochs=20"`: one or a list.
+        overrides: changes to the stop rules, such as `{"epochs": 20}` or `"epochs=20"`.
         hosts: as in `psgdsim.run`.
+        quiet: likewise.
         progress: likewise.
         announce: likewise.
         stage: likewise.
@@ -85,9 +90,9 @@ def resume(
         PsgdsimError: the run has completed and is not extended, or has no checkpoint to extend; it is still running;
             its scenario or data has changed; or it failed again.
     """
-    objects, changes = given_objects(model, data), [overrides] if isinstance(overrides, str) else overrides
-    with messages_to(announce):
-        result = _resume(Path(folder), objects, changes, hosts, progress, stage)
+    objects = objects_for(folder, model, data)
+    with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown:
+        result = _resume(Path(folder), objects, assignments_of(overrides), hosts, shown.progress, shown.stage)
     return checked(result, check=check)
 
 
@@ -181,7 +186,8 @@ def _starting_state(
         refuse_if_ended(run.folder, replace(prepared.experiment, resumed=last))
     elif _is_past_end(last, schedule):
         raise ScenarioError(
-            f"{run.folder}: the run is already past its limit at its checkpoint of step {last.step}; --set a later one"
+            f"{run.folder}: the run is already past its limit at its checkpoint of step {last.step}; "
+            f"{for_caller('--set', 'let overrides= set')} a later one"
         )
     elif prepared.mode == "real" or has_new_rules:
         while last is not None and is_final(last, schedule, is_real=prepared.mode == "real"):

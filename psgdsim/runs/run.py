@@ -5,25 +5,29 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import occupy_standard_streams
-from psgdsim.base.log import messages_to
+from psgdsim.base.log import logger
 from psgdsim.core.trace import Progress
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard, preflight
+from psgdsim.runs.console import Console, console
 from psgdsim.runs.execute import execute
 from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.preflight import Mode
 from psgdsim.runs.results import RunResult
+from psgdsim.runs.reuse import finished_run
 from psgdsim.runs.tracking.beside import tracked
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.hosts import Hosts
 from psgdsim.scenario.objects import Data, WithObjects, given_objects, objects_of
+from psgdsim.scenario.overrides import Overrides, assignments_of
 
 
 def run(
@@ -33,14 +37,16 @@ def run(
     data: Data | None = None,
     mode: Mode = "sim",
     out: str | os.PathLike[str] | None = None,
-    overrides: str | Sequence[str] = (),
+    overrides: Overrides = (),
     seed: int | None = None,
-    progress: Progress | None = None,
+    quiet: bool = False,
+    progress: Progress | bool | None = None,
     announce: Callable[[str], None] | None = None,
     stage: Callable[[str], None] | None = None,
     track: str | Sequence[str] = (),
     hosts: str | os.PathLike[str] | Hosts | None = None,
     check: bool = True,
+    reuse: bool = True,
 ) -> RunResult:
     """Run a scenario and write its run folder.
 
@@ -50,16 +56,18 @@ def run(
             one that other processes can import: a top-level name of a module, or of a script with a `__main__` guard.
         data: likewise for the data; its `partition` stays.
         mode: `sim`, simulated; `real`, as processes connected by TCP.
-        out: the run folder, new or empty; by default `runs/NAME-MODE-TIMESTAMP`.
-        overrides: changes of settings, such as `"strategy.redundancy=3"`: one or a list.
+        out: the run folder; by default a new one, `runs/NAME-MODE-TIMESTAMP`. Nothing in it is ever overwritten.
+        overrides: changes of settings, such as `{"strategy.redundancy": 3}` or `["strategy.redundancy=3"]`.
         seed: replaces the scenario's seed.
-        progress: called after every step of the first counting rank.
-        announce: called with messages for the user, such as the address that workers should connect to, or the run
-            folder if `out` is not given.
+        quiet: whether to show nothing; by default messages and warnings go to standard error.
+        progress: whether to show a line of progress, by default on a terminal and in a notebook; or a function that is
+            called after every step of the first counting rank.
+        announce: a function that gets the messages instead of standard error, and the run folder if `out` is not given.
         stage: called with the name of each stage, such as `compiling`.
         track: experiment trackers to feed during the run: `tensorboard`, `mlflow`, `wandb`, or several of them.
         hosts: a file with the machines on which the ranks of real mode are started by ssh; by default this one.
         check: whether to raise an error if the run fails; the run folder is written either way.
+        reuse: whether to return the completed simulation in `out`, if its fingerprint is that of this run.
 
     Returns:
         The run, read from its folder.
@@ -80,22 +88,38 @@ def run(
     """
     if mode not in ("sim", "real"):
         raise PsgdsimError(f"mode: expected 'sim' or 'real'; got {mode!r}")
-    given = [overrides] if isinstance(overrides, str) else overrides
-    changes = [*given, *([] if seed is None else [f"seed={seed}"])]
+    changes = [*assignments_of(overrides), *([] if seed is None else [f"seed={seed}"])]
     whole = WithObjects(source, given_objects(model, data))
-    resolved, written = scenario.read_as_written(whole, changes)
+    with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown:
+        resolved, written = scenario.read_as_written(whole, changes)
+        result = None
+        if reuse and out is not None and mode == "sim" and hosts is None:
+            result = finished_run(resolved, Path(out))
+        if result is None:
+            result = _run_new(resolved, Start(written, warnings=tuple(whole.notes)), mode, out, hosts, track, shown)
+        elif track:
+            logger.info("a reused run is not sent to trackers; with another out=, it runs again and is tracked")
+    return checked(replace(result, _objects=objects_of(resolved)), check=check)
+
+
+def _run_new(
+    resolved: Scenario,
+    start: Start,
+    mode: Mode,
+    out: str | os.PathLike[str] | None,
+    hosts: str | os.PathLike[str] | Hosts | None,
+    track: str | Sequence[str],
+    shown: Console,
+) -> RunResult:
     folder, machines = preflight.check(resolved, mode, out, hosts)
     trackers = check_trackers(track)
     occupy_standard_streams()
     if mode == "real" or fork_guard.is_needed():
         require_importable(objects_of(resolved), "real mode" if mode == "real" else "a run in a fork that has used jax")
-    start = Start(written, warnings=tuple(whole.notes))
-    with messages_to(announce), tracked(folder, trackers):
+    with tracked(folder, trackers):
         if mode == "sim" and fork_guard.is_needed():
-            result = fork_guard.simulate(resolved, start, folder, progress, stage)
-        else:
-            result = execute(resolved, mode, folder, start, machines, progress, stage, is_named=out is not None)
-    return checked(replace(result, _objects=objects_of(resolved)), check=check)
+            return fork_guard.simulate(resolved, start, folder, shown.progress, shown.stage)
+        return execute(resolved, mode, folder, start, machines, shown.progress, shown.stage, is_named=out is not None)
 
 
 def checked(result: RunResult, *, check: bool) -> RunResult:

@@ -10,6 +10,7 @@ from typing import Any, Final
 from pydantic_core import ErrorDetails
 
 from psgdsim.base.errors import ScenarioError, closest, nearest, shown
+from psgdsim.base.wording import for_caller
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.keys import ABSENT, child, help_at, names_at
 from psgdsim.scenario.yaml.document import Document, Path, quote
@@ -65,10 +66,15 @@ class Problem:
         place = source if mark is None else f"{source}:{mark.line}:{mark.column}"
         path = path_text(self.path)
         labels = [place] if place else []
-        if path and place != f"--set {path}":
+        if path and place != override_label(path):
             labels.append(path)
         line = ": ".join([*labels, self.message])
         return line if mark is None else f"{line}{quote(mark.text or document.text, mark)}"
+
+
+def override_label(key: str) -> str:
+    """Return the place of a value that an override has set."""
+    return f"{for_caller('--set', 'override')} {key}"
 
 
 def path_text(path: Path) -> str:
@@ -141,7 +147,8 @@ def _hint_at_key(path: Path, data: Any) -> str:
     if len(path) > 1:
         return nearest(path[-1], names)
     if path[-1] in _OF_EVERY_MODEL:
-        return f"it belongs to the model: model: {{kind: ..., {path[-1]}: ...}}, or --set model.{path[-1]}=..."
+        as_override = override_label(f"model.{path[-1]}=...")
+        return f"it belongs to the model: model: {{kind: ..., {path[-1]}: ...}}, or {as_override}"
     if closest(path[-1], names):
         return nearest(path[-1], names)
     below = {name: f"{section}.{name}" for section in names for name in names_at((section,), data)}

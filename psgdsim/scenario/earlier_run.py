@@ -10,6 +10,7 @@ from typing import Any
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.hashes import hash_of, named
+from psgdsim.base.wording import for_caller
 from psgdsim.models import weights
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning
@@ -49,7 +50,7 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
         reason = str(error).partition("\n")[0]
         raise ValueError(
             f"weights: {folder}: cannot restore the frozen parameters of that run: {reason}; give the file of "
-            "`psgdsim export RUN --to safetensors` instead"
+            f"{for_caller('`psgdsim export RUN --to safetensors`', 'psgdsim.save_model')} instead"
         ) from None
     began, prepared = earlier.setup.tuning, earlier.setup.prepared
     had, got = (lora and f"rank: {lora.rank}, alpha: {lora.alpha!r}" for lora in (began.lora, tuning.lora))

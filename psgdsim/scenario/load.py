@@ -15,6 +15,7 @@ from typing import Any, Final
 from pydantic_core import ValidationError
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest, shown
+from psgdsim.base.wording import for_caller
 from psgdsim.scenario.checks import broken_rules
 from psgdsim.scenario.diagnostics import Problem, problems_of, scenario_error
 from psgdsim.scenario.examples import examples
@@ -171,13 +172,18 @@ def read_text(path: str | Path) -> str:
 
 def _example(path: Path) -> Path | None:
     """Return the file of a scenario that comes with psgdsim, if this is its name and no file here."""
-    return None if path.exists() else examples().get(str(path))
+    if path.exists():
+        return None
+    # The manual names them by their path in a clone, which works without one, too.
+    is_as_in_clone = path.parent == Path("scenarios") and path.suffix == ".yaml" and not path.parent.exists()
+    return examples().get(path.stem if is_as_in_clone else str(path))
 
 
 def _neighbours(file: Path) -> str:
     """Return a hint at the scenario files that stand where a missing one was looked for."""
     if file.stem in examples():
-        return f"; `psgdsim init {file.stem}` writes one of this name"
+        command = f"`psgdsim run {file.stem}` runs it, and `psgdsim init {file.stem}` writes ./{file.stem}.yaml"
+        return f"; one of this name comes with psgdsim: {for_caller(command, f'pass just {file.stem!r}')}"
     try:
         names = sorted(each.name for each in file.parent.iterdir() if each.suffix in {".yaml", ".yml"})
     except OSError:

@@ -1,18 +1,43 @@
-"""`--set KEY=VALUE`: changes to a raw scenario before it is validated."""
+"""Overrides, as from `--set KEY=VALUE`: changes to a raw scenario before it is validated."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, nearest, shown
-from psgdsim.scenario.diagnostics import path_text
+from psgdsim.scenario.diagnostics import override_label, path_text
 from psgdsim.scenario.keys import family_at, names_at
 from psgdsim.scenario.yaml.document import Document, Path
 from psgdsim.scenario.yaml.reader import parse
+from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
 
 _EXCLUSIVE: Final = {"batch_size": "global_batch_size", "global_batch_size": "batch_size"}
 _VALUE_KEY: Final = "value"
+
+Overrides = str | Iterable[str] | Mapping[str, Any]
+"""Changes to a scenario: `"topology.latency=5 ms"`, several of these, or `{"topology.latency": "5 ms"}`."""
+
+
+def assignments_of(overrides: Overrides | None) -> list[str]:
+    """Return overrides as texts `KEY=VALUE`.
+
+    Raises:
+        ScenarioError: they are none of the forms of `Overrides`.
+
+    Example:
+        >>> assignments_of({"world_size": 4, "codec": {"kind": "sign"}})
+        ['world_size=4', 'codec={kind: sign}']
+    """
+    if isinstance(overrides, Mapping):
+        return [f"{key}={as_yaml(without_numpy(value))}" for key, value in overrides.items()]
+    if overrides is None:
+        return []
+    found = list(overrides) if isinstance(overrides, Iterable) and not isinstance(overrides, str) else [overrides]
+    for each in found:
+        if not isinstance(each, str):
+            raise ScenarioError(f'overrides: expected a mapping such as {{"world_size": 4}}; got {shown(each)}')
+    return found
 
 
 def apply_overrides(document: Document, assignments: Iterable[str]) -> None:
@@ -34,7 +59,7 @@ def apply_overrides(document: Document, assignments: Iterable[str]) -> None:
     for assignment in assignments:
         try:
             path, value = _split(assignment)
-            _assign(document, path, value, f"--set {path_text(path)}")
+            _assign(document, path, value, override_label(path_text(path)))
         except ScenarioError as error:
             errors.append(str(error))
     if errors:
@@ -47,9 +72,11 @@ def _split(assignment: str) -> tuple[Path, Any]:
     key = key.strip()
     parts = key.split(".")
     if not equals or not all(parts):
-        raise ScenarioError(f"--set {assignment!r}: expected KEY=VALUE, such as optimizer.learning_rate=0.1")
+        raise ScenarioError(
+            f"{override_label(repr(assignment))}: expected KEY=VALUE, such as optimizer.learning_rate=0.1"
+        )
     if not text.strip():
-        raise ScenarioError(f"--set {key}: the value is empty; expected a value such as 8, 10 ms or null")
+        raise ScenarioError(f"{override_label(key)}: the value is empty; expected a value such as 8, 10 ms or null")
     path = tuple(int(part) if part.isdecimal() else part for part in parts)
     return path, _value(text, key)
 
@@ -62,7 +89,7 @@ def _value(text: str, key: str) -> Any:
         return parse(f"{_VALUE_KEY}:\n{indented}\n", "value").data[_VALUE_KEY]
     except ScenarioError as error:
         reason = str(error).split("\n", maxsplit=1)[0].split(": ", maxsplit=1)[-1]
-        raise ScenarioError(f"--set {key}: {reason}; got {text!r}") from None
+        raise ScenarioError(f"{override_label(key)}: {reason}; got {text!r}") from None
 
 
 def _assign(document: Document, path: Path, value: Any, label: str) -> None:

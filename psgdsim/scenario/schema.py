@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Annotated, ClassVar, Final, Literal
+from typing import Annotated, Any, ClassVar, Final, Literal
 
 from pydantic import (
     BaseModel,
@@ -21,6 +21,7 @@ from pydantic import (
 from pydantic_core import InitErrorDetails, ValidationError
 
 from psgdsim.base import units
+from psgdsim.base.display import as_code
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.settings import Count, Section, Share
 from psgdsim.base.units import Duration, Throughput
@@ -35,6 +36,7 @@ from psgdsim.scenario.faults import Fault
 from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, blame, custom, read_spec
 from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.scenario.yaml.document import Path
+from psgdsim.scenario.yaml.writer import write
 from psgdsim.topologies.placement import Hosts
 
 NAME_PATTERN = r"(?!\.)[A-Za-z0-9._-]{1,80}"
@@ -402,6 +404,16 @@ class Scenario(Section):
     )
     sweep: Sweep | None = key("nothing", "settings for `psgdsim sweep`; `psgdsim run` ignores them", default=None)
     real: RealMode = key("values", "settings of real mode", default=RealMode(), on_resume="free")
+
+    def __str__(self) -> str:
+        """Return the scenario as YAML, with all defaults."""
+        return write(self.model_dump(mode="json"))
+
+    def _repr_html_(self) -> str:
+        return as_code(str(self))
+
+    def _repr_pretty_(self, printer: Any, _is_cycle: bool) -> None:  # noqa: FBT001 - IPython calls it so
+        printer.text(str(self))
 
     @property
     def global_rows(self) -> int:

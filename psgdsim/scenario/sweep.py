@@ -6,13 +6,12 @@ import itertools
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import Any, Final
+from typing import Final
 
-from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.base.errors import ScenarioError, nearest, shown
 from psgdsim.base.tables.keyed import read_keyed
 from psgdsim.scenario.sweep_section import Settings, Sweep
-from psgdsim.scenario.yaml.scalars import scalar
-from psgdsim.scenario.yaml.writer import write_flow
+from psgdsim.scenario.yaml.writer import as_yaml
 
 NAME: Final = "name"
 
@@ -33,9 +32,16 @@ def count_settings(sweep: Sweep) -> int:
     return sum(1 for _ in combinations(sweep, {}))
 
 
+def labels_of(sweep: Sweep) -> set[str]:
+    """Return the keys under which the names of a sweep's settings stand."""
+    if isinstance(sweep.settings, dict):
+        return set(sweep.settings)
+    return {NAME} if sweep.settings else set()
+
+
 def as_overrides(sweep: Sweep, setting: Setting) -> list[str]:
     """Return a setting as changes to the scenario, without the names of its parts."""
-    labels = sweep.settings if isinstance(sweep.settings, dict) else {NAME} if sweep.settings else ()
+    labels = labels_of(sweep)
     return [f"{key}={value}" for key, value in setting.items() if key not in labels]
 
 
@@ -44,20 +50,42 @@ def combinations(sweep: Sweep, others: Mapping[str, Sequence[str]]) -> Iterator[
 
     Args:
         sweep: the section of the scenario.
-        others: further axes, key -> values; they replace those of the grid.
+        others: further axes, key -> values; they replace those of the grid. The label of a list selects from it.
     """
     grid = {
         key: split_values(values, f"sweep.grid.{key}") if isinstance(values, str) else list(map(as_yaml, values))
         for key, values in sweep.grid.items()
     }
     lists = sweep.settings if isinstance(sweep.settings, dict) else {NAME: sweep.settings}
-    settings = [_read(label, entries) for label, entries in lists.items() if entries]
-    axes = {**grid, **others}
+    every = {label: _read(label, entries) for label, entries in lists.items() if entries}
+    chosen = {label: others[label] for label in every if label in others and _selects(label, every[label], others)}
+    settings = [_selected(label, entries, chosen.get(label)) for label, entries in every.items()]
+    axes = {key: values for key, values in {**grid, **others}.items() if key not in chosen}
     _refuse_common_keys(settings)
     for together in itertools.product(*settings):
         merged = {key: value for setting in together for key, value in setting.items()}
         for values in itertools.product(*axes.values()):
             yield {**merged, **dict(zip(axes, values, strict=True))}
+
+
+def _selects(label: str, entries: list[Setting], axes: Mapping[str, Sequence[str]]) -> bool:
+    """Whether an axis selects from a list; `name` may also give the scenario a new name."""
+    return label != NAME or any(each.get(NAME) in axes[NAME] for each in entries)
+
+
+def _selected(label: str, entries: list[Setting], names: Sequence[str] | None) -> list[Setting]:
+    """Return the entries of a list that have one of some names; all for None.
+
+    Raises:
+        ScenarioError: no entry has one of the names.
+    """
+    if names is None:
+        return entries
+    known = {each.get(label, "").strip("'") for each in entries}
+    wanted = {name.strip("'\"") for name in names}  # a name that looks like a number is in quotes
+    if unknown := sorted(wanted - known):
+        raise ScenarioError(f"{label}: the sweep has no setting called {unknown[0]!r}; {nearest(unknown[0], known)}")
+    return [each for each in entries if each.get(label, "").strip("'") in wanted]
 
 
 def _read(label: str, entries: Settings) -> list[Setting]:
@@ -99,13 +127,6 @@ def _keys() -> frozenset[str]:
 def is_label(key: str) -> bool:
     """Whether a key is only a label of a setting, rather than a scenario key."""
     return key == NAME or key.partition(".")[0] not in _keys()
-
-
-def as_yaml(value: Any) -> str:
-    """Return plain data as YAML on one line; a text is as one writes it on the command line where that is the same."""
-    if isinstance(value, str) and scalar(value) == value:
-        return value
-    return write_flow(value)
 
 
 def telling_keys(settings: Sequence[Setting]) -> list[str]:

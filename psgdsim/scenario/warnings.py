@@ -11,6 +11,7 @@ from psgdsim.base import trees
 from psgdsim.base.errors import CodecError, ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.base.units import TIME, horizon
+from psgdsim.base.wording import for_caller
 from psgdsim.codecs.oriented import for_layout
 from psgdsim.codecs.shapes import size_ratio
 from psgdsim.core.columns import RECORDED, RENAMED
@@ -48,7 +49,7 @@ def _is_one_of_many(experiment: Experiment) -> str | None:
         num = f"{count_settings(sweep)} settings"
     except ScenarioError:  # a file that only the sweep needs
         num = "other settings"
-    return f"this is the scenario alone; `psgdsim sweep` runs it with {num}"
+    return f"this is the scenario alone; {for_caller('`psgdsim sweep`', 'psgdsim.sweep')} runs it with {num}"
 
 
 def _names_almost_alike(experiment: Experiment) -> str | None:
@@ -420,6 +421,15 @@ def _estimated_codec_time(experiment: Experiment, outcome: Outcome) -> str | Non
     )
 
 
+def _guessed_redundancy(experiment: Experiment, outcome: Outcome) -> str | None:
+    if not experiment.has_undeclared_redundancy(outcome):
+        return None
+    return (
+        "strategy: its workers compute several blocks at once, so a step counts at most one global batch of samples; "
+        "declare how many workers compute each sample, with Strategy(steps=Steps(redundancy=...))"
+    )
+
+
 CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     divergence,
     has_not_learnt,
@@ -429,6 +439,7 @@ CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     _arriving_together,
     _renamed_columns,
     _estimated_codec_time,
+    _guessed_redundancy,
 )
 """Checks after a successful run. Each returns a warning or None."""
 

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.user_cache import user_cache_folder
+from psgdsim.base.wording import for_caller
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.faults import Draw, Fault
@@ -67,7 +68,10 @@ class _Subject:
         experiment = build(from_dict(self._data))
         schedule = experiment.task.schedule
         if schedule.last_step == 0 or not experiment.task.model.facts.has_values:
-            raise ScenarioError("--faults: expected a scenario that trains a model for at least one step")
+            raise ScenarioError(
+                f"{for_caller('--faults', 'search_faults')}: expected a scenario that trains a model "
+                "for at least one step"
+            )
         every = 1 + min(schedule.last_step, 10_000) // (MAX_EVALUATIONS + 1)
         task = replace(experiment.task, schedule=replace(schedule, evaluate_every=int(every), evaluates_start=True))
         scenario = experiment.scenario.model_copy(update={"trace": "off"})

@@ -202,7 +202,7 @@ def _check_twin(strategy: Spec, world_size: int) -> None:
     plugins = [] if module.startswith("psgdsim.") else [module]
     scenario: Mapping[str, Any] = {**tiny_scenario(strategy, world_size), "plugins": plugins, "max_steps": TWIN_STEPS}
     with tempfile.TemporaryDirectory() as folder:
-        sim, real = (psgdsim.run(scenario, mode=mode, out=Path(folder) / mode) for mode in ("sim", "real"))
+        sim, real = (psgdsim.run(scenario, mode=mode, quiet=True, out=Path(folder) / mode) for mode in ("sim", "real"))
         law = "both modes end with the same bits and bytes"
         for name in ("params_sha256", "steps"):
             _law(real.summary[name] == sim.summary[name], law, f"{name}: {real.summary[name]}, {sim.summary[name]}")

@@ -188,7 +188,9 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_says_what_is_wrong(run: Path, tmp_path: Path) -> None:
-    with pytest.raises(PsgdsimError, match="the run has ended after step 4; to continue, --set epochs or max_steps"):
+    with pytest.raises(
+        PsgdsimError, match="the run has ended after step 4; to continue, let overrides= set epochs or max_steps"
+    ):
         psgdsim.resume(run)
     assert psgdsim.load_run(run).summary["status"] == "completed"
     with pytest.raises(

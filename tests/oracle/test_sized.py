@@ -65,7 +65,7 @@ def test_seconds_and_bytes_are_those_of_a_model_that_is_trained(codec: str, stra
 def test_refuses_what_needs_values(changes: dict[str, Any], message: str) -> None:
     with pytest.raises(ScenarioError, match=message):
         psgdsim.run({**SCENARIO, "strategy": {"kind": "all_reduce", "algorithm": "broadcast"}, **changes})
-    with pytest.raises(ScenarioError, match="has no values that could be trained for real: use --mode sim"):
+    with pytest.raises(ScenarioError, match='has no values that could be trained for real: use mode="sim"'):
         psgdsim.run(SCENARIO, mode="real")
 
 

@@ -31,6 +31,12 @@ ccdc_8nodes:
 ccdc_8nodes_sweep:
   "": accuracy=0.95
   derived: C(8,7) 7/24
+ccdc_speedup:
+  "": ms=103
+  "row 21": ms=301
+  "row 22": ms=413
+  "row 2": ms=435
+  "row 4": ms=604
 checkpoints_4nodes_sweep:
   "": efficiency=0.84
   "checkpoint.every=200 steps": efficiency=0.67

@@ -15,6 +15,7 @@ from psgdsim.base.registry import REQUIRED
 from psgdsim.codecs.base import Codec, codecs
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.diagnostics import override_label
 
 NUM_KEYS: Final = 8
 """The number of random keys, and therefore encodings, that results are averaged over."""
@@ -112,7 +113,7 @@ def read_codec(spec: str) -> Codec:
     try:
         codec: Codec = from_dict(_SCENARIO, [f"codec={text}"]).codec.build()
     except ScenarioError as error:
-        raise ScenarioError(str(error).removeprefix("--set codec: ")) from None
+        raise ScenarioError(str(error).removeprefix(f"{override_label('codec')}: ")) from None
     return codec
 
 

@@ -150,4 +150,4 @@ def _runs(file: Path, setting: str, num_seeds: int | None, overrides: Sequence[s
     changes = [*settings_of(sweep)[setting], *overrides]
     for seed in range(scenario.seed, scenario.seed + (num_seeds or sweep.seeds)):
         with TemporaryDirectory() as folder:
-            yield run(file, out=Path(folder) / "run", overrides=changes, seed=seed).evals
+            yield run(file, quiet=True, out=Path(folder) / "run", overrides=changes, seed=seed).evals

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from psgdsim.base.wording import for_caller
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Problem
 from psgdsim.models.pytorch import hugging_face_export as export
@@ -142,7 +143,8 @@ class Pretrained(Network):
             with collecting([]):
                 self.adapted.merge_and_unload()
         except RuntimeError as error:  # such as lora_bias on a layer without a bias
-            raise ValueError(f"peft cannot merge the adapters ({str(error).rstrip('.')}); use --to peft") from None
+            instead = for_caller("--to peft", 'to="peft"')
+            raise ValueError(f"peft cannot merge the adapters ({str(error).rstrip('.')}); use {instead}") from None
         self.adapted = None
 
     def is_tied(self, layer: str) -> bool:

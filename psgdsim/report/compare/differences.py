@@ -12,7 +12,8 @@ from psgdsim.runs.results.identity import Identity, read_identity
 from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.sweeps.table import RECORD, unquoted
 from psgdsim.scenario.schema import NO_EFFECT
-from psgdsim.scenario.sweep import as_yaml, is_label, telling_keys
+from psgdsim.scenario.sweep import is_label, telling_keys
+from psgdsim.scenario.yaml.writer import as_yaml
 
 SEED: Final = "seed"
 MODE: Final = "mode"
@@ -23,14 +24,19 @@ Settings = dict[str, str]
 """Keys of a scenario and their values, as YAML."""
 
 
-def differences(results: Sequence[RunResult]) -> list[Settings]:
-    """Return for each run the settings in which it differs from some of the others."""
+def differences(results: Sequence[RunResult], listed: Mapping[Path, Mapping[str, str]] | None = None) -> list[Settings]:
+    """Return for each run the settings in which it differs from some of the others.
+
+    `listed` has the settings that sweeps gave to some run folders, in place of those that the folders record.
+    """
     identities = [read_identity(result.folder) for result in results]
     documents = _documents(results, identities)
-    swept = [swept_settings(result.folder) for result in results]
+    swept = [dict((listed or {}).get(result.folder, {})) or swept_settings(result.folder) for result in results]
     said = [settings for settings in swept if settings is not None]
     parents = [result.folder.resolve().parent for result in results]
-    if len(said) == len(swept) and (len({*parents}) == 1 or len(set(map(frozenset, said))) == 1):
+    modes = [result.summary[MODE] for result in results]
+    has_one_sweep_per_mode = len({*zip(modes, parents, strict=True)}) == len({*modes})
+    if len(said) == len(swept) and (has_one_sweep_per_mode or len(set(map(frozenset, said))) == 1):
         found = _beyond_swept(said, documents, parents)
     else:
         labels = [{key: each[key] for key in each if is_label(key)} for each in said]

@@ -6,14 +6,16 @@ import itertools
 import math
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from statistics import median
 from typing import Final, Literal
 
+from psgdsim.base.display import Block, Table
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.report.compare.groups import short_value
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval
-from psgdsim.report.compare.table import CLOSEST, Comparison, Row
+from psgdsim.report.compare.table import CLOSEST, MODELS, OF_ALL_MODELS, Comparison, Row
 from psgdsim.report.units import bytes_unit, number_text, time_unit
 
 Format = Literal["text", "markdown", "latex", "csv"]
@@ -22,9 +24,9 @@ Cells = list[list[str]]
 WIDTH: Final = 100
 
 _HEADERS: Final = {"sent [MB]": "sent", "rows/s": "samples/s"}
-_FIRST: Final = ("test accuracy", "epsilon", "time [s]", "sent [MB]", "speed-up", "test loss")
+_FIRST: Final = ("test accuracy", "epsilon", "time [s]", "sent [MB]", "speed-up", OF_ALL_MODELS, "test loss")
 _LAST: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
-_NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", "efficiency", "lost steps", *_LAST)
+_NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", OF_ALL_MODELS, "efficiency", "lost steps", *_LAST)
 _PERCENT: Final = ("test accuracy", "efficiency", "waiting", "busiest link")
 _NARROWEST: Final = 12
 _MARGIN: Final = f"mean ± half-width of its {100 * CONFIDENCE:g} % confidence interval over seeds"
@@ -47,6 +49,14 @@ def as_table(found: Comparison, form: Format = "text", *, is_wide: bool = False)
     return "\n".join((_markdown if form == "markdown" else _latex)(head, parts, footnote(found)))
 
 
+def as_blocks(found: Comparison) -> Iterator[Block]:
+    """Yield a comparison for a notebook, which has room for all measures that differ."""
+    head, *cells = as_cells(found)
+    yield Table(head, cells, [part[0] for part in found.parts[1:]])
+    yield footnote(found)
+    yield from found.notes()
+
+
 def without_nan(row: Mapping[str, object]) -> dict[str, object]:
     """Return a row of a CSV file, with empty cells in place of NaN."""
     return {key: None if isinstance(value, float) and math.isnan(value) else value for key, value in row.items()}
@@ -63,14 +73,12 @@ def as_cells(found: Comparison, width: int | None = None, *, has_units_in_header
     The last measures are omitted too, until the lines have at most `width` characters.
     """
     keys = list(dict.fromkeys([*found.within, *(key for row in found.rows for key in row.settings)]))
-    ends = [key.rpartition(".")[2] for key in keys]
     left = [
-        [
-            end if ends.count(end) == 1 and end not in ("kind", "epsilon") else key,
-            *(short_value(row.settings.get(key, "")) for row in found.rows),
-        ]
-        for key, end in zip(keys, ends, strict=True)
+        [header, *(short_value(row.settings.get(key, "")) for row in found.rows)]
+        for key, header in setting_names(keys).items()
     ]
+    if any(MODELS in row.measures for row in found.rows):  # a throughput means little without it
+        left.append([MODELS, *(f"{row.measures[MODELS].mean:.0f}" for row in found.rows)])
     pairs = itertools.zip_longest(found.rows, found.unfinished)
     left.append(["runs", *(f"{row.num} of {row.num + more}" if more else str(row.num) for row, more in pairs)])
     firsts = {part[0] for part in found.parts}
@@ -83,6 +91,13 @@ def as_cells(found: Comparison, width: int | None = None, *, has_units_in_header
     while width and len(middle) > 1 and _length([max(map(len, each)) for each in (*left, *middle, *right)]) > width:
         middle.pop()
     return list(map(list, zip(*left, middle[0], *right, *middle[1:], strict=True)))
+
+
+def setting_names(keys: Sequence[str]) -> dict[str, str]:
+    """Return the header of each key of a scenario: its last part, where that is clear."""
+    ends = {key: key.rpartition(".")[2] for key in keys}
+    counts = Counter(ends.values())
+    return {key: end if counts[end] == 1 and end not in ("kind", "epsilon") else key for key, end in ends.items()}
 
 
 def _column(name: str, found: Comparison, *, has_unit_in_header: bool) -> list[str]:
@@ -111,7 +126,7 @@ def _names(found: Comparison) -> list[str]:
 
     def is_shown(name: str) -> bool:
         cells = {_cell(name, row, found) for row in found.rows if name in row.measures}
-        return name == found.by or (name != CLOSEST and len(cells) > (len(found.rows) > 1))
+        return name == found.by or (name not in (CLOSEST, MODELS) and len(cells) > (len(found.rows) > 1))
 
     return list(filter(is_shown, dict.fromkeys(names)))
 

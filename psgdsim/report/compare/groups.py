@@ -7,22 +7,27 @@ import os
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, shown
 from psgdsim.base.log import logger
 from psgdsim.report.compare.differences import SEED, differences
 from psgdsim.report.compare.plans import STAGE_KEYS, Listing, counted_runs, is_plan, plan_among, plan_warnings
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.provenance import is_outdated, version_mix
-from psgdsim.runs.sweeps import load_sweep
-from psgdsim.runs.sweeps.table import RECORD, TABLE, num_planned
+from psgdsim.runs.sweeps import SweepResult, load_sweep
+from psgdsim.runs.sweeps.table import RECORD, TABLE
 from psgdsim.scenario.sweep import is_label
 
 SIZE: Final = "world_size"
 STATUS: Final = "status"
 
 _KIND: Final = "{kind: "
+
+Folder: TypeAlias = str | os.PathLike[str]
+"""The folder of a run, a sweep or a plan, or the result that has it."""
+
+Source: TypeAlias = "Folder | HasSources | Iterable[Source]"
 
 
 class Run(NamedTuple):
@@ -91,23 +96,56 @@ class Reading(NamedTuple):
         return self
 
 
-def read(folders: Iterable[str | os.PathLike[str]]) -> Reading:
+@runtime_checkable
+class HasSources(Protocol):
+    """A result that stands for the folders that it was made of, such as a comparison."""
+
+    @property
+    def sources(self) -> Sequence[Folder]:
+        """The run folders and the sweeps."""
+
+
+def folders_in(given: Iterable[Source]) -> list[Folder]:
+    """Return the folders in some arguments, which may be lists or results.
+
+    Raises:
+        PsgdsimError: one is none of these.
+    """
+    found: list[Folder] = []
+    for each in given:
+        if isinstance(each, HasSources):
+            found += each.sources
+        elif isinstance(each, str | os.PathLike):
+            found.append(each)
+        elif isinstance(each, Iterable) and not isinstance(each, Mapping | bytes):
+            found += folders_in(each)
+        else:
+            raise PsgdsimError(f"expected runs, sweeps or their folders; got {shown(each)}")
+    return found
+
+
+def read(folders: Iterable[Source]) -> Reading:
     """Load runs and sweeps, and find the settings that distinguish them.
 
     Raises:
         PsgdsimError: a folder is neither a run nor a sweep, or no run completed.
     """
     found: dict[Path, tuple[RunResult, str]] = {}
-    warnings, named, places = list[str](), set[Path](), list(map(Path, folders))
-    for folder in places:
+    swept: dict[Path, Mapping[str, str]] = {}
+    warnings, named, given = list[str](), set[Path](), folders_in(folders)
+    places = list(map(Path, given))
+    for each, folder in zip(given, places, strict=True):
+        if isinstance(each, SweepResult):  # a later sweep that has reused a run has put its own settings on it
+            swept |= {each.folder / name: settings for name, settings in each.settings.items()}
         if (folder / TABLE).exists():
-            found |= {result.folder.resolve(): (result, error) for result, error in _of_sweep(folder, warnings)}
+            runs_there = _of_sweep(load_sweep(each), warnings)
+            found |= {result.folder.resolve(): (result, error) for result, error in runs_there}
         else:
             result = load_run(folder)
             found.setdefault(folder.resolve(), (result, _why_unfinished(result)))
             named.add(result.folder)
     plan = plan_among(places)
-    settings = _settings([result for result, _ in found.values()], places, plan)
+    settings = _settings([result for result, _ in found.values()], places, plan, swept)
     every = [(Run(result, each), why) for (result, why), each in zip(found.values(), settings, strict=True)]
     runs = [run for run, why in every if not why] or [run for run, _ in every if run.result.folder in named]
     if not runs:
@@ -120,24 +158,27 @@ def read(folders: Iterable[str | os.PathLike[str]]) -> Reading:
     return Reading(_once_per_seed(_with_status(runs), warnings), unfinished, warnings, mix, plan)
 
 
-def _settings(results: Sequence[RunResult], places: Sequence[Path], plan: Listing | None) -> list[dict[str, str]]:
+def _settings(
+    results: Sequence[RunResult], places: Sequence[Path], plan: Listing | None, swept: Mapping[Path, Mapping[str, str]]
+) -> list[dict[str, str]]:
     if plan is not None:
         return [{**plan.runs[each.folder.name], SEED: str(each.summary[SEED])} for each in results]
     omitted = STAGE_KEYS if all(map(is_plan, places)) else ()
-    return [without(each, omitted) for each in differences(results)]
+    return [without(each, omitted) for each in differences(results, swept)]
 
 
-def read_named(folders: Iterable[str | os.PathLike[str]]) -> Reading:
+def read_named(folders: Iterable[Source]) -> Reading:
     """Read like `read`, but count the unfinished runs whose folders were named explicitly."""
-    places = list(map(Path, folders))
-    found = read(places)
+    given = folders_in(folders)
+    found, places = read(given), list(map(Path, given))
     runs = _with_status([*found.runs, *(run for run in found.unfinished if run.result.folder in places)])
     return found._replace(runs=runs, unfinished=[run for run in found.unfinished if run.result.folder not in places])
 
 
-def _of_sweep(folder: Path, warnings: list[str]) -> Iterator[tuple[RunResult, str]]:
+def _of_sweep(sweep: SweepResult, warnings: list[str]) -> Iterator[tuple[RunResult, str]]:
     """Yield each run in a sweep's table with its error; add a warning for runs without results."""
-    table, missing = load_sweep(folder).table, Counter[str]()
+    folder, table = sweep.folder, sweep.table
+    missing = Counter[str]()
     errors = table.get("error", table["status"]).tolist()
     paths = [folder / name for name in table["folder"].tolist()]
     counted = set(counted_runs(folder, paths) if is_plan(folder) else paths)
@@ -152,7 +193,7 @@ def _of_sweep(folder: Path, warnings: list[str]) -> Iterator[tuple[RunResult, st
             continue
         is_as_listed = status == "failed" and (result.folder / RECORD).exists()  # it has not been resumed since
         yield result, f"failed: {error}".partition("\n")[0] if is_as_listed else _why_unfinished(result)
-    num = max(len(errors), num_planned(folder))
+    num = max(len(errors), sweep.num_planned)
     missing["have not been run yet"] = num - len(errors)
     warnings += [f"{folder}: {count} of {num} runs {why}" for why, count in missing.items() if count]
 

@@ -85,7 +85,7 @@ def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable
 
     def measure(result: RunResult) -> float:
         if metric == EPSILON and "privacy" in result.summary:
-            raise PsgdsimError("target: expected a metric that improves; got epsilon: use plot --x epsilon instead")
+            raise PsgdsimError("target: expected a metric that improves; got epsilon: plot it as the x axis instead")
         quantities, values = metric_over(result, metric, x)
         reached = (values <= target if is_minimised([result], metric) else values >= target).nonzero()[0]
         return float(quantities[reached[0]]) if len(reached) else math.inf
@@ -94,9 +94,9 @@ def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable
 
 
 def rate(result: RunResult) -> float:
-    """Return a run's throughput [samples/s]; NaN if no time passed or the run did not record its samples."""
+    """Return one model's throughput [samples/s]; NaN if no time passed or the run did not record its samples."""
     try:
-        return rows_per_second(result)
+        return rows_per_second(result, all_models=False)
     except PsgdsimError:
         return math.nan
 
@@ -104,19 +104,6 @@ def rate(result: RunResult) -> float:
 def summary_number(result: RunResult, key: str) -> float:
     """Return a number in a run's summary; NaN if it has none."""
     return _number(result.summary.get(key))
-
-
-def fastest(settings: Sequence[Sequence[RunResult]]) -> Sequence[RunResult]:
-    """Return the runs of the setting with the highest throughput; empty if no setting has a throughput."""
-    rates = [(interval(list(map(rate, runs))).mean, runs) for runs in settings]
-    return max((pair for pair in rates if pair[0] > 0), key=lambda pair: pair[0], default=(0.0, ()))[1]
-
-
-def speedup(baseline: Sequence[RunResult]) -> Callable[[RunResult], float]:
-    """Return a measure of throughput relative to the baseline's run with the same seed, or else to its mean."""
-    mean = interval(list(map(rate, baseline))).mean
-    by_seed = {run.summary["seed"]: rate(run) for run in baseline if rate(run) > 0}
-    return lambda result: rate(result) / by_seed.get(result.summary["seed"], mean)
 
 
 def waiting(result: RunResult) -> float:

@@ -5,15 +5,19 @@ from __future__ import annotations
 import itertools
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from psgdsim.base.display import Block, Displayed
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.wording import for_caller
 from psgdsim.core.metrics.workers import SUFFIXES
-from psgdsim.report.compare.groups import SIZE, Group, Reading, Run, read
+from psgdsim.report.compare.groups import SIZE, Folder, Group, Reading, Run, Source, folders_in, read
 from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
-from psgdsim.report.compare.statistics import MEASURES, Interval, fastest, interval, speedup, summary_number, until
+from psgdsim.report.compare.speedup import baselines, speedup
+from psgdsim.report.compare.statistics import MEASURES, Interval, interval, summary_number, until
 from psgdsim.report.metrics import (
     LOSSES,
     added_metrics,
@@ -27,6 +31,8 @@ from psgdsim.report.metrics import (
     whose,
 )
 from psgdsim.runs.results.frames import data_frame
+from psgdsim.runs.results.progress import num_models
+from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.sweep import is_label
 from psgdsim.scenario.yaml.scalars import scalar
 
@@ -38,6 +44,12 @@ CLOSEST: Final = "closest value"
 
 OF_RESTARTS: Final = {"efficiency": "efficiency", "lost steps": "lost_steps"}
 """The measures of runs that may restart, and their keys in a summary."""
+
+MODELS: Final = "models"
+OF_ALL_MODELS: Final = "speed-up of all models"
+"""The measures of runs that train several models at once; `speed-up` and `rows/s` are those of one."""
+
+PRINTED_NAMES: Final = {"rows/s": "samples/s", "rows/s ±": "samples/s ±", "chance": "p-value"}
 
 ENDS: Final = ("", " ±", " runs")
 """The suffixes of a measure's column names in a data frame."""
@@ -61,9 +73,9 @@ class Row(NamedTuple):
     chance: float
 
 
-@dataclass(frozen=True)
-class Comparison:
-    """Rows, the best first.
+@dataclass(frozen=True, repr=False)
+class Comparison(Displayed):
+    """Rows, the best first. It prints as the table of `psgdsim compare`, and goes wherever its folders go.
 
     Attributes:
         rows: one for each setting.
@@ -74,6 +86,7 @@ class Comparison:
         behind: for each row, whether the seeds show that it is worse than the first one of its ranking.
         metric: the metric that ranks the rows.
         metrics_of: `the small model` if the metrics are not those of the model that was timed; else empty.
+        sources: the runs and sweeps that were compared.
     """
 
     rows: tuple[Row, ...]
@@ -84,6 +97,26 @@ class Comparison:
     behind: tuple[bool, ...] = ()
     metric: str | None = None
     metrics_of: str = ""
+    sources: tuple[Folder, ...] = field(default=(), compare=False)
+
+    def __fspath__(self) -> str:
+        if len(self.sources) != 1:
+            raise PsgdsimError(f"expected one folder; got a comparison of {len(self.sources)}")
+        return os.fspath(self.sources[0])
+
+    def __str__(self) -> str:
+        from psgdsim.report.compare.formats import as_table
+
+        return "\n".join([as_table(self), *self.notes()])
+
+    def _blocks(self) -> Iterator[Block]:
+        from psgdsim.report.compare.formats import as_blocks
+
+        return as_blocks(self)
+
+    def notes(self) -> list[str]:
+        """Return the remarks as they are printed."""
+        return [f"note: {remark}" for remark in self.remarks]
 
     @property
     def parts(self) -> list[list[int]]:
@@ -92,8 +125,12 @@ class Comparison:
         return [list(part) for _, part in itertools.groupby(range(len(values)), key=values.__getitem__)]
 
     def to_pandas(self) -> pd.DataFrame:
-        """Return the rows as a data frame: the settings, then of each measure its mean, margin and number of runs."""
-        return data_frame(self.records())
+        """Return the rows as a data frame: the settings, then of each measure its mean, margin and number of runs.
+
+        `rows/s` and `chance` are repeated under their printed names, `samples/s` and `p-value`.
+        """
+        frame = data_frame(self.records())
+        return frame.assign(**{new: frame[old] for old, new in PRINTED_NAMES.items() if old in frame})
 
     def records(self, chance: str = "chance") -> list[dict[str, object]]:
         """Return the rows of `to_pandas` as dicts, with the p-value under the key `chance`."""
@@ -106,7 +143,7 @@ class Comparison:
 
 
 def compare(
-    *folders: str | os.PathLike[str],
+    *folders: Source,
     target: float | None = None,
     best_of: str | None = None,
     target_loss: float | None = None,
@@ -116,7 +153,7 @@ def compare(
     """Rank runs and sweeps; runs that differ only in their seed are one row.
 
     Args:
-        folders: run folders and folders of sweeps.
+        folders: runs, sweeps and plans, or their folders, or lists of these.
         target: rank by the time to this test accuracy; by default, by the final test accuracy, or else test loss.
         best_of: a key such as `optimizer.learning_rate`; each setting is shown only with its best value of this key.
             Separate several keys with commas, also in `by`.
@@ -133,7 +170,9 @@ def compare(
         >>> import psgdsim
         >>> rows = psgdsim.compare("runs/codecs-sweep", target=0.9).rows  # doctest: +SKIP
     """
-    return compare_runs(read(folders).announced(), target, best_of, target_loss, metric, by)
+    given = folders_in(folders)
+    found = compare_runs(read(given).announced(), target, best_of, target_loss, metric, by)
+    return replace(found, sources=tuple(given))
 
 
 def compare_runs(
@@ -152,9 +191,7 @@ def compare_runs(
             metric, target = plan.metric, plan.target
     tuned, within = tuned_and_split(runs, best_of, by)
     ranking, measures, name = _measures(reading, target, target_loss, metric)
-    alone = fastest([group.runs for group in ranking.ranked if group.runs[0].summary[SIZE] == 1])
-    if alone and any(SIZE in run.settings for run in runs):
-        measures["speed-up"] = speedup(alone)
+    measures |= _scaling(runs)
     parts = list(split(ranking.best_of(tuned), within).values())
     pairs = [(group, part[0]) for part in parts for group in part]
     chosen = [group for group, best in pairs if tuned or group is best]
@@ -174,6 +211,19 @@ def compare_runs(
     )
 
 
+def _scaling(runs: Sequence[Run]) -> dict[str, Measure]:
+    """Return the number of models if a run has several, and the speed-ups if the runs have a baseline."""
+    has_models = any(num_models(run.result) > 1 for run in runs)
+    measures: dict[str, Measure] = {MODELS: num_models} if has_models else {}
+    if len({run.result.summary[SIZE] for run in runs}) > 1 or added_baselines(run.result for run in runs):
+        with suppress(PsgdsimError):
+            units = baselines(runs)
+            measures["speed-up"] = speedup(units)
+            if has_models:
+                measures[OF_ALL_MODELS] = speedup(units, all_models=True)
+    return measures
+
+
 def tuned_and_split(
     runs: Sequence[Run], best_of: str | None, by: str | None
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -189,11 +239,15 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
         yield (
             "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'"
         )
+    if ranking.metric is not None and any(num_models(run.result) > 1 for run in runs):
+        yield "a run with several models has the metrics of its best one, and the throughput of one"
     if owner := whose(run.result.summary for run in runs):
         yield f"with timed_as, losses and accuracies are those{owner}; times and bytes are the large model's"
     if ranking.target is None and len(ranking.ranked) > 1 and (own := own_target(run.result for run in runs)):
         flags = f"--metric {own[0]} " * (own[0] != "test_accuracy") + f"--target {own[1]:g}"
-        yield f"the runs stop at their target, so their final values are alike; rank them with {flags}"
+        arguments = f"metric={own[0]!r}, " * (own[0] != "test_accuracy") + f"target={own[1]:g}"
+        options = for_caller(flags, arguments)
+        yield f"the runs stop at their target, so their final values are alike; rank them with {options}"
 
 
 def _measures(
@@ -217,7 +271,7 @@ def _measures(
     elif (metric := metric or first_metric(results, ("test_accuracy", "test_loss"))) is None:
         ranking = Ranking(reading, None)
         return ranking, measures, ranking.without_metric
-    require_metric(results, metric, "compare --target-loss")
+    require_metric(results, metric, for_caller("compare --target-loss", "target_loss="))
     by_bytes = target is not None and reading.plan is not None and reading.plan.objective == "bytes"
     ranking = Ranking(reading, metric, target, by_bytes)
     if target is None:

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator
+from dataclasses import replace
 from typing import NamedTuple
 
+from psgdsim.base.display import Block, as_html, as_lines
 from psgdsim.models.base import Model
 from psgdsim.report.explain.explanation import Bound as Bound
 from psgdsim.report.explain.explanation import Explanation as Explanation
 from psgdsim.report.explain.explanation import explain as explain_record
 from psgdsim.report.explain.records import Clock, record_of, simulate
 from psgdsim.runs.results import load_run
-from psgdsim.scenario.objects import Data, given_objects
+from psgdsim.runs.results.read import objects_for
+from psgdsim.scenario.objects import Data
+from psgdsim.scenario.overrides import Overrides, assignments_of
 
 
 class WhatIf(NamedTuple):
@@ -32,12 +36,26 @@ class WhatIf(NamedTuple):
     steps_before: int
     explanation: Explanation | None
 
+    def _blocks(self) -> Iterator[Block]:
+        step, before = self.seconds / max(1, self.steps), self.seconds_before / max(1, self.steps_before)
+        change = f" ({100 * (step / before - 1):+.0f} %)" if before else ""
+        yield f"a step takes {step:.4g} s instead of {before:.4g} s{change}"
+        yield f"{self.steps} steps take {self.seconds:.4g} s; {self.steps_before} took {self.seconds_before:.4g} s"
+        if self.explanation is not None:
+            yield self.explanation.table()
+
+    def __repr__(self) -> str:
+        return "\n".join(as_lines(self._blocks()))
+
+    def _repr_html_(self) -> str:
+        return as_html(self._blocks())
+
 
 def explain(folder: str | os.PathLike[str]) -> Explanation:
     """Find the bottlenecks of a run.
 
     Args:
-        folder: the run folder, of a simulated or a real run.
+        folder: a simulated or a real run, or its folder.
 
     Raises:
         PsgdsimError: there is no run, or it has no timeline.
@@ -47,12 +65,14 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
         >>> for bound in psgdsim.explanations.explain("runs/ring").bounds:  # doctest: +SKIP
         ...     print(f"{bound.part:.0%} {bound.what}")
     """
-    return explain_record(record_of(load_run(folder)))
+    run = load_run(folder)
+    how = "simulated" if run.summary["mode"] == "sim" else "real"
+    return replace(explain_record(record_of(run)), folder=run.folder, subject=f"{run.summary['scenario']}, {how}")
 
 
 def what_if(
     folder: str | os.PathLike[str],
-    changes: str | Sequence[str],
+    changes: Overrides,
     *,
     model: Model | None = None,
     data: Data | None = None,
@@ -61,7 +81,7 @@ def what_if(
 
     Args:
         folder: the run folder, of a simulated or a real run.
-        changes: such as `"topology.bandwidth=1 Gbit/s"`: one or a list.
+        changes: such as `{"topology.bandwidth": "1 Gbit/s"}`; see `overrides` in `psgdsim.run`.
         model: the object that the run was given, if that cannot be imported.
         data: likewise.
 
@@ -69,8 +89,8 @@ def what_if(
         ScenarioError: a change is not valid.
         PsgdsimError: there is no run, or the simulation failed.
     """
-    run, objects = load_run(folder), given_objects(model, data)
-    now = simulate(run, objects, [changes] if isinstance(changes, str) else changes)
+    run, objects = load_run(folder), objects_for(folder, model, data)
+    now = simulate(run, objects, assignments_of(changes))
     is_known = run.summary["mode"] == "sim" and run.summary["status"] == "completed"
     before = Clock(run.summary["time_s"], run.summary["steps"], None) if is_known else simulate(run, objects)
     explanation = None if now.record is None else explain_record(now.record)

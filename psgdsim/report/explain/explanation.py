@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import math
+import os
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import groupby
 from operator import itemgetter
+from pathlib import Path
 from statistics import fmean as mean
 from typing import Final, NamedTuple
 
+from psgdsim.base.display import Block, Displayed, Table
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.trace import VOTE, WRITING, Event
 from psgdsim.report.explain.causes import (
@@ -46,6 +49,9 @@ SLOWER: Final = 1.1
 
 FEW: Final = 3
 """At most this many ranks or links are named; more are only counted."""
+
+MAX_ROWS: Final = 5
+"""The number of bottlenecks listed individually; the rest are summed."""
 
 _ADVICE: Final = {
     GRADIENTS: SKIP_STRAGGLERS,
@@ -117,21 +123,45 @@ class Bound(NamedTuple):
     advice: str = ""
 
 
-@dataclass(frozen=True)
-class Explanation:
-    """The bottlenecks of a run.
+@dataclass(frozen=True, repr=False)
+class Explanation(Displayed):
+    """The bottlenecks of a run. It prints as `psgdsim explain` does, and goes wherever the run's folder goes.
 
     Args:
         seconds: how much of the run is explained, from its beginning or from where a real run was resumed.
         rounds: the number of rounds in that time: the steps of a server, or else of the worker that made the most.
         bounds: the largest part first; the parts add up to 1.
         marks: the start [ns], end [ns] and bottleneck of each interval.
+        folder: the run's folder; None for the simulation of a what-if.
+        subject: the run's scenario and mode, in words.
     """
 
     seconds: float
     rounds: int
     bounds: tuple[Bound, ...]
     marks: tuple[tuple[int, int, str], ...]
+    folder: Path | None = field(default=None, compare=False)
+    subject: str = field(default="", compare=False)
+
+    def __fspath__(self) -> str:
+        if self.folder is None:
+            raise PsgdsimError("expected the explanation of a run; got that of a what-if, which has no folder")
+        return os.fspath(self.folder)
+
+    def _blocks(self) -> Iterator[Block]:
+        length = f"{self.rounds} steps in {self.seconds:.4g} s"
+        yield f"{self.subject}: {length}" if self.subject else length
+        yield self.table()
+        if self.limit is not None:
+            yield self.limit.advice
+
+    def table(self) -> Table:
+        """Return the largest bounds as cells of text, and the sum of the others."""
+        bounds, rest = list(self.bounds[:MAX_ROWS]), self.bounds[MAX_ROWS:]
+        if rest:
+            bounds.append(Bound("others", sum(each.part for each in rest), sum(each.rounds for each in rest)))
+        rows = [(f"{100 * each.part:9.0f} %", f"{each.rounds:>15}", each.what) for each in bounds]
+        return Table((f"{'share':>11}", "steps dominated", "cause"), rows)
 
     @property
     def limit(self) -> Bound | None:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.wording import setting_advice
 from psgdsim.report.explain.causes import Network
 from psgdsim.report.explain.explanation import Record, Step
 from psgdsim.report.explain.timeline import read_timeline
@@ -52,7 +53,9 @@ def record_of(run: RunResult) -> Record:
         raise PsgdsimError(f"{run.folder}: no step has ended; there is nothing to explain")
     events, is_cut = read_timeline(run.folder)
     if not events:
-        raise PsgdsimError(f"{run.folder}: the run has no timeline; run it again with --set trace=full")
+        raise PsgdsimError(
+            f"{run.folder}: the run has no timeline; run it again with {setting_advice('trace', 'full')}"
+        )
     end, first_server = run.summary["time_s"], run.summary["world_size"]
     servers = range(first_server, first_server + run.summary.get("num_servers", 0))
     recoveries = _recoveries(run.summary.get("membership"), run.summary.get("restarts", ()))

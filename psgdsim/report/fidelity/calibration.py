@@ -169,7 +169,7 @@ def calibrate(
         with messages_to(announce):
             timings = measure(resolved, read_hosts(hosts, "real", resolved))
         short = scenario.read(resolved, [f"max_steps={_num_steps(resolved, timings)}"])
-        real = run(short, mode="real", out=folder / "run", hosts=hosts)
+        real = run(short, mode="real", quiet=True, out=folder / "run", hosts=hosts)
         batch, codec_rate, speeds = fit(short, real, are_alike=hosts is None)
         server_rate = fit_servers(short, real)
     machines = this_machine() if hosts is None else f"the machines of {hosts}"

@@ -117,10 +117,10 @@ def compare(
     how = emulate or ("user" if given.real.emulate == "none" and hosts is None else given.real.emulate)
     changes = [f"real.emulate={how}", "timed_as=null", *["trace=steps"] * (given.trace == "off")]
     with folder_for(out) as folder, some_template():
-        simulated = run(given, out=folder / "sim", overrides=changes)
+        simulated = run(given, quiet=True, out=folder / "sim", overrides=changes)
         resolved = scenario.load(simulated.folder / "scenario.yaml")  # a measured compute time is measured once
         real = [
-            run(resolved, mode="real", out=folder / f"real-{i + 1}", hosts=hosts, announce=announce)
+            run(resolved, mode="real", quiet=True, out=folder / f"real-{i + 1}", hosts=hosts, announce=announce)
             for i in range(repeat)
         ]
         return pair(simulated, real)

@@ -70,7 +70,7 @@ def simulate(measurements: Iterable[Measurement]) -> Iterator[Outcome]:
     """Simulate the scenario of each measurement."""
     with tempfile.TemporaryDirectory() as folder:
         for i, measurement in enumerate(_fitted(measurements)):
-            summary = run(measurement.scenario, out=Path(folder, str(i))).summary
+            summary = run(measurement.scenario, quiet=True, out=Path(folder, str(i))).summary
             yield Outcome(measurement, summary["time_s"])
 
 

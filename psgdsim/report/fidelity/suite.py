@@ -118,16 +118,18 @@ def _compare(cell: Cell, emulate: Emulation, repeat: int, folder: Path) -> Compa
     calibrations, real = [], []
     for turn in range(repeat):
         calibrations.append(calibrate(cell.scenario()))
-        real.append(run(cell.scenario(), mode="real", out=folder / f"real-{turn + 1}"))
+        real.append(run(cell.scenario(), mode="real", quiet=True, out=folder / f"real-{turn + 1}"))
     write_text(folder / "machine.yaml", str(sorted(calibrations, key=lambda each: each.batch.median)[repeat // 2]))
-    return pair(run(cell.scenario() | {"include": str(folder / "machine.yaml")}, out=folder / "sim"), real)
+    return pair(run(cell.scenario() | {"include": str(folder / "machine.yaml")}, quiet=True, out=folder / "sim"), real)
 
 
 def check_what_if(emulate: Emulation) -> Quantity:
     """Return the time that `explain --what-if` predicts for a real ring with `WHAT_IF`, and the measured time."""
     ring = Cell("ring", 4, "star").scenario(emulate) | {"real": {"emulate": emulate}}
     with folder_for(None) as folder, some_template():
-        predicted = what_if(run(ring, mode="real", out=folder / "before").folder, WHAT_IF).seconds
+        predicted = what_if(run(ring, mode="real", quiet=True, out=folder / "before").folder, WHAT_IF).seconds
         return Quantity(
-            "s", predicted, (run(ring, mode="real", out=folder / "after", overrides=WHAT_IF).summary["time_s"],)
+            "s",
+            predicted,
+            (run(ring, mode="real", quiet=True, out=folder / "after", overrides=WHAT_IF).summary["time_s"],),
         )

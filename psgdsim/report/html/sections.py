@@ -21,7 +21,7 @@ from psgdsim.report.plots.text import in_words, setting_in_words
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.progress import scenario_data
-from psgdsim.scenario.sweep import as_yaml
+from psgdsim.scenario.yaml.writer import as_yaml
 
 Folder = str | os.PathLike[str]
 

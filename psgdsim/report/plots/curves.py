@@ -41,6 +41,7 @@ _KINDS = {"compute": COLOURS[0], "encode": COLOURS[3], "send": COLOURS[4], "rece
 _GREY = "0.45"
 _MAX_NAMES = 5
 _Curves = Mapping[str, Mapping[int, float]]
+_MEASURED: dict[str, Any] = {"linestyle": "", "marker": "o", "markersize": 11, "fillstyle": "none", "zorder": 4}
 _DISTURBANCE: dict[str, Any] = {"facecolor": "#fbe3e0", "edgecolor": "#8B0000", "hatch": "////", "linewidth": 0.6}
 
 
@@ -51,6 +52,7 @@ def plot_speedup(
     ax: Axes | None = None,
     title: str | None = None,
     styles: Mapping[str, Style] | None = None,
+    measured: Mapping[str, Mapping[int, float]] | None = None,
 ) -> Axes:
     """Draw speed-up over ranks on logarithmic axes, beside the ideal line on which N ranks are N times as fast.
 
@@ -60,14 +62,17 @@ def plot_speedup(
         ax: where to draw; by default on a new figure.
         title: above the axes.
         styles: name -> matplotlib's keywords for the curve, with its `color`; by default they follow from the names.
+        measured: name -> (world size -> speed-up in real mode), drawn as rings in the colour of that name's curve.
     """
-    axes, styles = new_axes(ax), styles or method_styles(curves)
-    sizes = sorted({size for curve in curves.values() for size in curve})
+    measured = measured or {}
+    axes, styles = new_axes(ax), styles or method_styles([*curves, *measured])
+    sizes = sorted({size for curve in (*curves.values(), *measured.values()) for size in curve})
     axes.plot(sizes, sizes, color=_GREY, linewidth=1, zorder=1)
     axes.axhline(1, color="0.8", linewidth=1, zorder=0)
     for name, curve in curves.items():
         axes.plot(list(curve), list(curve.values()), label=as_label(name), **styles[name])
         _draw_band(axes, curve, (margins or {}).get(name, {}), styles[name]["color"])
+    _draw_measured(axes, measured, curves, styles)
     axes.set_xscale("log", base=2)
     axes.set_yscale("log", base=2)
     ticks = sizes_to_name(sizes)
@@ -75,7 +80,7 @@ def plot_speedup(
     axes.minorticks_off()
     axes.yaxis.set_major_formatter(lambda value, _: _ratio(value))
     axes.set(xlabel=in_words("world_size"), ylabel="speed-up over one worker")
-    _cut_bands(axes, curves, margins or {}, _colours(styles))
+    _cut_bands(axes, {**measured, **curves}, margins or {}, _colours(styles))
     ends = {name: (max(curve), curve[max(curve)]) for name, curve in curves.items()}
     ends = {name: end for name, end in ends.items() if end[1] > 0}
     # Names at the ends would cover longer curves, outgrow the axes, or leave the mark of a cut unexplained.
@@ -88,6 +93,15 @@ def plot_speedup(
         legend_below(axes, is_own=ax is None)
     _name_ends(axes, {"ideal": (sizes[-1], float(sizes[-1])), **ends}, {"ideal": _GREY, **_colours(styles)})
     return finish(axes, title)
+
+
+def _draw_measured(axes: Axes, measured: _Curves, curves: _Curves, styles: Mapping[str, Style]) -> None:
+    """Draw the points of real runs; only those without a simulated curve get their own entry in the legend."""
+    for name, points in measured.items():
+        label = None if name in curves else f"{as_label(name)}, real"
+        axes.plot(list(points), list(points.values()), color=styles[name]["color"], label=label, **_MEASURED)
+    if measured:
+        axes.plot([], [], color="black", label="measured in real mode", **_MEASURED)
 
 
 def _cut_bands(axes: Axes, curves: _Curves, margins: _Curves, colours: Mapping[str, str]) -> None:

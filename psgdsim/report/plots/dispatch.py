@@ -4,17 +4,31 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.errors import PsgdsimError, nearest
-from psgdsim.base.log import logger
-from psgdsim.report.compare.groups import Group, Reading, Run, groups, read_named, runs_of, without
+from psgdsim.base.log import logger, printed_messages
+from psgdsim.base.wording import for_caller
+from psgdsim.report.compare.groups import (
+    SIZE,
+    Group,
+    Reading,
+    Run,
+    Source,
+    folders_in,
+    groups,
+    read_named,
+    runs_of,
+    without,
+)
 from psgdsim.report.compare.plans import plan_among
 from psgdsim.report.compare.ranking import Ranking, split
 from psgdsim.report.compare.table import tuned_and_split
 from psgdsim.report.metrics import LOSSES, Quantity, first_metric, label_of, own_target, require_metric
 from psgdsim.report.plots import panels
 from psgdsim.report.plots.kinds import CURVES, KINDS, Request, write_numbers
+from psgdsim.report.plots.scaling import other_differences
 from psgdsim.report.series import AXIS_LABELS
 
 if TYPE_CHECKING:
@@ -27,6 +41,7 @@ _FITS: Final = {
     "x": (("accuracy", "loss"), "has its own x axis; expected no kind, or accuracy or loss"),
     "log": (CURVES, "chooses its own scales"),
     "until": (("timeline", "utilisation", "accuracy", "loss"), "has no time axis"),
+    "all_models": (("speedup",), "is of one model; expected the kind speedup"),
     "csv": ([kind for kind in KINDS if KINDS[kind].numbers], "shows a table of the run folder; use that"),
 }
 """The kinds that take an option, and the error for the others."""
@@ -35,7 +50,7 @@ _QUANTITIES: Final[Mapping[str, Quantity]] = {"steps": "step", **{name: name for
 
 
 def plot(
-    *folders: str | os.PathLike[str],
+    *folders: Source,
     kind: str | None = None,
     target: float | None = None,
     over: str | None = None,
@@ -49,17 +64,19 @@ def plot(
     until: float | None = None,
     size: str | None = None,
     csv: str | os.PathLike[str] | None = None,
+    all_models: bool = False,
 ) -> Axes:
     """Draw runs and sweeps.
 
     Args:
-        folders: run folders and folders of sweeps.
+        folders: runs, sweeps, plans and comparisons, or their folders, or lists of these.
         kind: `speedup` over ranks with a band of 95 % confidence over seeds, `accuracy` over time, `bytes` (accuracy
             over bytes), `loss` over time, `loss-bytes`, `target` (time to a test accuracy), `throughput` (samples
             per second), `breakdown` of ranks' time, `staleness`, or of a single run `timeline`, `utilisation` or
             `workers` (a metric for each worker). By default the metric if there is an `x`, else `target` if there is
-            one, else the metric if there is a `y` or a `best_of`, else `speedup`. For the folder of a plan,
-            the default is the time to its target, over its setting.
+            one, else `speedup` if the number of workers varies and there is no `y` or `best_of`, else the metric.
+            For a plan, the default is the time to its target, over its setting. With simulated and real runs,
+            `speedup` draws the real ones as points on the simulated curves.
         target: a test accuracy, or a value of `y`. `accuracy` and `bytes` have a line at it.
         over: the key of a setting such as `topology.bandwidth`, over whose values `target` and `throughput` are drawn;
             by default the number of ranks.
@@ -75,6 +92,7 @@ def plot(
         until: the end of the time axis [s].
         size: `column` or `page`, the widths in a paper of two columns, with fonts to match.
         csv: a file for the plotted numbers.
+        all_models: whether `speedup` adds up the samples of all models that a run trains; by default it is that of one.
 
     Returns:
         The axes; of several panels, the first.
@@ -82,23 +100,32 @@ def plot(
     Raises:
         PsgdsimError: there is no such kind, or the runs are not what it needs.
     """
-    if kind is None and not any((target, x, y, best_of, by, over)) and (plan := plan_among(folders)):
+    given = folders_in(folders)
+    if kind is None and len(given) > 1 and isinstance(given[-1], str) and _is_kind(given[-1]):
+        kind = str(given.pop())  # as in `runs.plot("speedup")`
+    if kind is None and not any((target, x, y, best_of, by, over)) and (plan := plan_among(given)):
         target, y, over = plan.target, plan.metric, plan.varied
-    is_default = kind is None
-    kind = kind or default_kind(target, x, y, best_of)
-    _check(kind, {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv})
     _check_layout(x, log, until, size, has_axes=ax is not None, has_panels=by is not None)
-    reading = read_named(folders).announced()
+    reading = read_named(given).announced()
+    is_default = kind is None
+    kind = kind or default_kind(reading.runs, target=target, x=x, y=y, best_of=best_of, all_models=all_models)
+    options = {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv}
+    _check(kind, options | {"all_models": all_models or None})
     tuned, within = tuned_and_split(reading.runs, best_of, by)
     metric = y or _metric(reading.runs, kind, is_free=is_default and target is None)
     if metric is not None and kind != "workers":
-        require_metric([run.result for run in reading.runs], metric, "--kind loss or loss-bytes")
-    found = _tune(reading, tuned, metric, target) if tuned else groups(reading.runs)
-    parts = split(found, within)
+        require_metric(
+            [run.result for run in reading.runs], metric, for_caller("--kind loss or loss-bytes", 'kind="loss"')
+        )
+    with printed_messages():
+        found = _tune(reading, tuned, metric, target) if tuned else groups(reading.runs)
+        parts = split(found, within)
+        if kind == "speedup":
+            parts = _speedup_panels(parts, runs_of(found, *tuned, *within))
     request = Request(
         metric, _QUANTITIES[x or CURVES.get(kind, "time")], target, over, log or "", until,
         has_bands=any(each is not None for each in (x, y, best_of, by)),
-        runs=runs_of(found, *tuned, *within),
+        runs=runs_of(found, *tuned, *within), all_models=all_models,
     )  # fmt: skip
     runs = {label: runs_of(part, *tuned, *within) for label, part in parts.items()}
     axes = panels.draw(KINDS[kind], runs, request, title, ax, size)
@@ -107,11 +134,35 @@ def plot(
     return axes
 
 
-def default_kind(target: float | None, x: str | None, y: str | None, best_of: str | None) -> str:
-    """Return the kind of plot that the other options ask for."""
+def _is_kind(text: str) -> bool:
+    return text in KINDS and not Path(text).exists()
+
+
+def default_kind(
+    runs: Sequence[Run],
+    *,
+    target: float | None,
+    x: str | None,
+    y: str | None,
+    best_of: str | None,
+    all_models: bool,
+) -> str:
+    """Return the kind of plot that the other options ask for, or else the one that suits the runs."""
     if x is None and target is not None:
         return "target"
-    return "speedup" if x is None and y is None and best_of is None else "accuracy"
+    if x is not None or y is not None or best_of is not None:
+        return "accuracy"
+    if all_models or len({run.result.summary[SIZE] for run in runs}) > 1:
+        return "speedup"
+    return "accuracy" if first_metric([run.result for run in runs]) else "breakdown"
+
+
+def _speedup_panels(parts: dict[str, list[Group]], runs: Sequence[Run]) -> dict[str, list[Group]]:
+    """Return the panels that have more than a baseline, and say how real runs differ from their curves."""
+    if keys := other_differences(runs):
+        logger.info(f"the real runs are drawn on the simulated curves, although they differ in {', '.join(keys)}")
+    curves = {label: part for label, part in parts.items() if any(each.runs[0].summary[SIZE] > 1 for each in part)}
+    return curves or parts
 
 
 def _check(kind: str, options: Mapping[str, object]) -> None:

@@ -17,10 +17,10 @@ from psgdsim.report.metrics import Quantity, middle_run, whose
 from psgdsim.report.plots.bands import plot_bands
 from psgdsim.report.plots.breakdown import plot_breakdown, plot_staleness
 from psgdsim.report.plots.colours import styles_of
-from psgdsim.report.plots.curves import plot_speedup, plot_timeline
+from psgdsim.report.plots.curves import plot_timeline
 from psgdsim.report.plots.over_setting import curves_over, plot_throughput, throughput
+from psgdsim.report.plots.scaling import keys_of_mode, plot_scaling, scaling_numbers
 from psgdsim.report.plots.targets import default_over, plot_target, reach_of
-from psgdsim.report.plots.text import as_label
 from psgdsim.report.plots.utilisation import plot_utilisation
 from psgdsim.report.plots.workers import plot_workers
 from psgdsim.runs.results import RunResult, write_text
@@ -50,6 +50,7 @@ class Request(NamedTuple):
     until: float | None
     has_bands: bool
     runs: Sequence[Run]
+    all_models: bool = False
 
 
 class Kind(NamedTuple):
@@ -79,11 +80,12 @@ def write_numbers(
     """Write the plotted numbers as CSV: one row per point, with its curve, its panel and the values of tuned keys."""
     assert kind.numbers is not None
     rows = []
+    omitted = [*tuned, *within, *(keys_of_mode(request.runs) if kind is KINDS["speedup"] else ())]
     for part in parts.values():
         runs = runs_of(part, *tuned, *within)
         owner = whose(run.result.summary for run in runs).removeprefix(" of ")
         for name, point in kind.numbers(runs, request):
-            own = next((group for group in part if _has_point(group, name, point, (*tuned, *within))), None)
+            own = next((group for group in part if _has_point(group, name, point, omitted)), None)
             chosen = {key: own and own.settings.get(key) for key in (*within, *tuned)}
             rows.append({"curve": name, **chosen, **without_nan(point), **({"metrics_of": owner} if owner else {})})
     try:
@@ -130,19 +132,11 @@ def _curve_numbers(runs: Sequence[Run], request: Request) -> Numbers:
 
 
 def _speedup(runs: Sequence[Run], request: Request, title: str | None, ax: Axes | None) -> Axes:
-    curves = series.speedup_curves(runs)
-    means = {name: {size: each.mean for size, each in curve.items()} for name, curve in curves.items()}
-    margins = {name: {size: each.margin for size, each in curve.items()} for name, curve in curves.items()}
-    axes = plot_speedup(means, margins=margins, title=title, ax=ax, styles=styles_of(groups(request.runs, SIZE)))
-    if len(curves) > 1:
-        axes.set_ylabel(f"{axes.get_ylabel()}\nbaseline: {as_label(series.baseline(runs).name)}")
-    return axes
+    return plot_scaling(runs, request.runs, title, ax, all_models=request.all_models)
 
 
-def _speedup_numbers(runs: Sequence[Run], _: Request) -> Numbers:
-    for name, curve in series.speedup_curves(runs).items():
-        for size, each in curve.items():
-            yield name, {SIZE: str(size), "speedup": each.mean, "margin": each.margin, "runs": each.num}
+def _speedup_numbers(runs: Sequence[Run], request: Request) -> Numbers:
+    return scaling_numbers(runs, request.runs, all_models=request.all_models)
 
 
 def _target(runs: Sequence[Run], request: Request, title: str | None, ax: Axes | None) -> Axes:
@@ -194,7 +188,7 @@ def _over_time(draw: Callable[..., Axes]) -> Kind:
 
 
 KINDS: Final[Mapping[str, Kind]] = {
-    "speedup": Kind(_speedup, _speedup_numbers),
+    "speedup": Kind(_speedup, _speedup_numbers, is_shared=True),
     **dict.fromkeys(CURVES, Kind(_curves, _curve_numbers, is_shared=True)),
     "target": Kind(_target, _over_numbers),
     "throughput": Kind(

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.groups import SIZE, Run, groups
 from psgdsim.report.compare.statistics import interval, until
 from psgdsim.report.metrics import label_of, require_metric, whose
@@ -40,7 +41,7 @@ def plot_target(
     """
     if metric == "test_accuracy" and any(run.result.summary["final"]["test_accuracy"] is None for run in runs):
         raise PsgdsimError("target: expected runs that are evaluated by their test accuracy; some are not")
-    require_metric([run.result for run in runs], metric, "--y train_loss")
+    require_metric([run.result for run in runs], metric, for_caller("--y train_loss", 'y="train_loss"'))
     owner = whose(run.result.summary for run in runs)
     label = as_typed(f"time to a {in_words(label_of(metric))} of {target:.4g}{owner} [s]")
     axes, over = new_axes(ax), default_over(runs, over)

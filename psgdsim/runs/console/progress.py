@@ -1,4 +1,4 @@
-"""A run's progress display: one updating line on a terminal, or occasional lines in a file."""
+"""A run's progress display: one updating line on a terminal or in a notebook, or occasional lines in a file."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ import sys
 import threading
 import time as clock
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from typing import Any, Final, TextIO
 
-if TYPE_CHECKING:
-    from rich.live import Live
+from psgdsim.runs.console.screens import Screen, open_screen
 
 REFRESH_SECONDS: Final = 0.1
 
@@ -25,36 +24,32 @@ MAX_TROUBLES: Final = 3
 """The maximum number of lost, silent or slow ranks to name; `psgdsim status` names all."""
 
 
-class TerminalProgress:
-    """Show a run's stage and progress on standard error.
+class ProgressLine:
+    """Show the stage and the progress of a run, or a line about a sweep.
 
-    Use it as a context manager. On a terminal it updates one line, which disappears at the end. In a file or a pipe it
-    appends lines at growing intervals.
+    Use it as a context manager. On a terminal or in a notebook it updates one line, which disappears at the end. If
+    standard error is a file or a pipe, it appends lines at growing intervals.
     """
 
     def __init__(self) -> None:
-        self._live: Live | None = None
+        self._screen: Screen | None = None
         self._file: TextIO | None = None
         self._start = clock.monotonic()
         self._shown = -math.inf
         self._stage, self._since = "starting", self._start
         self._line = ""  # empty until this stage reports progress
+        self._has_clock = False  # whether the line on a screen begins with the time since the start
         self._step = self._first_step = 0  # the latest step, and that when the stage began
         self._accuracy: float | None = None
         self._trouble: Mapping[str, str] = {}
         self._has_ended = threading.Event()
         self._thread = threading.Thread(target=self._tick, name="progress", daemon=True)
 
-    def __enter__(self) -> TerminalProgress:
-        if sys.stderr.isatty():
-            from rich.console import Console
-            from rich.live import Live
-
-            self._live = Live(console=Console(stderr=True), transient=True, auto_refresh=False)
-            self._live.start()
-        elif _has_number(sys.stderr):
+    def __enter__(self) -> ProgressLine:
+        self._screen = open_screen()
+        if self._screen is None and _has_number(sys.stderr):
             self._file = sys.stderr
-        if self._live or self._file:
+        if self._screen or self._file:
             self._thread.start()
         return self
 
@@ -62,14 +57,22 @@ class TerminalProgress:
         self._has_ended.set()
         if self._thread.is_alive():
             self._thread.join(FIRST_SECONDS)
-        if self._live is not None:
-            self._live.stop()
-            self._live = None
+        if self._screen is not None:
+            self._screen.close()
+            self._screen = None
+
+    def show(self, line: str) -> None:
+        """Show a line of progress, such as that of a sweep, until the next one."""
+        self._line = line
+        self._has_clock = True
+        if clock.monotonic() - self._shown >= REFRESH_SECONDS:  # a notebook drops messages beyond 1,000 per second
+            self._show()
 
     def enter(self, stage: str) -> None:
         """Record the current stage, and show it on a terminal."""
         self._stage, self._since, self._line, self._trouble = stage, clock.monotonic(), "", {}
         self._first_step = self._step
+        self._has_clock = False
         self._show()
 
     def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
@@ -87,23 +90,24 @@ class TerminalProgress:
         self._accuracy, self._trouble = state["final"]["test_accuracy"], state.get("trouble", {})
 
     def _show(self) -> None:
-        """Refresh the line on a terminal."""
+        """Refresh the line on a screen."""
         self._shown = now = clock.monotonic()
-        if self._live is not None:
-            from rich.text import Text
-
-            line = "  ".join([self._line or f"{self._stage}  {now - self._since:.0f} s", *self._troubles()])
-            self._live.update(Text(line, no_wrap=True, overflow="ellipsis"), refresh=True)
+        if (screen := self._screen) is None:
+            return
+        parts = [self._line or f"{self._stage}  {now - self._since:.0f} s", *self._troubles()]
+        if self._has_clock:
+            parts.insert(0, f"{now - self._start:.0f} s")
+        screen.write("  ".join(parts))
 
     def _troubles(self) -> list[str]:
         """Describe the ranks that are lost, silent or slow."""
         return [f"rank {rank} {what}" for rank, what in list(self._trouble.items())[:MAX_TROUBLES]]
 
     def _tick(self) -> None:
-        """Periodically refresh the terminal or append a line to the file, even if the run reports nothing."""
+        """Periodically refresh the screen or append a line to the file, even if the run reports nothing."""
         pause = FIRST_SECONDS
         while not self._has_ended.wait(pause):
-            if self._live is not None:
+            if self._screen is not None:
                 self._show()
                 continue
             with contextlib.suppress(OSError, ValueError):  # the reader has gone

@@ -17,6 +17,7 @@ from itertools import permutations
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.wording import for_caller
 from psgdsim.core.network_model import FRAME
 from psgdsim.real.launchers.namespaces import NAMESPACE_VARIABLE, Namespace
 from psgdsim.runs.emulation.delay_line import DelayLine
@@ -63,7 +64,8 @@ def routes_of(topology: Topology, num_ranks: int) -> Routes:
         if len(set(route)) < len(route):
             twice = topology.links[max(route, key=route.count)].name
             raise ScenarioError(
-                f"topology: expected routes that cross a link once; got {twice} twice: use --emulate user"
+                f"topology: expected routes that cross a link once; got {twice} twice: "
+                f"use {for_caller('--emulate user', 'real.emulate=user')}"
             )
     return routes
 

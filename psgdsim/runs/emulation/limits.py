@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.wording import for_caller, for_simulation
 from psgdsim.real.launchers import namespaces
 from psgdsim.scenario.faults import Kill
 from psgdsim.scenario.schema import Scenario
@@ -36,14 +37,15 @@ def check(scenario: Scenario, *, has_hosts: bool) -> None:
             raise ScenarioError(
                 f"faults.{i}: in real mode only workers of servers that survive their loss can come back, and those of "
                 "synchronous strategies with on_peer_loss drop or wait; got strategy "
-                f"{scenario.strategy.kind!r}: set checkpoint, use --mode sim, or leave out restart_after and mttr"
+                f"{scenario.strategy.kind!r}: set checkpoint, use {for_simulation()}, "
+                "or leave out restart_after and mttr"
             )
     if scenario.real.emulate == "kernel":
         _check_kernel(scenario)
 
 
 def _check_kernel(scenario: Scenario) -> None:
-    instead = "use --emulate user"
+    instead = f"use {for_caller('--emulate user', 'real.emulate=user')}"
     for i, change in enumerate(scenario.changes):
         if change.kind not in KERNEL_CHANGES:
             expected = f"expected one of {', '.join(KERNEL_CHANGES)} on the kernel's links"

@@ -15,6 +15,7 @@ from typing import Any
 from psgdsim import scenario
 from psgdsim.base import trees
 from psgdsim.base.errors import PsgdsimError, ScenarioError, shown
+from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.base.xla.jit import use_cache_on_disk
 from psgdsim.core.node import Message
 from psgdsim.real import record_format
@@ -113,7 +114,10 @@ def _experiment(run: RunResult) -> Experiment:
     """Return the recorded experiment, starting at the first step of the record."""
     files = record_format.files(run.folder)
     if not files:
-        raise ScenarioError(f"{run.folder}: no record; expected a run of `psgdsim run FILE --mode real --record`")
+        how = for_caller(
+            "of `psgdsim run FILE --mode real --record`", 'with mode="real", overrides="real.record=order"'
+        )
+        raise ScenarioError(f"{run.folder}: no record; expected a run {how}")
     use_cache_on_disk()
     if (identity := read_identity(run.folder)) is not None:
         identity.import_plugins()
@@ -209,5 +213,7 @@ def _advice(run: RunResult, experiment: Experiment) -> str:
     lines = ["a replay needs the run's scenario, data and code, and a machine that rounds alike"]
     lines += [f"{name} was {then[name]}, and is {now[name]}" for name in now if then.get(name, now[name]) != now[name]]
     if experiment.scenario.real.record != "hashes":
-        lines.append("of a run with --set real.record=hashes, it names the first update and array that differ")
+        lines.append(
+            f"of a run with {setting_advice('real.record', 'hashes')}, it names the first update and array that differ"
+        )
     return "\n".join(lines)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -34,13 +33,13 @@ def data_frame(table: Mapping[str, Any] | Iterable[Mapping[str, Any]]) -> pd.Dat
     return frame.rename(columns=names)
 
 
-def read_frame(path: str | os.PathLike[str], texts: Mapping[str, Any] | None = None) -> pd.DataFrame:
+def read_frame(file: io.StringIO, texts: Mapping[str, Any] | None = None) -> pd.DataFrame:
     """Read a CSV file into a data frame; pandas infers the types, except for the columns in `texts`.
 
     Raises:
         PsgdsimError: pandas is not installed.
     """
-    return _pandas().read_csv(path).assign(**(texts or {})).rename(columns=NAMES)
+    return _pandas().read_csv(file).assign(**(texts or {})).rename(columns=NAMES)
 
 
 def _pandas() -> Any:

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from psgdsim._version import LAST_CORRECTION
+from psgdsim.base.wording import for_caller
 from psgdsim.runs.results.identity import FIRST_VERSION, read_identity
 from psgdsim.runs.results.read import RunResult
 
@@ -50,4 +51,5 @@ def version_mix(runs: Iterable[RunResult]) -> str | None:
     mix = f"the runs mix versions of psgdsim: {count_versions(run for run, _ in known)}"
     if not any(is_outdated(run) for run, _ in known):
         return mix
-    return f"{mix}; results were corrected up to {LAST_CORRECTION}, and sweep --recompute-old recomputes earlier runs"
+    sweep = for_caller("sweep --recompute-old", "sweep(..., recompute_old=True)")
+    return f"{mix}; results were corrected up to {LAST_CORRECTION}, and {sweep} recomputes earlier runs"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -11,20 +12,25 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base import trees
+from psgdsim.base.display import Block, Displayed
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
 from psgdsim.base.types import Personal
+from psgdsim.base.wording import for_caller
 from psgdsim.runs.results import backup, best, personal
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive
 
 if TYPE_CHECKING:
     import pandas as pd
+    from matplotlib.axes import Axes
 
     from psgdsim.models.base import Model
+    from psgdsim.report.explain import Explanation
+    from psgdsim.scenario import Scenario
     from psgdsim.scenario.objects import Data, Objects
 
 TABLES: Final = ("steps", "evals", "worker_evals", "links", "link_series")
@@ -50,10 +56,11 @@ class _PartOfSummary(dict[str, Any]):
 
 
 @dataclass(frozen=True)
-class RunResult:
+class RunResult(Displayed):
     """The results of a run: all of them, or those so far if it is still running or was killed.
 
-    Tables are read from the run folder on first use. A table that does not exist raises a `PsgdsimError`.
+    Tables are read from the run folder on first use. A table that does not exist raises a `PsgdsimError`. The run
+    prints as its summary, and goes wherever a folder goes.
 
     Attributes:
         folder: the run folder.
@@ -68,7 +75,7 @@ class RunResult:
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the model and the data, which a process pool could not send back."""
-        return vars(self) | {"_objects": {}}
+        return {name: value for name, value in vars(self).items() if name != "scenario"} | {"_objects": {}}
 
     def __repr__(self) -> str:
         """Return a one-line description of the run."""
@@ -81,6 +88,33 @@ class RunResult:
             if value is not None
         )
         return f"RunResult({', '.join(parts)})"
+
+    def __fspath__(self) -> str:
+        return os.fspath(self.folder)
+
+    def _blocks(self) -> Iterable[Block]:
+        from psgdsim.report import views
+
+        return views.of_run(self)
+
+    def plot(self, kind: str | None = None, **options: Any) -> Axes:
+        """Draw the run, by default its test accuracy or loss over time; the options are those of `psgdsim.plot`."""
+        from psgdsim.report import views
+
+        return views.plot(self, kind=kind, **options)
+
+    def explain(self) -> Explanation:
+        """Find the run's bottlenecks, as `psgdsim.explain` does."""
+        from psgdsim.report import views
+
+        return views.explain(self)
+
+    @cached_property
+    def scenario(self) -> Scenario:
+        """The scenario that ran, with all defaults. `psgdsim.run` takes it; its plugins are imported."""
+        from psgdsim.runs.results.trained import scenario_of
+
+        return scenario_of(self.folder, self._objects)
 
     @cached_property
     def steps(self) -> dict[str, np.ndarray]:
@@ -167,11 +201,9 @@ class RunResult:
             >>> net = psgdsim.load_run("runs/net").module()  # doctest: +SKIP
         """
         from psgdsim.runs.results.trained import module_of
-        from psgdsim.scenario.objects import given_objects
 
-        held = {key: replace(given) for key, given in self._objects.items()}  # they may have changed: hash them again
         params = self.params if client is None else self.client_params(client)
-        return module_of(self.folder, params, held | given_objects(model, data))
+        return module_of(self.folder, params, objects_for(self, model, data))
 
     def to_pandas(self) -> dict[str, pd.DataFrame]:
         """Return the available tables as data frames, by name: `steps`, `evals`, `links` and so on.
@@ -216,6 +248,14 @@ class RunResult:
         return MissingFile(f"{self.folder / name}: no such file: {why.get(status, f'the run has {status}')}")
 
 
+def objects_for(run: object, model: Model | None, data: Data | None) -> Objects:
+    """Return the objects that a call is given; a `RunResult` in place of a folder brings its own."""
+    from psgdsim.scenario.objects import given_objects
+
+    held = run._objects if isinstance(run, RunResult) else {}  # noqa: SLF001 - of this module
+    return {key: replace(given) for key, given in held.items()} | given_objects(model, data)  # a copy is hashed anew
+
+
 def load_run(folder: str | os.PathLike[str]) -> RunResult:
     """Open a run folder; the run may still be running (see `summary["status"]`).
 
@@ -242,5 +282,5 @@ def load_run(folder: str | os.PathLike[str]) -> RunResult:
     of_sweep = "; name one of its runs, or repeat the sweep to continue it; psgdsim.sweeps.load_sweep opens a sweep"
     hint = of_sweep if (path / "sweep.csv").exists() else ""
     if any((place / backup.SCENARIO).exists() for place in (path, path / backup.BEFORE)):
-        hint = "; if a run was killed as it started, `psgdsim resume` continues it"
+        hint = f"; if a run was killed as it started, {for_caller('`psgdsim resume`', 'psgdsim.resume')} continues it"
     raise PsgdsimError(damage or f"{path}: no run here: expected a folder with summary.json{hint}")

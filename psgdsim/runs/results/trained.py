@@ -20,15 +20,19 @@ from psgdsim.scenario.model_building import model_files
 from psgdsim.scenario.objects import Objects, WithObjects, objects_of
 
 
+def scenario_of(folder: Path, objects: Objects) -> scenario.Scenario:
+    """Read the scenario of a run, with its plugins and the objects that it was given."""
+    if (began := read_identity(folder)) is not None:
+        began.import_plugins()
+    return scenario.read(WithObjects(folder / "scenario.yaml", objects), old_overrides(folder))
+
+
 def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task:
     """Build a run's task again; its frozen parameters must be those that it was trained with.
 
     With `needs_data`, the data's tokenizer and class names must be those of the run, too.
     """
-    began = read_identity(folder)
-    if began is not None:
-        began.import_plugins()
-    resolved = scenario.read(WithObjects(folder / "scenario.yaml", objects), old_overrides(folder))
+    began, resolved = read_identity(folder), scenario_of(folder, objects)
     if began is not None:
         _check_inputs(folder, began, resolved, needs_data=needs_data)
     for key, given in objects_of(resolved).items():

@@ -9,6 +9,7 @@ from typing import Final
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.wording import for_caller
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.provenance import count_versions, is_outdated
 from psgdsim.runs.sweeps.plan import distinct
@@ -30,7 +31,8 @@ def reuse_warning(runs: Sequence[RunResult]) -> str:
     """Return the warning for outdated runs that are reused."""
     return (
         f"reused runs of psgdsim {count_versions(runs)} predate results that were corrected up to {LAST_CORRECTION} "
-        f"(see CHANGELOG.md); --recompute-old (in Python, recompute_old=True) recomputes them, and keeps the old ones"
+        f"(see CHANGELOG.md); {for_caller('--recompute-old', 'recompute_old=True')} recomputes them, and "
+        "keeps the old ones"
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import json
 import re
@@ -18,7 +19,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.hosts import Hosts
 from psgdsim.scenario.objects import WithObjects
 from psgdsim.scenario.placement import place
-from psgdsim.scenario.sweep import MAX_SETTINGS, Setting, as_overrides, combinations, telling_keys
+from psgdsim.scenario.sweep import MAX_SETTINGS, Setting, as_overrides, combinations, is_label, labels_of, telling_keys
 from psgdsim.scenario.sweep_section import Sweep
 
 MAX_NAME: Final = 100
@@ -41,6 +42,7 @@ class Job(NamedTuple):
         values_key: the same for jobs that differ only in their clock, and so have the same values; else empty.
         source: the folder of a finished run with its values; or, if it has checkpoints, with the first of its steps.
         may_skip: as in `retime`.
+        is_added: whether a later call has added it to a sweep (see `additions`).
     """
 
     name: str
@@ -55,6 +57,7 @@ class Job(NamedTuple):
     values_key: str = ""
     source: Path | None = None
     may_skip: bool = False
+    is_added: bool = False
 
     def change(self) -> str | None:
         """Return which file has changed since the sweep was planned, None if none has."""
@@ -96,7 +99,7 @@ def plan(
         raise ScenarioError(f"sweep: expected at most {MAX_SETTINGS} runs; got {num}")
     jobs: dict[tuple[str, ...], Job] = {}
     refused: list[Refused] = []
-    how = mode if hosts is None else f"{mode} on hosts"  # omit their names, so that a machine can be replaced
+    how = mode_in_key(mode, hosts)
     for setting in settings:
         try:
             overrides = _general_first(as_overrides(section, setting))
@@ -112,7 +115,22 @@ def plan(
     return list(named(list(jobs.values()))), refused
 
 
+def mode_in_key(mode: str, hosts: Hosts | None) -> str:
+    """Return the mode as the key of a job has it: without the names of machines, so that one can be replaced."""
+    return mode if hosts is None else f"{mode} on hosts"
+
+
 def _section(source: Source, axes: Mapping[str, Sequence[str]]) -> Sweep:
+    """Return the `sweep` section of a scenario, given axes that may be labels of its lists, or misspelt keys."""
+    if labels := set(filter(is_label, axes)):
+        with contextlib.suppress(ScenarioError):
+            section = _read_section(source, {key: values for key, values in axes.items() if key not in labels})
+            if labels <= labels_of(section):
+                return section
+    return _read_section(source, axes)
+
+
+def _read_section(source: Source, axes: Mapping[str, Sequence[str]]) -> Sweep:
     """Return the `sweep` section of a scenario, which need not be valid without what the sweep sets."""
     errors = []
     for values in itertools.product(*axes.values()):
@@ -156,6 +174,13 @@ def job_of(source: Source, setting: Setting, shown: Setting, seed: int) -> Job:
     """Return the simulation of a scenario with some changes; `shown` are its settings in the sweep's table."""
     found, written = scenario.read_as_written(source, as_assignments(setting))
     return next(_jobs(found, written, shown, [seed], "sim"))
+
+
+def job_with(source: Source, setting: Setting, mode: str) -> Job:
+    """Return the job that has the settings of a run of a sweep, with their labels and their seed."""
+    changes = {key: value for key, value in setting.items() if not is_label(key)}
+    found, written = scenario.read_as_written(source, [*as_assignments(changes), "sweep=null"])
+    return next(_jobs(found, written, setting, [0], mode))
 
 
 def as_assignments(setting: Setting) -> list[str]:

@@ -19,7 +19,7 @@ from typing import Any
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.runs.results import backup, load_run
-from psgdsim.runs.results.identity import device_kinds, identify, read_identity
+from psgdsim.runs.results.identity import Identity, device_kinds, identify, read_identity
 from psgdsim.runs.results.inputs import file_hash, input_files
 from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.sweeps.plan import Job, distinct
@@ -86,9 +86,14 @@ def _key(record: Record, planned: Sequence[Job], mode: str, *, is_here: bool) ->
         with suppress(PsgdsimError, OSError, LookupError):
             return _key_of_old_run(record, planned, mode) or record.key
         return record.key
-    if is_here and identity.device and _device_here() not in identity.device:  # servers may have used the CPU
-        return record.key if load_run(record.folder).summary.get("engine") == "time only" else ""
-    return record.key
+    return "" if is_here and not is_of_this_device(record.folder, identity) else record.key
+
+
+def is_of_this_device(folder: Path, identity: Identity) -> bool:
+    """Whether a run was computed on the kind of device that this machine would take, or needed none."""
+    if not identity.device or _device_here() in identity.device:  # servers may have used the CPU
+        return True
+    return load_run(folder).summary.get("engine") == "time only"
 
 
 @cache

@@ -12,88 +12,43 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 from statistics import fmean
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TextIO
+from typing import Any, Final, Literal, NamedTuple, Protocol, TextIO
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.lazy import np
-from psgdsim.base.log import logger, messages_to
+from psgdsim.base.log import log_progress, logger
 from psgdsim.base.signals import signals_to
+from psgdsim.base.wording import for_caller, for_real_mode
 from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
-from psgdsim.runs.results import RunResult, liveness, load_run, write_text
-from psgdsim.runs.results.frames import read_frame
+from psgdsim.runs.console import console
+from psgdsim.runs.results import liveness
 from psgdsim.runs.results.pid import this_process
 from psgdsim.runs.results.provenance import count_versions
-from psgdsim.runs.sweeps import outdated
+from psgdsim.runs.sweeps import baseline as baselines
+from psgdsim.runs.sweeps import outcome, outdated
+from psgdsim.runs.sweeps.additions import earlier_jobs
 from psgdsim.runs.sweeps.executors import Executor, fitting, use_executor
 from psgdsim.runs.sweeps.groups import next_job, num_at_once
-from psgdsim.runs.sweeps.plan import Job, Refused, Source, plan
+from psgdsim.runs.sweeps.plan import Job, Source, mode_in_key, named, plan
+from psgdsim.runs.sweeps.result import SweepResult
 from psgdsim.runs.sweeps.reuse import find
 from psgdsim.runs.sweeps.sharing import Sharing, grouped
-from psgdsim.runs.sweeps.table import PLAN, TABLE, Record, Table, read_columns, read_records, text_columns
+from psgdsim.runs.sweeps.table import TABLE, Record, Table, read_records, write_planned
 from psgdsim.runs.sweeps.tasks import RUNNING
 from psgdsim.runs.sweeps.workers import Worker, run_all
 from psgdsim.scenario.hosts import Hosts
-from psgdsim.scenario.objects import Data, Objects, WithObjects, given_objects
-from psgdsim.scenario.sweep import as_yaml, split_values
-from psgdsim.scenario.yaml.writer import without_numpy
-
-if TYPE_CHECKING:
-    import pandas as pd
+from psgdsim.scenario.objects import Data, WithObjects, given_objects
+from psgdsim.scenario.overrides import Overrides, assignments_of
+from psgdsim.scenario.sweep import read_assignments, split_values
+from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
 
 LOCK: Final = ".lock"
 
 LOCK_TIMEOUT: Final = 10.0
 """How long to wait for the workers of a killed sweep to exit [s]."""
-
-
-@dataclass(frozen=True)
-class SweepResult:
-    """The results of a sweep.
-
-    Attributes:
-        folder: the sweep's folder.
-        refused: the invalid combinations, which were skipped.
-    """
-
-    folder: Path
-    refused: tuple[Refused, ...] = ()
-    _objects: Objects = field(default_factory=dict, repr=False, compare=False)
-
-    def __getstate__(self) -> dict[str, Any]:
-        """Leave out the model and the data, which a process pool could not send back."""
-        return vars(self) | {"_objects": {}}
-
-    @cached_property
-    def table(self) -> dict[str, np.ndarray]:
-        """The columns of `sweep.csv`, one row per run."""
-        return read_columns(self.folder / TABLE)
-
-    def to_pandas(self) -> pd.DataFrame:
-        """Return the table as a data frame."""
-        return read_frame(self.folder / TABLE, {name: self.table[name] for name in text_columns(self.table)})
-
-    @cached_property
-    def runs(self) -> list[RunResult]:
-        """The runs that completed, in the order of the table."""
-        rows = zip(self.table["folder"].tolist(), self.table["status"].tolist(), strict=True)
-        runs = (load_run(self.folder / folder) for folder, status in rows if status == "completed")
-        return [replace(run, _objects=self._objects) for run in runs]
-
-
-def load_sweep(folder: str | os.PathLike[str]) -> SweepResult:
-    """Open the folder of a sweep.
-
-    Raises:
-        PsgdsimError: the folder contains no sweep.
-    """
-    if not (Path(folder) / TABLE).is_file():
-        raise PsgdsimError(f"{folder}: expected the folder of a sweep; it has no {TABLE}")
-    return SweepResult(Path(folder))
 
 
 def sweep(
@@ -109,6 +64,10 @@ def sweep(
     executor: str = "local",
     hosts: str | os.PathLike[str] | None = None,
     recompute_old: bool = False,
+    overrides: Overrides = (),
+    baseline: bool | None = None,
+    quiet: bool = False,
+    progress: bool | None = None,
     announce: Callable[[str], None] | None = None,
 ) -> SweepResult:
     """Run a scenario with every combination of some settings.
@@ -119,7 +78,8 @@ def sweep(
 
     Args:
         source: a scenario, its file or name, or a mapping with a file's content; its `sweep` section counts, too.
-        settings: key -> its values, as a list or as on the command line (`"1,2,4"`, `"2..9"`).
+        settings: key -> its values, as a list or as on the command line (`"1,2,4"`, `"2..9"`). The label of a list
+            in the `sweep` section selects from it by name.
         model: as in `run`. If other processes cannot import it, the runs are computed in this one.
         data: likewise.
         seeds: number of seeds per combination, counted from the scenario's seed.
@@ -130,7 +90,15 @@ def sweep(
         executor: where to run: `local`; `slurm`, as jobs in the queue; or `dask`, on an existing cluster.
         hosts: a file with machines for real mode, as in `run`; each run gets some of them for itself.
         recompute_old: whether to recompute the runs from before a corrected result; they move to `outdated/`.
-        announce: called with a line for each finished run.
+        overrides: changes for all runs, as in `run`.
+        baseline: whether to add plain SGD on one worker, in `baseline/`, for speed-ups. By default a simulated sweep
+            over `world_size` does, unless it has a run on one worker.
+        quiet: as in `run`.
+        progress: whether to show a line of progress; by default on a terminal and in a notebook.
+        announce: as in `run`; it is also called with a line for each finished run.
+
+    Returns:
+        The runs. Those that were skipped or have failed are reported at the end; they raise no error.
 
     Raises:
         ScenarioError: no combination is valid.
@@ -142,18 +110,55 @@ def sweep(
     """
     whole = WithObjects(source, given_objects(model, data))
     machines = None if hosts is None else _read_hosts(hosts, mode, executor)
-    with messages_to(announce), use_executor(executor) as place:
-        axes = {key: _texts(key, values) for key, values in (settings or {}).items()}
+    with console(quiet=quiet, announce=announce, progress=progress) as shown, use_executor(executor) as place:
+        axes = _axes(settings, overrides)
         planned, refused = plan(whole, axes, seeds, mode, machines)
         folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
         for setting, why in refused:
-            logger.info(f"left out: {', '.join(f'{key}={value}' for key, value in setting.items())}: {why}")
+            log_progress(f"left out: {outcome.as_words(setting)}: {why}")
         for note in whole.notes:
             logger.info(note)
         chosen = fitting(place, whole.objects, mode, jobs)
         with session(folder, mode, chosen, jobs, machines, recompute_old=recompute_old) as run:
-            run(planned)
-    return SweepResult(folder, tuple(refused), whole.objects)
+            how = mode_in_key(mode, machines)
+            ended = run(_with_earlier(planned, earlier_jobs(whole, axes, how, folder)))
+            result = SweepResult(folder, tuple(refused), whole.objects)
+            if baseline or (baseline is None and mode == "sim" and baselines.is_missing(ended)):
+                completed = {each.folder.name for each in result.runs}
+                baselines.add(whole, [job for job in ended if job.name in completed], how, folder, run)
+        for line in outcome.warnings(result):
+            logger.warning(line)
+        for line in (*outcome.skipped(result), *outcome.failures(result)):
+            shown.say(line)
+    return result
+
+
+def _axes(settings: Mapping[str, str | Sequence[Any]] | None, overrides: Overrides) -> dict[str, list[str]]:
+    """Return the values of each key as YAML; an override is an axis with one value."""
+    if not isinstance(settings, Mapping | None):
+        raise ScenarioError(f'settings: expected a mapping such as {{"world_size": [2, 4]}}; got {settings!r}')
+    fixed = read_assignments(assignments_of(overrides), "overrides")
+    swept = {key: _texts(key, values) for key, values in (settings or {}).items()}
+    if empty := [key for key, values in swept.items() if not values]:
+        raise ScenarioError(f"{empty[0]}: expected at least one value; got none")
+    return {key: [value] for key, value in fixed.items()} | swept
+
+
+def _with_earlier(planned: Sequence[Job], earlier: Sequence[Job]) -> list[Job]:
+    """Return the earlier jobs of a sweep, followed by those that a call adds to them."""
+    if not earlier:
+        return list(planned)
+    keys = {job.key for job in planned}
+    kept = [job for job in earlier if job.key not in keys]
+    logger.info(f"adding to the {len(kept)} runs in {TABLE}")
+    return list(named([*kept, *(job._replace(is_added=True) for job in planned)]))
+
+
+class RunJobs(Protocol):
+    """Runs the jobs that a folder lacks, and returns all with the names of their folders."""
+
+    def __call__(self, planned: Sequence[Job], below: Path | None = None, /) -> list[Job]:
+        """Run jobs in the sweep's folder, or without messages in a folder below it."""
 
 
 @contextmanager
@@ -166,19 +171,23 @@ def session(
     *,
     is_quiet: bool = False,
     recompute_old: bool = False,
-) -> Iterator[Callable[[Sequence[Job]], list[Job]]]:
-    """Yield a function that runs the jobs that a folder lacks, and returns all with the names of their folders.
+) -> Iterator[RunJobs]:
+    """Yield a function that runs jobs.
 
     The folder stays locked, and the workers keep their compiled programs, from one call to the next.
     """
     num = num or (len(hosts.hosts) if hosts else 1 if mode == "real" else place.num_cores)
     is_here = place.is_here and hosts is None
-    reuse = partial(_reuse, folder, mode, is_here=is_here, is_quiet=is_quiet, recompute_old=recompute_old)
-    say = logger.debug if is_quiet else logger.info
+
+    def run(planned: Sequence[Job], below: Path | None = None) -> list[Job]:
+        is_silent = is_quiet or below is not None
+        found = _reuse(below or folder, mode, planned, is_here=is_here, is_quiet=is_silent, recompute_old=recompute_old)
+        return _run_missing(mode, below or folder, workers, hosts, found, is_quiet=is_silent)
+
     with _alone(folder) as lock, signals_to(_end):
         workers = [place.worker(lock) for _ in range(num)]
         try:
-            yield partial(_run_missing, mode, folder, workers, hosts, say, reuse)
+            yield run
         finally:
             for worker in workers:
                 worker.stop()
@@ -186,9 +195,10 @@ def session(
 
 def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> Hosts:
     if mode != "real":
-        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add --mode real")
+        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {for_real_mode()}")
     if executor != "local":
-        raise ScenarioError(f"hosts {path}: expected either --hosts or --executor {executor}, which chooses machines")
+        both = for_caller(f"--hosts or --executor {executor}", f"hosts= or executor={executor!r}")
+        raise ScenarioError(f"hosts {path}: expected either {both}, which chooses machines")
     return find_hosts(path)
 
 
@@ -265,11 +275,13 @@ def _run_missing(
     folder: Path,
     workers: Sequence[Worker],
     hosts: Hosts | None,
-    say: Callable[[str], None],
-    reuse: Callable[[Sequence[Job]], _Found],
-    planned: Sequence[Job],
+    found: _Found,
+    *,
+    is_quiet: bool,
 ) -> list[Job]:
-    jobs, kept, old = reuse(planned)
+    jobs, kept, old = found
+    say = logger.debug if is_quiet else logger.info
+    show = logger.debug if is_quiet else log_progress
     # A new run takes neither values nor first steps from an outdated one, or it would pass them off as new.
     missing = grouped(job._replace(source=None) if job.source in old else job for job in jobs if job.name not in kept)
     if kept:
@@ -293,11 +305,11 @@ def _run_missing(
         num = next(num_done)
         latest.append(seconds)
         left = duration(fmean(latest) * (len(missing) - num) / at_once)
-        outcome = f"failed: {error.partition(chr(10))[0]}" if error else "completed"
+        verdict = f"failed: {error.partition(chr(10))[0]}" if error else "completed"
         where = "" if job.hosts is None else f" on {','.join(host.name for host in job.hosts.hosts)}"
-        say(f"{num}/{len(missing)}  {job.name}{where}  {outcome}  {left} left")
+        show(f"{num}/{len(missing)}  {job.name}{where}  {verdict}  {left} left")
 
-    write_text(folder / PLAN, json.dumps({"runs": len(jobs)}) + "\n")
+    write_planned(folder, len(jobs), [job.name for job in jobs if job.is_added])
     for record in kept.values():
         table.add(record)
     table.write()

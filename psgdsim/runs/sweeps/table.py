@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import csv
+import io
 import json
 import math
 import re
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.io.csv_files import read_table, table_text, unguarded
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.io.csv_files import read_lines, table_text, unguarded
 from psgdsim.base.lazy import np
-from psgdsim.runs.results import write_text
+from psgdsim.runs.results import RunResult, load_run, write_text
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.frames import write_parquet
 from psgdsim.runs.results.summary import FINAL
@@ -29,8 +32,10 @@ MIN_PERIOD: Final = 1.0
 """The minimum interval between two writes of the table [s]."""
 
 PLAN: Final = "plan.json"
-"""The file in the sweep's folder that holds the planned number of runs (`runs`)."""
+"""The file in the sweep's folder that holds the planned number of runs (`runs`), and the names of any `added` ones."""
 
+BASELINE: Final = "baseline"
+"""The subfolder of a sweep with the runs on one worker that it has added."""
 
 RECOVERY: Final = ("committed_samples", "efficiency", "lost_steps")
 """The entries of a summary that say what faults have cost."""
@@ -52,17 +57,20 @@ RESULTS: Final = (
 
 
 class Record(NamedTuple):
-    """A finished run of a sweep, with the key of its job; the error is None if it completed."""
+    """A finished run of a sweep, with the key of its job, its error or None, and the name of its run in `BASELINE`."""
 
     folder: Path
     key: str
     settings: Mapping[str, str]
     error: str | None
+    baseline: str | None = None
 
     def write(self) -> None:
         """Write the record to the run folder."""
         self.folder.mkdir(parents=True, exist_ok=True)
         said = {"key": self.key, "settings": self.settings, "error": self.error}
+        if self.baseline is not None:
+            said["baseline"] = self.baseline
         write_text(self.folder / RECORD, json.dumps(said, indent=2) + "\n")
 
 
@@ -97,12 +105,26 @@ class Table:
         self._due = ended + max(MIN_PERIOD, 20 * (ended - started))
 
 
+def write_planned(folder: Path, num: int, added: Sequence[str]) -> None:
+    """Write the planned number of runs of a sweep, and the names of those that later calls have added."""
+    planned = {"runs": num, "added": added} if added else {"runs": num}
+    write_text(folder / PLAN, json.dumps(planned) + "\n")
+
+
 def num_planned(folder: Path) -> int:
     """Return the planned number of runs of a sweep, or 0 if unknown."""
     try:
         return int(json.loads((folder / PLAN).read_text(encoding="utf-8"))["runs"])
     except (OSError, ValueError, LookupError, TypeError):
         return 0
+
+
+def read_added(folder: Path) -> set[str]:
+    """Return the names of the runs that later calls have added to a sweep."""
+    try:
+        return set(json.loads((folder / PLAN).read_text(encoding="utf-8"))["added"])
+    except (OSError, ValueError, LookupError, TypeError):
+        return set()
 
 
 def text_columns(columns: Iterable[str]) -> list[str]:
@@ -112,12 +134,25 @@ def text_columns(columns: Iterable[str]) -> list[str]:
     return [name for name in settings if is_label(name) and name not in RESULTS] + ["folder"] * ("folder" in names)
 
 
-def read_columns(path: Path) -> dict[str, np.ndarray]:
-    """Read `sweep.csv` to columns, those with names as text."""
-    table = read_table(path)
-    with path.open(newline="", encoding="utf-8") as file:
-        rows = list(csv.DictReader(file, list(table)))[1:]
-    return table | {name: np.asarray([unguarded(row[name]) for row in rows], str) for name in text_columns(table)}
+def read_columns(text: str) -> dict[str, np.ndarray]:
+    """Read the text of `sweep.csv` to columns, those with names as text."""
+    table, rows = read_lines(io.StringIO(text, newline="")), _cells(text)
+    return table | {name: np.asarray([row[name] for row in rows], str) for name in text_columns(table)}
+
+
+def read_settings(text: str) -> dict[str, dict[str, str]]:
+    """Return the settings of each run in the text of `sweep.csv`, as they were written, by the name of its folder."""
+    found = {}
+    for row in _cells(text):
+        keys = takewhile(lambda name: name != RESULTS[0], row)
+        found[row["folder"]] = {key: row[key] for key in keys if row[key]}
+    return found
+
+
+def _cells(text: str) -> list[dict[str, str]]:
+    lines = csv.reader(io.StringIO(text, newline=""))
+    header = list(map(unguarded, next(lines, ())))
+    return [dict(zip(header, map(unguarded, line), strict=True)) for line in lines]
 
 
 def unquoted(settings: Mapping[str, str]) -> dict[str, str]:
@@ -129,11 +164,28 @@ def unquoted(settings: Mapping[str, str]) -> dict[str, str]:
 def read_records(folder: Path) -> Iterator[Record]:
     """Yield the runs in a sweep's folder that have ended."""
     for file in sorted(folder.glob(f"*/{RECORD}")):
-        try:
-            said = json.loads(file.read_text(encoding="utf-8"))
-            yield Record(file.parent, said["key"], said["settings"], said["error"])
-        except (OSError, ValueError, LookupError, TypeError):
-            continue  # truncated by a machine crash: treat the run as unfinished
+        if (record := read_record(file.parent)) is not None:
+            yield record
+
+
+def read_record(folder: Path) -> Record | None:
+    """Return the record in a run folder; None if the run is not part of a sweep, or has not ended."""
+    try:
+        said = json.loads((folder / RECORD).read_text(encoding="utf-8"))
+        return Record(folder, said["key"], said["settings"], said["error"], said.get("baseline"))
+    except (OSError, ValueError, LookupError, TypeError):  # also if a machine crash has truncated it
+        return None
+
+
+def added_baselines(runs: Iterable[RunResult]) -> list[RunResult]:
+    """Return the completed runs on one worker that sweeps have added for some runs."""
+    records = filter(None, (read_record(run.folder) for run in runs))
+    folders = [each.folder.resolve().parent / BASELINE / each.baseline for each in records if each.baseline]
+    found = []
+    for folder in dict.fromkeys(folders):
+        with suppress(PsgdsimError):  # it has failed before it began, or was removed
+            found.append(load_run(folder))
+    return [run for run in found if run.summary["status"] == "completed"]
 
 
 def row_of(record: Record) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from typing import IO, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.processes import module_command, python_path
+from psgdsim.base.wording import for_caller
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.sweeps.workers import request
@@ -34,11 +35,12 @@ def connect() -> Iterator[Any]:
     Raises:
         PsgdsimError: Dask is not installed, or there is no such cluster.
     """
+    option = for_caller("--executor dask", 'executor="dask"')
     try:
         import dask
         from distributed import Client
     except ModuleNotFoundError:
-        raise PsgdsimError('--executor dask needs Dask: pip install -e ".[dask]"') from None
+        raise PsgdsimError(f'{option} needs Dask: pip install -e ".[dask]"') from None
     try:
         client = Client.current()
     except ValueError:  # none yet
@@ -49,13 +51,13 @@ def connect() -> Iterator[Any]:
     address = dask.config.get("scheduler-address", None)
     if not address:
         raise PsgdsimError(
-            "--executor dask: expected the address of a running scheduler in DASK_SCHEDULER_ADDRESS, such as "
+            f"{option}: expected the address of a running scheduler in DASK_SCHEDULER_ADDRESS, such as "
             "tcp://127.0.0.1:8786"
         )
     try:
         client = Client(address)
     except (OSError, ValueError) as error:
-        raise PsgdsimError(f"--executor dask: cannot reach the scheduler at {address}: {error}") from None
+        raise PsgdsimError(f"{option}: cannot reach the scheduler at {address}: {error}") from None
     with client:
         yield client
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
 
 from psgdsim.base.errors import PsgdsimError, nearest
-from psgdsim.scenario.sweep import as_yaml
 from psgdsim.scenario.yaml.reader import parse
+from psgdsim.scenario.yaml.writer import as_yaml
 
 TRACKERS: Final = {"tensorboard": "tensorboardX", "mlflow": "mlflow", "wandb": "wandb"}
 """Tracker -> the package that it needs. A tracker's name is also that of its module here, and of its extra."""

@@ -19,14 +19,23 @@ _TEXT: Final = "tag:yaml.org,2002:str"
 
 
 def without_numpy(data: Any, depth: int = 32) -> Any:
-    """Return data with Python's numbers and lists in place of numpy's, and of ranges, down to some depth."""
+    """Return data with Python's numbers and lists in place of numpy's and of ranges, and paths as text."""
     if not depth:
         return data
+    if isinstance(data, os.PathLike):
+        return os.fspath(data)
     if hasattr(data, "tolist") or isinstance(data, range):
         return list(data) if isinstance(data, range) else data.tolist()
     if type(data) is dict:
         return {key: without_numpy(value, depth - 1) for key, value in data.items()}
     return type(data)(without_numpy(each, depth - 1) for each in data) if type(data) in (list, tuple) else data
+
+
+def as_yaml(value: Any) -> str:
+    """Return plain data as YAML on one line; a text is as one writes it on the command line where that is the same."""
+    if isinstance(value, str) and scalar(value) == value:
+        return value
+    return write_flow(value)
 
 
 def write(data: Any) -> str:

@@ -14,10 +14,10 @@ import pytest
 
 from psgdsim.base.errors import PeerLost, PsgdsimError, ScenarioError
 from psgdsim.cli import main
-from psgdsim.cli import progress as progress_module
 from psgdsim.cli.app import split_address
 from psgdsim.cli.output import print_error
-from psgdsim.cli.progress import TerminalProgress, progress_line
+from psgdsim.runs.console import progress as progress_module
+from psgdsim.runs.console.progress import ProgressLine, progress_line
 from psgdsim.runs.results import RunResult
 from psgdsim.scenario import from_dict
 
@@ -377,7 +377,7 @@ def test_progress_line() -> None:
 
 
 def test_no_progress_in_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
-    with TerminalProgress() as progress:
+    with ProgressLine() as progress:
         progress(1.0, 1, 10, 0.5, 100)
     assert capsys.readouterr() == ("", "")
 
@@ -396,7 +396,7 @@ def test_a_file_says_what_a_run_does(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
     with path.open("w", encoding="utf-8") as file, monkeypatch.context() as patch:
         patch.setattr(sys, "stderr", file)
-        with TerminalProgress() as progress:
+        with ProgressLine() as progress:
             assert appears(" s  starting\n")
             progress.enter("compiling")
             assert appears(" s  compiling\n")
@@ -421,7 +421,7 @@ def test_progress_on_a_terminal(capsys: pytest.CaptureFixture[str], monkeypatch:
     monkeypatch.setenv("TERM", "xterm")
     for name in ("FIRST_SECONDS", "REFRESH_SECONDS"):  # drawing the first line may take longer than the usual pause
         monkeypatch.setattr(progress_module, name, 3600.0)
-    with TerminalProgress() as progress:
+    with ProgressLine() as progress:
         progress(1.0, 1, 10, 0.5, 100)
         progress(2.0, 2, 10, 0.5, 100)
     out, err = capsys.readouterr()
@@ -439,7 +439,7 @@ def test_scenarios_that_come_along(call: Any, tmp_path: Path, monkeypatch: pytes
     assert code == 0
     assert re.search(r"^  ring_8nodes +how fast is synchronous SGD .*\?$", out, re.MULTILINE)
     assert call("check", "ring_8nodes")[0] == 0
-    assert "`psgdsim init ring_8nodes` writes one" in call("check", "ring_8nodes.yaml")[2]
+    assert "`psgdsim init ring_8nodes` writes ./ring_8nodes.yaml" in call("check", "ring_8nodes.yaml")[2]
     assert call("init", "ring_8nodes") == (0, "wrote ring_8nodes.yaml; `psgdsim run ring_8nodes.yaml` runs it\n", "")
     assert call("check", "ring_8nodes.yaml")[0] == 0
     assert call("init") == (2, "", "ring_8nodes.yaml: cannot be written: File exists\n")

@@ -222,9 +222,9 @@ def test_runs_without_an_accuracy_are_told_by_their_loss(tiny, tmp_path):
     assert [row.measures[found.by].num for row in found.rows] == [1, 0]
     for kind, end in {"loss": quick.summary["time_s"], "loss-bytes": quick.summary["bytes"]["total"] / 1e6}.items():
         assert plot(*folders, kind=kind).lines[1].get_xydata()[-1] == pytest.approx([end, loss])
-    with pytest.raises(PsgdsimError, match="these have only a loss: use --kind loss"):
+    with pytest.raises(PsgdsimError, match='these have only a loss: use kind="loss"'):
         plot(*folders, kind="bytes")
-    with pytest.raises(PsgdsimError, match="use compare --target-loss"):
+    with pytest.raises(PsgdsimError, match="use target_loss="):
         psgdsim.compare(*folders, target=0.5)
 
 

@@ -63,6 +63,7 @@ def _texts(axes: Any) -> dict[str, Any]:
 def test_rate_counts_each_row_once_per_step_and_model(tmp_path: Path) -> None:
     assert report.rows_per_second(_result(tmp_path / "one", 2, 4.0)) == 60 * 10 / 4.0
     assert report.rows_per_second(_result(tmp_path / "three", 2, 4.0, models=3)) == 3 * 60 * 10 / 4.0
+    assert report.rows_per_second(_result(tmp_path / "each", 2, 4.0, models=3), all_models=False) == 60 * 10 / 4.0
 
 
 def test_rate_of_a_run_that_took_no_time_is_an_error(tmp_path: Path) -> None:

@@ -111,9 +111,9 @@ def test_packets_cross_the_links_of_their_route_and_then_the_delay_line(tiny):
     [
         ("real.processes=manual", "real.emulate: expected processes that the run starts on this machine"),
         ("faults=[{kind: crash, rank: 1, at: 1 s, restart_after: 1 s}]", "faults.0: in real mode only workers of"),
-        ("changes=[{kind: jitter, mean: 1 ms}]", "changes.0: .* got 'jitter': use --emulate user"),
+        ("changes=[{kind: jitter, mean: 1 ms}]", "changes.0: .* got 'jitter': use real.emulate=user"),
         ("world_size=65", "world_size: expected at most 64 ranks"),
-        ("seed=1", "real.emulate: kernel needs root: use --emulate user"),
+        ("seed=1", "real.emulate: kernel needs root: use real.emulate=user"),
     ],
 )
 def test_what_cannot_be_emulated_is_refused(tiny, monkeypatch, setting, message):

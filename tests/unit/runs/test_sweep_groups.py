@@ -78,9 +78,9 @@ def test_each_group_finds_a_port(tiny, port, ports):
 
 
 def test_hosts_are_for_real_runs_that_are_started_here(tiny):
-    with pytest.raises(ScenarioError, match="add --mode real"):
+    with pytest.raises(ScenarioError, match='add mode="real"'):
         psgdsim.sweep(tiny, hosts="hosts")
-    with pytest.raises(ScenarioError, match="expected either --hosts or --executor slurm"):
+    with pytest.raises(ScenarioError, match="expected either hosts= or executor='slurm'"):
         psgdsim.sweep(tiny, hosts="hosts", mode="real", executor="slurm")
 
 

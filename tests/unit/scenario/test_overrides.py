@@ -9,6 +9,8 @@ import pytest
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import Scenario, from_dict, loads
 
+pytestmark = pytest.mark.usefixtures("command_line")
+
 FILE = """\
 name: file
 world_size: 4

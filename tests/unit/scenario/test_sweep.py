@@ -7,8 +7,9 @@ import pytest
 from psgdsim.base.errors import ScenarioError
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.scenario import from_dict, loads
-from psgdsim.scenario.sweep import as_yaml, combinations, split_values
+from psgdsim.scenario.sweep import combinations, split_values
 from psgdsim.scenario.sweep_section import Sweep
+from psgdsim.scenario.yaml.writer import as_yaml
 
 
 @pytest.mark.parametrize(

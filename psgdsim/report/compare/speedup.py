@@ -1,0 +1,108 @@
+"""Speed-up: the throughput of one model, relative to that on one worker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.wording import for_caller
+from psgdsim.report.compare.differences import MODE, SEED
+from psgdsim.report.compare.groups import SIZE, Group, Run, groups
+from psgdsim.report.compare.statistics import Interval, interval, rate
+from psgdsim.runs.results import RunResult
+from psgdsim.runs.results.progress import num_models, scenario_data
+from psgdsim.runs.sweeps.table import added_baselines
+
+ADDED: Final = "plain SGD"
+"""The name of the baseline that a sweep has added."""
+
+Curve = dict[int, Interval]
+"""A number for each world size."""
+
+
+def baseline(runs: Sequence[Run], among: Sequence[Run] = ()) -> Group:
+    """Return the fastest setting on one worker: of the runs, or else the one that their sweep has added.
+
+    Only if there is neither, it is taken from the runs `among`, such as those of other panels.
+
+    Raises:
+        PsgdsimError: there is none.
+    """
+    why = f"there is no run with world_size=1: sweep with {for_caller('--baseline', 'baseline=True')}"
+    for settings in _candidates(runs, among):
+        rates = [interval(list(map(rate, group.runs))).mean for group in settings]
+        if timed := [each for each in rates if each > 0]:
+            return settings[rates.index(max(timed))]
+        if settings:
+            why = "those took no time: give the scenario a `compute`"
+    raise PsgdsimError(f"speed-up compares with one rank; {why}")
+
+
+def _candidates(runs: Sequence[Run], among: Sequence[Run]) -> Iterator[list[Group]]:
+    yield _on_one_worker(runs)
+    added: dict[str, list[RunResult]] = {}
+    for result in added_baselines(run.result for run in runs):
+        added.setdefault(repr({**scenario_data(result.folder), SEED: None}), []).append(result)
+    yield [Group({"name": ADDED}, tuple(same)) for same in added.values()]
+    yield _on_one_worker(among)
+
+
+def _on_one_worker(runs: Sequence[Run]) -> list[Group]:
+    return groups([run for run in runs if run.result.summary[SIZE] == 1], SIZE)
+
+
+def baselines(runs: Sequence[Run], among: Sequence[Run] = ()) -> dict[str, Group]:
+    """Return the baseline of each mode; a mode that has none of its own gets that of the other."""
+    found = {}
+    for mode in dict.fromkeys(run.result.summary[MODE] for run in runs):
+        try:
+            found[mode] = baseline(of_mode(runs, mode), of_mode(among, mode))
+        except PsgdsimError:
+            found[mode] = baseline(runs, among)
+    return found
+
+
+def of_mode(runs: Sequence[Run], mode: str) -> list[Run]:
+    """Return the simulated runs, or the real ones."""
+    return [run for run in runs if run.result.summary[MODE] == mode]
+
+
+def speedup(units: dict[str, Group], *, all_models: bool = False) -> Callable[[RunResult], float]:
+    """Return a measure of throughput relative to the baseline's run with the same seed, or else to its mean."""
+    means = {mode: interval(list(map(rate, group.runs))).mean for mode, group in units.items()}
+    paired = {(mode, run.summary[SEED]): rate(run) for mode, group in units.items() for run in group.runs}
+
+    def measure(run: RunResult) -> float:
+        mode = run.summary[MODE]
+        own = paired.get((mode, run.summary[SEED]), 0.0)
+        return rate(run) * (num_models(run) if all_models else 1) / (own if own > 0 else means[mode])
+
+    return measure
+
+
+def curves_of(runs: Sequence[Run], measure: Callable[[RunResult], float]) -> dict[str, Curve]:
+    """Return a measure over the number of workers for each setting, with its margin over seeds."""
+    curves = {}
+    for group in groups(runs, SIZE):
+        found: dict[int, list[float]] = {}
+        for run in group.runs:
+            found.setdefault(run.summary[SIZE], []).append(measure(run))
+        curves[group.name] = {size: interval(found[size]) for size in sorted(found)}
+    return curves
+
+
+def models_text(runs: Sequence[RunResult]) -> str:
+    """Return how many models some runs train at once, such as `1 to 70 models`; empty if each trains one."""
+    counts = sorted({num_models(run) for run in runs})
+    if counts[-1] == 1:
+        return ""
+    return f"{counts[0]} models" if len(counts) == 1 else f"{counts[0]} to {counts[-1]} models"
+
+
+def with_models(group: Group) -> str:
+    """Return the name of a setting, and the number of its models if there are several."""
+    text = models_text(group.runs)
+    if not group.settings:
+        return text or group.name
+    return f"{group.name} ({text})" if text else group.name

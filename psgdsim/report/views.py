@@ -1,0 +1,116 @@
+"""How runs and sweeps show themselves in Python; their methods call these functions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from psgdsim.base.display import Block, Table
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.report.compare.formats import mean_text, setting_names
+from psgdsim.report.compare.groups import short_value
+from psgdsim.report.compare.statistics import MEASURES, interval
+from psgdsim.report.explain import explain
+from psgdsim.report.metrics import value_of
+from psgdsim.report.plots.dispatch import plot
+from psgdsim.report.summary import summary_rows
+from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results.progress import num_models
+from psgdsim.runs.sweeps import SweepResult, outcome
+from psgdsim.scenario.sweep import telling_keys
+
+__all__ = ["explain", "of_run", "of_sweep", "plot"]
+
+MAX_ROWS: Final = 30
+"""Of a longer sweep, only the first and the last rows are shown."""
+
+_HEADERS: Final = {
+    "steps": "steps",
+    "time [s]": "time",
+    "sent [MB]": "sent",
+    "rows/s": "samples/s",
+    "test accuracy": "test accuracy",
+    "test loss": "test loss",
+}
+
+
+def of_run(run: RunResult) -> Iterator[Block]:
+    """Yield the summary that `psgdsim run` prints, and the run's error."""
+    rows = {"scenario": run.summary.get("scenario"), **summary_rows(run.summary, run.folder)}
+    yield Table((), [(name, value) for name, value in rows.items() if value is not None])
+    if error := run.summary.get("error"):
+        yield f"error: {error['message']}"
+
+
+def of_sweep(sweep: SweepResult) -> Iterator[Block]:
+    """Yield a line about a sweep, a table with a row for each run, and its failures."""
+    yield f"{sweep.folder}: {_counts(sweep)}"
+    names = list(sweep.settings)
+    keys = telling_keys(list(sweep.settings.values()))
+    is_cut = len(names) > MAX_ROWS
+    shown = [*names[: MAX_ROWS // 2], *names[-MAX_ROWS // 2 :]] if is_cut else names
+    status = dict(zip(names, map(str, sweep.table["status"]), strict=True))
+    results = _result_columns([_completed(sweep, name, status[name]) for name in shown])
+    columns = [
+        [header, *(short_value(sweep.settings[name].get(key, "")) for name in shown)]
+        for key, header in setting_names(keys).items()
+    ]
+    if "failed" in status.values():
+        columns.append(["status", *(status[name] for name in shown)])
+    if not (columns or results):
+        return
+    head, *rows = zip(*columns, *results, strict=True)
+    if is_cut:
+        rows.insert(MAX_ROWS // 2, ("...",) * len(head))
+    yield Table(head, rows)
+    if is_cut:
+        yield f"{len(names) - MAX_ROWS} more rows are in to_pandas()"
+    yield from outcome.failures(sweep)
+
+
+def _counts(sweep: SweepResult) -> str:
+    num = len(sweep.settings)
+    others = {
+        "failed": int((sweep.table["status"] == "failed").sum()) if num else 0,
+        "not run yet": sweep.num_planned - num,
+        "skipped as invalid": len(sweep.refused),
+    }
+    counts = [f"{count} {what}" for what, count in others.items() if count > 0]
+    return ", ".join([f"{num} run" if num == 1 else f"{num} runs", *counts])
+
+
+def _completed(sweep: SweepResult, name: str, status: str) -> RunResult | None:
+    try:
+        return load_run(sweep.folder / name) if status == "completed" else None
+    except PsgdsimError:  # it has been removed since
+        return None
+
+
+def _result_columns(runs: Sequence[RunResult | None]) -> list[list[str]]:
+    """Return the columns that have a number for some run, each with its header."""
+    cells: dict[str, Callable[[RunResult], str]] = {}
+    if any(run and num_models(run) > 1 for run in runs):
+        cells["models"] = lambda run: str(num_models(run))
+    cells |= {header: _measure(name, MEASURES[name]) for name, header in _HEADERS.items()}
+    cells |= {name: _measure(name, _final(name)) for run in runs if run for name in _own_metrics(run.summary)}
+    columns = [[header, *(cell(run) if run else "" for run in runs)] for header, cell in cells.items()]
+    return [column for column in columns if any(column[1:])]
+
+
+def _own_metrics(summary: Mapping[str, Any]) -> list[str]:
+    """Return the metrics that a scenario has added, and the training loss if there is no other."""
+    names = [name for name in summary.get("metrics", ()) if not name.endswith(SUFFIXES)]
+    return ["train_loss", *names] if summary["final"]["test_loss"] is None else names
+
+
+def _final(metric: str) -> Callable[[RunResult], float]:
+    return lambda run: value_of(run, metric)
+
+
+def _measure(name: str, measure: Callable[[RunResult], float]) -> Callable[[RunResult], str]:
+    def cell(run: RunResult) -> str:
+        value = interval([measure(run)])
+        return mean_text(name, value) if value.num else ""
+
+    return cell

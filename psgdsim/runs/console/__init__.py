@@ -1,0 +1,61 @@
+"""What the caller of `run`, `resume`, `sweep` and `plan` sees meanwhile: messages, and one line of progress."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import NamedTuple
+
+from psgdsim.base.errors import PsgdsimError, shown
+from psgdsim.base.log import Listener, is_printed, messages_to, print_message
+from psgdsim.core.trace import Progress
+from psgdsim.runs.console.progress import ProgressLine
+from psgdsim.runs.console.screens import is_watched
+
+
+class Console(NamedTuple):
+    """The callbacks of one call.
+
+    Attributes:
+        progress: for the steps of a run, if anything takes them.
+        stage: for its stages, likewise.
+        say: for a message that only repeats what `announce=` has got piece by piece.
+    """
+
+    progress: Progress | None
+    stage: Callable[[str], None] | None
+    say: Listener
+
+
+def _ignore(_line: str) -> None:
+    """Take a message, so that `logging` does not print it either."""
+
+
+@contextmanager
+def console(
+    *,
+    quiet: bool,
+    announce: Listener | None,
+    progress: Progress | bool | None,
+    stage: Callable[[str], None] | None = None,
+) -> Iterator[Console]:
+    """Show the messages and the progress of a block; see `psgdsim.run` for the arguments."""
+    _check(announce, progress)
+    say = _ignore if quiet or announce is not None or is_printed() else print_message
+    if progress is None:  # a caller with callbacks has a display of their own
+        progress = announce is None and stage is None and is_watched()
+    with ExitStack() as stack:
+        line = stack.enter_context(ProgressLine()) if progress is True and not quiet else None
+        stack.enter_context(messages_to(say, on_progress=_ignore if line is None else line.show))
+        stack.enter_context(messages_to(announce))
+        if line is not None:
+            yield Console(line, stage or line.enter, say)
+        else:
+            yield Console(progress if callable(progress) else None, stage, say)
+
+
+def _check(announce: object, progress: object) -> None:
+    if not (announce is None or callable(announce)):
+        raise PsgdsimError(f"announce: expected a function of one line, such as print; got {shown(announce)}")
+    if not (progress is None or isinstance(progress, bool) or callable(progress)):
+        raise PsgdsimError(f"progress: expected True, False or a function; got {shown(progress)}")

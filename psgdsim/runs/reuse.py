@@ -1,0 +1,52 @@
+"""Answer a repeated call of `run` with the finished simulation in its folder."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from psgdsim._version import LAST_CORRECTION
+from psgdsim.base.errors import PsgdsimError, listed
+from psgdsim.base.log import logger
+from psgdsim.runs.results import RunResult, backup, load_run
+from psgdsim.runs.results.identity import Identity, identify, read_identity
+from psgdsim.runs.results.provenance import is_outdated, versions_of
+from psgdsim.runs.sweeps.reuse import is_of_this_device
+from psgdsim.scenario import Scenario
+
+
+def finished_run(resolved: Scenario, folder: Path) -> RunResult | None:
+    """Return the completed simulation of a scenario in a folder; None if the folder has no completed simulation.
+
+    Raises:
+        PsgdsimError: it has one of another scenario, other inputs or another kind of device.
+    """
+    stored = read_identity(folder)
+    if stored is None or stored.mode != "sim" or not (folder / backup.SUMMARY).exists():
+        return None
+    run = load_run(folder)
+    if run.summary["status"] != "completed":
+        return None
+    if differences := _differences(run, stored, identify(resolved, "sim")):
+        raise PsgdsimError(
+            f"{folder}: its run differs in {listed(differences, 5)}; a run never overwrites: choose another out=, "
+            "leave that out for a new folder, or remove this one"
+        )
+    logger.info(f"{folder}: reusing its finished simulation, whose scenario and inputs are the same")
+    if is_outdated(run):
+        logger.warning(
+            f"it is of psgdsim {versions_of(run)[0]}, and results were corrected up to {LAST_CORRECTION} (see "
+            "CHANGELOG.md); another out= recomputes it"
+        )
+    for warning in run.summary.get("remarks", ()):
+        logger.info(warning)
+    return run
+
+
+def _differences(run: RunResult, stored: Identity, wanted: Identity) -> list[str]:
+    """Return the keys of the scenario and the names of the inputs that differ."""
+    if stored.key == wanted.key:
+        return [] if is_of_this_device(run.folder, stored) else ["its device"]
+    found = []
+    for old, new in ((stored.settings, wanted.settings), (stored.inputs, wanted.inputs)):
+        found += [key for key in {**old, **new} if old.get(key) != new.get(key)]
+    return found or ["the order of its keys"]

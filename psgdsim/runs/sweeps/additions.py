@@ -1,0 +1,45 @@
+"""Add one value to the sweep in a folder, such as `world_size=1` to `world_size=2..9`, without repeating the others."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.runs.sweeps.plan import Job, Source, job_with
+from psgdsim.runs.sweeps.result import load_sweep
+from psgdsim.runs.sweeps.table import Record, read_added, read_record
+
+
+def earlier_jobs(source: Source, axes: Mapping[str, Sequence[str]], mode: str, folder: Path) -> list[Job]:
+    """Return the runs in a folder's table if the axes only add a value to them; else none.
+
+    That is so if they give one new value to a key that the table varies. Runs of a changed scenario are left out.
+    """
+    single = {key: values[0] for key, values in axes.items() if len(values) == 1}
+    records = _listed(folder) if single else []
+    added = read_added(folder)  # so that the same addition can be repeated
+    grid = [record.settings for record in records if record.folder.name not in added]
+    if not any(_is_new(value, {each.get(key) for each in grid}) for key, value in single.items()):
+        return []
+    found = []
+    for record in records:
+        with suppress(PsgdsimError):
+            job = job_with(source, record.settings, mode)
+            if job.key == record.key:
+                found.append(job._replace(name=record.folder.name, is_added=record.folder.name in added))
+    return found
+
+
+def _is_new(value: str, swept: set[str | None]) -> bool:
+    return len(swept) > 1 and value not in swept
+
+
+def _listed(folder: Path) -> list[Record]:
+    try:
+        names = load_sweep(folder).settings
+    except PsgdsimError:
+        return []
+    records = (read_record(folder / name) for name in names)
+    return [record for record in records if record is not None and record.error is None]

@@ -1,0 +1,87 @@
+"""The runs on one worker that a sweep over `world_size` adds, so that its runs have a speed-up.
+
+They form a sweep of their own in a subfolder, and each run's record names the one that it is compared with.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.log import log_progress, logger
+from psgdsim.runs.sweeps.plan import Job, Source, job_with, named
+from psgdsim.runs.sweeps.table import BASELINE, read_record
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.sweep import is_label
+
+_ALONE: Final = {
+    "world_size": "1",
+    "strategy": "{kind: all_reduce}",
+    "codec": "{kind: identity}",
+    "topology": "{kind: star, bandwidth: 1 Gbit/s, latency: 0 s}",
+    "hosts": "{}",
+    "network": "{}",
+    "changes": "[]",
+    "faults": "[]",
+    "checkpoint": "null",
+    "data.partition": "{kind: iid}",
+}
+"""Plain SGD on one worker. It sends nothing, so one run serves all methods and networks."""
+
+
+def is_missing(jobs: Sequence[Job]) -> bool:
+    """Whether a sweep varies the number of workers, and its gradients take time, but it has no run on one worker."""
+    sizes = {job.resolved.world_size for job in jobs}
+    is_swept = all("world_size" in job.settings for job in jobs)
+    no_time = Scenario.model_fields["compute"].default
+    return is_swept and 1 not in sizes and any(job.resolved.compute != no_time for job in jobs)
+
+
+def add(
+    source: Source, jobs: Sequence[Job], mode: str, folder: Path, run: Callable[[Sequence[Job], Path], list[Job]]
+) -> None:
+    """Run the baselines of the finished jobs of a sweep, unless they are there already."""
+    planned = _plan(source, jobs, mode)
+    if not planned:
+        return
+    log_progress(f"running one worker alone, for speed-ups: {folder / BASELINE}")
+    distinct = {each.key: each for each in planned.values()}
+    (folder / BASELINE).mkdir(exist_ok=True)
+    names = {each.key: each.name for each in run(list(named(list(distinct.values()))), folder / BASELINE)}
+    _warn_of_failure(folder / BASELINE / name for name in names.values())
+    for name, baseline in planned.items():
+        record = read_record(folder / name)
+        if record is not None and record.baseline != names[baseline.key]:
+            record._replace(baseline=names[baseline.key]).write()
+
+
+def _plan(source: Source, jobs: Sequence[Job], mode: str) -> dict[str, Job]:
+    """Return the baseline of each job, by the job's name; a job whose scenario needs several workers has none."""
+    found, problem = {}, None
+    known: dict[tuple[tuple[str, str], ...], Job] = {}
+    for job in jobs:
+        setting = _alone(job.settings)
+        try:
+            if (key := tuple(setting.items())) not in known:
+                known[key] = job_with(source, setting, mode)
+            found[job.name] = known[key]
+        except ScenarioError as error:
+            problem = problem or str(error).partition("\n")[0]
+    if problem is not None:
+        logger.warning(f"no baseline for speed-ups, because one worker cannot run this scenario: {problem}")
+    return found
+
+
+def _alone(setting: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings of a job that still matter on one worker, and those of plain SGD."""
+    replaced = tuple(f"{key}." for key in _ALONE)
+    kept = {key: value for key, value in setting.items() if not (is_label(key) or f"{key}.".startswith(replaced))}
+    return kept | _ALONE
+
+
+def _warn_of_failure(folders: Iterable[Path]) -> None:
+    records = filter(None, map(read_record, folders))
+    if error := next((record.error for record in records if record.error), None):
+        logger.warning(f"the baseline for speed-ups failed: {error.splitlines()[0]}")

@@ -1,0 +1,67 @@
+"""The end of a sweep in a few lines: what was skipped, what failed, and what its runs warn of."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Final
+
+from psgdsim.runs.results.backup import read_summary
+from psgdsim.scenario.diagnostics import override_label
+from psgdsim.scenario.sweep import telling_keys
+
+if TYPE_CHECKING:
+    from psgdsim.runs.sweeps.result import SweepResult
+
+MAX_KINDS: Final = 5
+"""The number of different reasons or warnings that are shown."""
+
+
+def as_words(setting: Mapping[str, str]) -> str:
+    """Return a setting as `key=value, ...`."""
+    return ", ".join(f"{key}={value}" for key, value in setting.items())
+
+
+def skipped(result: SweepResult) -> Iterator[str]:
+    """Yield a line for each reason for which combinations are not valid."""
+    keys = telling_keys([*result.settings.values(), *(each.settings for each in result.refused)])
+    reasons = []
+    for setting, why in result.refused:
+        name = as_words({key: setting[key] for key in keys if key in setting})
+        reasons.append((name, why.removeprefix(override_label(""))))
+    return _by_kind(reasons, "skipped", "setting", "`refused` has all")
+
+
+def failures(result: SweepResult) -> Iterator[str]:
+    """Yield a line for each kind of error."""
+    errors = [(row["folder"], row["error"].partition("\n")[0]) for row in _rows(result) if row["status"] == "failed"]
+    if len(errors) == len(result.settings) > 1:
+        name, error = errors[0]
+        return iter([f"all {len(errors)} runs failed; the first, {name}: {error}"])
+    return _by_kind(errors, "failed:", "run", "the column `error` has all")
+
+
+def warnings(result: SweepResult) -> Iterator[str]:
+    """Yield a line for each kind of warning of the runs."""
+    summaries = {name: read_summary(result.folder / name) for name in result.settings}
+    said = ((name, line) for name, summary in summaries.items() for line in summary.get("remarks", ()))
+    return _by_kind(said, "warning in", "run", "each run's log.txt has its own")
+
+
+def _rows(result: SweepResult) -> Iterator[dict[str, str]]:
+    columns = {name: result.table[name].tolist() for name in ("folder", "status", "error") if name in result.table}
+    for cells in zip(*columns.values(), strict=True):
+        yield {"error": "", **dict(zip(columns, map(str, cells), strict=True))}
+
+
+def _by_kind(messages: Iterable[tuple[str, str]], verb: str, noun: str, rest: str) -> Iterator[str]:
+    """Yield the first of each kind of message, given pairs of a place and a message; their numbers may differ."""
+    kinds: dict[str, list[tuple[str, str]]] = {}
+    for place, message in messages:
+        kinds.setdefault(re.sub(r"\d[\d.,e+-]*", "0", message), []).append((place, message))
+    for same in list(kinds.values())[:MAX_KINDS]:
+        place, message = same[0]
+        where = place if len(same) == 1 else f"{len(same)} {noun}s, such as {place}"
+        yield f"{verb} {where}: {message}"
+    if len(kinds) > MAX_KINDS:
+        yield f"and {len(kinds) - MAX_KINDS} more kinds; {rest}"

@@ -1,0 +1,106 @@
+"""The results of a sweep, as Python sees them."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from psgdsim.base.display import Block, Displayed
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.lazy import np
+from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results.frames import read_frame
+from psgdsim.runs.sweeps.plan import Refused
+from psgdsim.runs.sweeps.table import TABLE, num_planned, read_columns, read_settings, text_columns
+from psgdsim.scenario.objects import Objects
+
+if TYPE_CHECKING:
+    import pandas as pd
+    from matplotlib.axes import Axes
+
+
+@dataclass(frozen=True, repr=False)
+class SweepResult(Displayed):
+    """The results of a sweep. It prints as a table, iterates over `runs`, and goes wherever a folder goes.
+
+    It keeps its own table, whatever later sweeps add to the folder.
+
+    Attributes:
+        folder: the sweep's folder.
+        refused: the invalid combinations, which were skipped.
+    """
+
+    folder: Path
+    refused: tuple[Refused, ...] = ()
+    _objects: Objects = field(default_factory=dict, compare=False)
+    _text: str = field(init=False, compare=False)
+    num_planned: int = field(init=False, compare=False)
+
+    def __post_init__(self) -> None:
+        try:
+            text = (self.folder / TABLE).read_bytes().decode("utf-8")
+        except OSError:
+            raise PsgdsimError(f"{self.folder}: expected the folder of a sweep; it has no {TABLE}") from None
+        vars(self).update(_text=text, num_planned=num_planned(self.folder))  # the class is frozen
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave out the model and the data, which a process pool could not send back."""
+        return vars(self) | {"_objects": {}}
+
+    def __fspath__(self) -> str:
+        return os.fspath(self.folder)
+
+    def __iter__(self) -> Iterator[RunResult]:
+        return iter(self.runs)
+
+    def __getitem__(self, index: int) -> RunResult:
+        return self.runs[index]
+
+    def __len__(self) -> int:
+        return len(self.runs)
+
+    @cached_property
+    def table(self) -> dict[str, np.ndarray]:
+        """The columns of `sweep.csv`, one row per run."""
+        return read_columns(self._text)
+
+    @cached_property
+    def settings(self) -> dict[str, dict[str, str]]:
+        """The settings of each run as YAML, by the name of its folder."""
+        return read_settings(self._text)
+
+    def to_pandas(self) -> pd.DataFrame:
+        """Return the table as a data frame."""
+        return read_frame(io.StringIO(self._text), {name: self.table[name] for name in text_columns(self.table)})
+
+    @cached_property
+    def runs(self) -> list[RunResult]:
+        """The runs that completed, in the order of the table."""
+        rows = zip(self.table["folder"].tolist(), self.table["status"].tolist(), strict=True)
+        runs = (load_run(self.folder / folder) for folder, status in rows if status == "completed")
+        return [replace(run, _objects=self._objects) for run in runs]
+
+    def plot(self, kind: str | None = None, **options: Any) -> Axes:
+        """Draw the runs, such as with `plot("speedup")`; the options are those of `psgdsim.plot`."""
+        from psgdsim.report import views
+
+        return views.plot(self, kind=kind, **options)
+
+    def _blocks(self) -> Iterable[Block]:
+        from psgdsim.report import views
+
+        return views.of_sweep(self)
+
+
+def load_sweep(folder: str | os.PathLike[str]) -> SweepResult:
+    """Open the folder of a sweep.
+
+    Raises:
+        PsgdsimError: the folder contains no sweep.
+    """
+    return folder if isinstance(folder, SweepResult) else SweepResult(Path(folder))
