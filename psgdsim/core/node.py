@@ -365,7 +365,7 @@ class Node(ABC):
 
         In lock step, all ranks call it after every step. It is a barrier after the last step, and after a step whose
         evaluation may end the run (`target_accuracy`); in real mode also after every evaluated step, and after
-        each step if there is a `max_time`. Evaluations take no time of the run.
+        each period if `evaluate.every` is a time. Evaluations take no time of the run.
 
         If ranks run freely (`is_lock_step=False`), only the counting ranks call it, and each continues by its own step
         and time. It is a barrier only at the end of a run with several counting ranks. In real mode, models are

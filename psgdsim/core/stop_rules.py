@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
@@ -39,6 +40,8 @@ class Schedule:
         evaluates_start: whether the initial models are evaluated, as step 0.
         keep_best: the metric by which the best evaluated model is saved, or None.
         former_ends: the steps at which a resumed simulation had ended before it was extended.
+        evaluate_seconds: the time between evaluations [s], or None. An `EvaluationTimer` then chooses among the steps
+            of `evaluate_every`.
     """
 
     steps_per_epoch: int
@@ -52,6 +55,7 @@ class Schedule:
     evaluates_start: bool = False
     keep_best: Criterion | None = None
     former_ends: tuple[int, ...] = ()
+    evaluate_seconds: float | None = None
 
     @property
     def _target(self) -> Target | None:
@@ -73,12 +77,13 @@ class Schedule:
         return self.checkpoint_every is not None and step % self.checkpoint_every == 0
 
     def is_evaluation(self, step: int) -> bool:
-        """Whether the models are evaluated after this step."""
+        """Whether the models are evaluated after this step; with `evaluate_seconds`, whether they may be."""
         return step >= self.last_step or (self.evaluate_every is not None and step % self.evaluate_every == 0)
 
-    def awaits_verdict(self, step: int) -> bool:
-        """Whether all ranks must wait for the evaluation result after this step."""
-        return step >= self.last_step or (self.has_target and self.is_evaluation(step))
+    def is_interval_over(self, since: float, now: float) -> bool:
+        """Whether a multiple of `evaluate_seconds` lies after `since` and not after `now` [s]; true if it is None."""
+        seconds = self.evaluate_seconds
+        return seconds is None or math.floor(horizon(now) / seconds) > math.floor(horizon(since) / seconds)
 
     def is_end(self, step: int, time: float, score: Score) -> bool:
         """Whether the run ends after this step.
@@ -131,3 +136,32 @@ class Schedule:
         """Whether an evaluation ended the run at the target; those at the start or after the end do not count."""
         judged = (row for row in evaluations if row["step"] and self.is_evaluation(row["step"]))
         return self.is_reached(self.score(judged))
+
+
+class EvaluationTimer:
+    """Chooses the steps to evaluate, which depend on the clock if `evaluate.every` is a time.
+
+    Args:
+        schedule: the run's schedule.
+        start: the time at which training starts or resumes [s].
+    """
+
+    def __init__(self, schedule: Schedule, start: float = 0.0) -> None:
+        self._schedule = schedule
+        self._evaluated_at = start
+        self._last_decided = 0
+        self._chosen: set[int] = set()
+
+    def is_due(self, step: int, now: float) -> bool:
+        """Return whether to evaluate after a step that ends at `now` [s]; the first rank to ask decides for all."""
+        schedule = self._schedule
+        if not schedule.is_evaluation(step):
+            return False
+        if schedule.evaluate_seconds is None or step >= schedule.last_step:
+            return True
+        if step > self._last_decided:
+            self._last_decided = step
+            if schedule.is_interval_over(self._evaluated_at, now):
+                self._evaluated_at = now
+                self._chosen.add(step)
+        return step in self._chosen

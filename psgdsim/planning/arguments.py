@@ -113,7 +113,10 @@ def common_changes(
             f"metric: unknown metric {metric!r}; {nearest(metric, [*goals, *(m.name for m in metrics)])}"
         )
     every = task.schedule.evaluate_every
-    if every is None or base.evaluate.every == type(base.evaluate)().every:
+    is_by_time = base.evaluate.seconds is not None
+    if is_by_time:  # no one interval suits both the fastest and the slowest of the methods and networks
+        notes.append("evaluate.every is ignored, because it is a time: a plan needs steps or epochs")
+    if every is None or is_by_time or base.evaluate.every == type(base.evaluate)().every:
         every = math.ceil(steps / NUM_EVALUATIONS)
         common["evaluate.max_rows"] = str(rows := base.evaluate.max_rows or EVALUATED_ROWS)
         interval = f"{every} steps" if every > 1 else "step"

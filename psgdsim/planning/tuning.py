@@ -14,6 +14,7 @@ from typing import Final
 
 from psgdsim.planning.methods import KNOBS, Knob, Variant, neighbour
 from psgdsim.planning.trials import Arm, Trial, Trials
+from psgdsim.scenario.schema import Interval
 
 MAX_EXTENSIONS: Final = 3
 """How often a grid is extended at an edge that wins."""
@@ -48,7 +49,7 @@ class Tuning:
         """Round a number of steps up, so that no round is cut short and no evaluation is added."""
         own = self.trials.scenario(variant, 0)
         every = own.evaluate.every
-        unit = math.lcm(own.strategy.parameters.get("period") or 1, every.count if every else 1)
+        unit = math.lcm(own.strategy.parameters.get("period") or 1, every.count if isinstance(every, Interval) else 1)
         return unit * math.ceil(max(1, steps) / unit)
 
     def best(self, group: Iterable[Trial], num: int = 1) -> list[Trial]:

@@ -64,7 +64,8 @@ def untimed_settings(scenario: Scenario) -> dict[str, Any]:
 
 def is_time_free(scenario: Scenario) -> bool:
     """Whether a scenario's values are the same whatever its `TIME_KEYS` are."""
-    return not (scenario.strategy.build().depends_on_time or scenario.faults or scenario.max_time is not None)
+    follows_clock = scenario.max_time is not None or scenario.evaluate.seconds is not None
+    return not (scenario.strategy.build().depends_on_time or scenario.faults or follows_clock)
 
 
 def retime(

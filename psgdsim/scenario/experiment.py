@@ -380,7 +380,6 @@ def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:
         math.inf if scenario.epochs is None else scenario.epochs * steps_per_epoch,
         math.inf if scenario.max_steps is None else scenario.max_steps,
     ]
-    every = scenario.evaluate.every
     saved = None if scenario.checkpoint is None else scenario.checkpoint.every
     goals, target, best = goals_of(scenario, model), scenario.target, scenario.evaluate.keep_best
     aim = None
@@ -389,7 +388,8 @@ def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:
     return Schedule(
         steps_per_epoch=steps_per_epoch,
         last_step=min(stops),
-        evaluate_every=None if every is None else _in_steps(every, steps_per_epoch),
+        evaluate_every=_steps_between_evaluations(scenario, steps_per_epoch),
+        evaluate_seconds=scenario.evaluate.seconds,
         target_accuracy=scenario.target_accuracy,
         max_time=scenario.max_time,
         checkpoint_every=_in_steps(saved, steps_per_epoch) if isinstance(saved, Interval) else None,
@@ -398,6 +398,18 @@ def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:
         evaluates_start=scenario.evaluate.at_start or scenario.max_steps == 0,
         keep_best=None if best is None else Criterion(best, goals[best]),
     )
+
+
+def _steps_between_evaluations(scenario: Scenario, steps_per_epoch: int) -> int | None:
+    """Return `Schedule.evaluate_every`; for a time, the steps between two looks at the clock."""
+    every = scenario.evaluate.every
+    if every is None:
+        return None
+    if isinstance(every, Interval):
+        return _in_steps(every, steps_per_epoch)
+    # Real ranks in lock step meet to read the clock, which must not make their local steps wait for each other.
+    strategy = scenario.strategy.build()
+    return int(strategy.steps.period) if strategy.is_lock_step else 1
 
 
 def limit_key(scenario: Scenario, schedule: Schedule) -> str:

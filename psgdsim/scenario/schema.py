@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Annotated, ClassVar, Final, Literal
 
 from pydantic import (
+    AfterValidator,
     BaseModel,
     BeforeValidator,
     ConfigDict,
@@ -63,22 +64,31 @@ class Interval(BaseModel):
         return f"{self.count} {self.unit}{'' if self.count == 1 else 's'}"
 
 
-def _read_interval(value: object) -> object:
-    """Parse an interval."""
+def _read_span(value: object) -> object:
+    """Parse a number of steps or epochs, or a time in seconds."""
     if isinstance(value, Interval):
         return value
-    match = _INTERVAL.fullmatch(value) if isinstance(value, str) else None
-    if match is None:
-        raise custom("expected", "expected a number of epochs or steps, such as '1 epoch' or '10 steps'")
-    return Interval(count=int(match.group(1)), unit="epoch" if match.group(2) == "epoch" else "step")
+    if isinstance(value, str) and (match := _INTERVAL.fullmatch(value)):
+        return Interval(count=int(match.group(1)), unit="epoch" if match.group(2) == "epoch" else "step")
+    try:
+        return units.TIME.parse(value)
+    except (ValueError, PsgdsimError):
+        example = "expected steps, epochs or a time, such as '50 steps', '1 epoch' or '5 min'"
+        raise custom("expected", example) from None
 
 
-IntervalText = Annotated[
-    Interval,
-    PlainValidator(_read_interval),
-    PlainSerializer(str, return_type=str),
-    WithJsonSchema({"type": "string", "pattern": "^[1-9][0-9]* (epoch|step)s?$", "examples": ["1 epoch", "10 steps"]}),
+Span = Annotated[
+    Interval | float,
+    PlainValidator(_read_span),
+    PlainSerializer(lambda span: units.TIME.format(span) if isinstance(span, float) else str(span), return_type=str),
+    WithJsonSchema({"type": "string", "examples": ["50 steps", "1 epoch", "5 min"]}),
 ]
+
+
+def _refuse_no_time(span: Interval | float) -> Interval | float:
+    if isinstance(span, float) and span <= 0:
+        raise custom("expected", "expected a time above 0 s; '1 step' evaluates after every step")
+    return span
 
 
 def _read_name(value: object) -> object:
@@ -121,7 +131,7 @@ class Evaluation(Section):
     """When and how the model is evaluated; evaluation does not count towards the run's time.
 
     Attributes:
-        every: the interval between evaluations, in addition to the final one; null for only the final one.
+        every: the steps, epochs or time [s] between evaluations, besides the final one; null for only the final one.
         max_rows: the maximum number of training samples, and of test samples; null for all, or 16,384 of streamed data.
         metrics: the metrics to report besides loss and accuracy.
         per_worker: whether each worker's share of the test samples is evaluated as well.
@@ -129,9 +139,9 @@ class Evaluation(Section):
         keep_best: the metric by which the best evaluated model is saved.
     """
 
-    every: IntervalText | None = Field(
+    every: Annotated[Span, AfterValidator(_refuse_no_time)] | None = Field(
         default=Interval(count=1, unit="epoch"),
-        description="how often, besides at the end: '1 epoch', '10 steps', ...; null for only at the end",
+        description="how often, besides at the end: '1 epoch', '10 steps', '2 s', ...; null for only at the end",
     )
     max_rows: Count | None = Field(
         default=None, description="size of a fixed random subset of the training and of the test samples"
@@ -147,24 +157,10 @@ class Evaluation(Section):
         default=None, description="a column of evals.csv; its best model is saved as checkpoints/best.safetensors"
     )
 
-
-def _read_span(value: object) -> object:
-    """Parse a number of steps or epochs, or a time in seconds."""
-    if isinstance(value, Interval) or (isinstance(value, str) and _INTERVAL.fullmatch(value)):
-        return _read_interval(value)
-    try:
-        return units.TIME.parse(value)
-    except (ValueError, PsgdsimError):
-        example = "expected steps, epochs or a time, such as '50 steps', '1 epoch' or '5 min'"
-        raise custom("expected", example) from None
-
-
-Span = Annotated[
-    Interval | float,
-    PlainValidator(_read_span),
-    PlainSerializer(lambda span: units.TIME.format(span) if isinstance(span, float) else str(span), return_type=str),
-    WithJsonSchema({"type": "string", "examples": ["50 steps", "1 epoch", "5 min"]}),
-]
+    @property
+    def seconds(self) -> float | None:
+        """The time between evaluations [s]; None unless `every` is a time."""
+        return self.every if isinstance(self.every, float) else None
 
 
 class Checkpoints(Section):

@@ -570,7 +570,7 @@ class Simulation:
             self._report_progress(node)
             self.personal.end_step(self.nodes)
         shares_models = self._needs_replicas and self.experiment.strategy.is_lock_step
-        is_evaluation = shares_models and self.experiment.task.schedule.is_evaluation(node.step)
+        is_evaluation = shares_models and self.ends.is_evaluation(node.earliest, node.step)
         if is_evaluation:
             self.evaluations.add_replicas(node.step, self._models_of(node))
         continues = await self.ends.decide(node, is_first=node is self.first)
@@ -609,7 +609,7 @@ class Simulation:
             self.evaluations.add_replicas(step, experiment.personal_models(self.first.models, self.personal.known))
         elif self._needs_replicas and not experiment.strategy.is_lock_step:  # there is no common step: take the latest
             self.evaluations.add_replicas(step, dict(ChainMap(*map(self._models_of, self._members))))
-        elif self._needs_replicas and not experiment.task.schedule.awaits_verdict(step):
+        elif self._needs_replicas and not self.ends.awaits_verdict(time, step):
             workers = self.nodes[: experiment.world_size]
             num_awaited = (
                 sum(node.is_up for node in workers) if self.views is None else len(self.views.quorum.state.members)

@@ -21,6 +21,9 @@ COMMON: Final = frozenset({
 
 def is_supported(experiment: Experiment, keys: Set[str]) -> bool:
     """Return whether an experiment may be batched and sets only these keys; `a` includes all keys `a.b`."""
+    is_evaluated_by_time = experiment.task.schedule.evaluate_seconds is not None
+    if is_evaluated_by_time and "max_time" not in keys:  # both need the time at which the first rank ends a step
+        return False
     return (
         experiment.large is None
         and not experiment.strategy.models.is_bitwise

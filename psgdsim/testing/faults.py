@@ -69,7 +69,8 @@ class _Subject:
         if schedule.last_step == 0 or not experiment.task.model.facts.has_values:
             raise ScenarioError("--faults: expected a scenario that trains a model for at least one step")
         every = 1 + min(schedule.last_step, 10_000) // (MAX_EVALUATIONS + 1)
-        task = replace(experiment.task, schedule=replace(schedule, evaluate_every=int(every), evaluates_start=True))
+        schedule = replace(schedule, evaluate_every=int(every), evaluate_seconds=None, evaluates_start=True)
+        task = replace(experiment.task, schedule=schedule)
         scenario = experiment.scenario.model_copy(update={"trace": "off"})
         self._experiment = replace(experiment, scenario=scenario, task=task)
         self._calm = observe(self._experiment)

@@ -9,7 +9,7 @@ from typing import Any
 from psgdsim.base.errors import StrategyError
 from psgdsim.core import run_checkpoints
 from psgdsim.core.node import check_together
-from psgdsim.core.stop_rules import Score
+from psgdsim.core.stop_rules import EvaluationTimer, Score
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.deadline import Deadline
@@ -41,6 +41,7 @@ class Training:
         self._early: list[Said] = []  # replacements that were ready before the first workers
         self._cuts: set[frozenset[int]] = set()
         self._deadline = Deadline(self._membership)
+        self._timer = EvaluationTimer(self._schedule)
         self.has_begun = False
         self.time = 0.0
         self._clock = Clock()
@@ -178,6 +179,7 @@ class Training:
         begin = saved_at if begin is None else begin
         membership.send_all(first, messages.Start(begin, self._is_mixed, self._since_best))
         self._clock.start(begin)
+        self._timer = EvaluationTimer(self._schedule, begin)
         self.has_begun = True
         for said in self._early:
             membership.events.put_nowait(said)
@@ -299,7 +301,7 @@ class Training:
         since = time.monotonic()
         self._clock.hold()
         self.time = now
-        is_evaluated = self._schedule.is_evaluation(step)
+        is_evaluated = self._timer.is_due(step, now)
         score = await self._evaluate(step) if is_evaluated else None
         is_late = self._deadline.last_step is not None and step >= self._deadline.last_step
         go_on = not (is_late or step >= self._schedule.last_step or self._schedule.is_reached(score))

@@ -74,8 +74,16 @@ class Saver:
 
     def _awaits_evaluation(self, step: int) -> bool:
         """Whether the evaluation of a step is still queued; without a barrier, the states may overtake it."""
-        is_expected = not self._is_lock_step and self._schedule.is_evaluation(step)
-        return is_expected and all(row["step"] < step for row in self._evals())
+        if self._is_lock_step or not self._schedule.is_evaluation(step):
+            return False
+        evals = self._evals()
+        if any(row["step"] >= step for row in evals):
+            return False
+        if self._schedule.evaluate_seconds is None:
+            return True
+        evaluated_at = max((row["time"] for row in evals), default=0.0)
+        ended_at = self._arrived[step][self._counting()[0]]["log"]["rows"][-1]["time"]
+        return self._schedule.is_interval_over(evaluated_at, ended_at)
 
     def take_best(self, data: bytes) -> None:
         """Accept the best model that the first counting rank has evaluated.

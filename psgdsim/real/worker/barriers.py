@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.core.metrics.base import Row
-from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.stop_rules import EvaluationTimer, Schedule
 from psgdsim.real.worker.deadline import Deadline
 
 if TYPE_CHECKING:
@@ -117,6 +117,12 @@ class AsyncStop:
         self._schedule, self._deferred, self._meet = schedule, deferred, meet
         self.must_end = False
         self.since_best: list[Row] = []
+        self._timer = EvaluationTimer(schedule)
+
+    def begin(self, time: float, since_best: list[Row]) -> None:
+        """Start or resume training at a time [s], with `Schedule.since_best` of the run so far."""
+        self._timer = EvaluationTimer(self._schedule, time)
+        self.since_best = since_best
 
     async def is_last(self, node: RealNode, step: int) -> bool:
         """Return whether the time limit ends the run at this step."""
@@ -127,7 +133,7 @@ class AsyncStop:
         # The time in the step's row decides, so that the last row of a run that `max_time` ended has reached it.
         schedule, now, score = self._schedule, node.step_time, None
         is_end = self.must_end or schedule.is_end(step, now, None)
-        if self._deferred is not None and (is_end or schedule.is_evaluation(step)):
+        if self._deferred is not None and (is_end or self._timer.is_due(step, now)):
             with node.busy():
                 rows = await self._deferred.take(Snapshot(step, now, node.models))
             self.since_best = schedule.since_best([*self.since_best, *({"step": step, **row} for row in rows)])

@@ -240,7 +240,7 @@ class Participant:
         start = await self._checkpoints.receive(self._inbox, self._node.log)
         self._evaluations.copy_personal(self._mesh, self._checkpoints.personal)
         if isinstance(self._ends, AsyncStop):
-            self._ends.since_best = start.since_best or []
+            self._ends.begin(start.time, start.since_best or [])
         if start.is_mixed and welcome.rank in (replicas := experiment.strategy.replicas(experiment.world_size)):
             self._node.replica = Replica(self._node, aside, len(replicas), experiment.scenario.real.adopt_every)
         self._stage, self._node.after_step = "training", self._views.leave_if_due

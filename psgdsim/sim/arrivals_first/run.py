@@ -14,7 +14,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.signals import signals_to
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import Score
+from psgdsim.core.stop_rules import EvaluationTimer, Score
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.arrivals_first.arrivals import Arrivals, Frames
@@ -108,6 +108,7 @@ class _Run:
         batch_size = experiment.task.global_rows // num
         self._workers = WorkerRows(self._arrivals, self._frames, batch_size, keeps_all=self._keeps_all)
         self._evaluations = Evaluations(experiment, journal, self._resuming.evals)
+        self._timer = EvaluationTimer(experiment.task.schedule)
         self._evaluations.begin()
         self._num_told = 0  # server rows already reported
         self._time = PassingTime(experiment)
@@ -169,7 +170,7 @@ class _Run:
             self._journal.write(self)
         if not self._keeps_all and len(arrivals.columns) > MAX_OPEN:
             self._workers.settle(*self._values.take())
-        is_evaluation = schedule.is_evaluation(step)
+        is_evaluation = self._timer.is_due(step, arrivals.now)
         score = self._evaluate(step) if is_evaluation else None
         self.interrupted = self.interrupted or self._time.look(arrivals.num_workers, step, arrivals.now)
         is_end = schedule.is_end(step, arrivals.now, score)

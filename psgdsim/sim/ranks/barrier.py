@@ -9,7 +9,7 @@ import simpy
 
 from psgdsim.base.errors import RankFailed, StrategyError
 from psgdsim.core.node import check_together
-from psgdsim.core.stop_rules import Score
+from psgdsim.core.stop_rules import EvaluationTimer, Score
 from psgdsim.core.views.quorum import Quorum
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
@@ -36,6 +36,7 @@ class Barrier:
         self._counting_ranks, self._awaits_lost = experiment.counting_ranks, experiment.strategy.recovery.awaits_lost
         self._num_counting = len(self._counting_ranks)
         self._time = PassingTime(experiment)
+        self._timer = EvaluationTimer(self._schedule, env.now)
         self._barrier: simpy.Event = self._env.event()
         self._continues = True
         self._arrived: list[Rank] = []
@@ -85,6 +86,15 @@ class Barrier:
                 self._passed = step
         return step >= self._last
 
+    def is_evaluation(self, now: float, step: int) -> bool:
+        """Return whether the models are evaluated after a step; the first rank to ask decides for all."""
+        return self._timer.is_due(step, now)
+
+    def awaits_verdict(self, now: float, step: int) -> bool:
+        """Return whether all ranks in lock step must wait for the result of an evaluation after a step."""
+        schedule = self._schedule
+        return step >= schedule.last_step or (schedule.has_target and self.is_evaluation(now, step))
+
     def pass_until(self, step: int) -> None:
         """Record that a rank ends all steps up to this one in time."""
         self._passed = max(self._passed, step)
@@ -100,23 +110,24 @@ class Barrier:
         Otherwise, in lock step, the first rank to end a step decides for all. Models are evaluated as soon as the first
         rank has them, in zero virtual time, so that measuring does not affect the run.
         """
-        schedule, step = self._schedule, node.step
+        step = node.step
         if (standstill := self._time.look(node.ranks[0], step, node.first_time)) is not None:
             raise standstill
         if not self._is_lock_step:
             return await self._decide_alone(node, is_first=is_first)
-        if schedule.awaits_verdict(step):
+        is_evaluation = self.is_evaluation(node.earliest, step)
+        if self.awaits_verdict(node.earliest, step):
             return await self._meet(node)
         continues = not self.is_last(node.earliest, step)
-        if is_first and (schedule.is_evaluation(step) or not continues):
+        if is_first and (is_evaluation or not continues):
             self._evaluate(step, node.first_time)
         return continues
 
     async def _decide_alone(self, node: Rank, *, is_first: bool) -> bool:
         """Let an asynchronous rank decide by its own step and time; the end is a barrier for all counting ranks."""
         schedule, step = self._schedule, node.step
-        is_evaluation = schedule.is_evaluation(step)
-        score = self._evaluate(step, self._env.now) if is_first and is_evaluation else None
+        is_evaluation = is_first and self.is_evaluation(self._env.now, step)  # the others count their own steps
+        score = self._evaluate(step, self._env.now) if is_evaluation else None
         self._is_reached |= schedule.is_reached(score)
         if not (self._is_reached or schedule.is_end(step, node.now, None)):
             return True
@@ -159,7 +170,7 @@ class Barrier:
     def _judge(self, step: int) -> bool:
         """Evaluate the models if that is due, and return whether the run continues."""
         schedule = self._schedule
-        is_evaluation = schedule.is_evaluation(step)
+        is_evaluation = self.is_evaluation(self._env.now, step)
         score = self._evaluate(step, self._env.now) if is_evaluation else None
         continues = not (self.is_last(self._env.now, step) or schedule.is_reached(score))
         if not (continues or is_evaluation):

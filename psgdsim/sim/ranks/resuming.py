@@ -198,6 +198,9 @@ def _timing(experiment: Experiment) -> str:
         parts.append(real.startup_time)
     if faults and experiment.large is not None and experiment.strategy.updates.is_in_pieces:
         parts.append("own buckets")  # releases before 0.7 numbered the small model's calls by the large one's clock
+    schedule = experiment.task.schedule
+    if schedule.evaluate_seconds is not None and schedule.has_target and experiment.strategy.is_lock_step:
+        parts.append("verdicts")  # ranks wait for them, which moves the later evaluations to other steps
     return " ".join(map(str, parts))
 
 
