@@ -323,7 +323,8 @@ def _nonfinite_results(outcome: Outcome) -> Iterator[str]:
     for report in outcome.reports:
         if report.rows and not _is_finite(report.rows[-1].get("loss")):
             yield f"the loss of rank {report.rank} is"
-    if outcome.evals and not _is_finite(outcome.evals[-1]["train_loss"]):
+    finals = [row for row in outcome.evals if row["step"] == outcome.evals[-1]["step"]]  # one for each model
+    if not all(_is_finite(row["train_loss"]) for row in finals):
         yield _EVALUATION
 
 

@@ -21,31 +21,35 @@ class Finding(NamedTuple):
     advice: str = ""
 
 
+class _Symptom(NamedTuple):
+    """A finding about one run, with a score that orders the settings."""
+
+    score: float
+    what: str
+    advice: str
+
+
 class _Kind(NamedTuple):
     """A kind of finding.
 
     Args:
-        of: returns a run's score, which orders the settings, and a description; None if the finding does not apply.
+        of: returns a run's symptom; None if the finding does not apply.
         several: the headline used when there are several settings.
-        advice: what to try.
     """
 
-    of: Callable[[RunResult], tuple[float, str] | None]
+    of: Callable[[RunResult], _Symptom | None]
     several: str
-    advice: str
 
 
 def findings(found: Sequence[Group]) -> Iterator[Finding]:
     """Yield the findings and warnings of each setting, merging those that several settings share."""
     for kind in _KINDS:
-        said = [(group.name, each) for group in found if (each := kind.of(group.runs[0])) is not None]
-        said.sort(key=lambda pair: -pair[1][0])
-        if len(found) == 1 and said:
-            yield Finding(f"{said[0][1][1]}.", kind.advice)
-        elif said:
-            name, (_, text) = said[0]
-            where = f"in {len(said)} of {len(found)} settings, most with {name}" if len(said) > 1 else f"with {name}"
-            yield Finding(f"{kind.several} {where}: {text[0].lower()}{text[1:]}.", kind.advice)
+        symptoms = [(group.name, each) for group in found if (each := kind.of(group.runs[0])) is not None]
+        if len(found) == 1 and symptoms:
+            _, symptom = symptoms[0]
+            yield Finding(f"{symptom.what}.", symptom.advice)
+        elif symptoms:
+            yield _merged(kind, symptoms, len(found))
     warnings: dict[str, list[str]] = {}
     for group in found:
         for warning in group.runs[0].summary.get("remarks", ()):
@@ -54,39 +58,69 @@ def findings(found: Sequence[Group]) -> Iterator[Finding]:
         yield Finding(warning if len(names) == len(found) else f"{names[0]}: {warning}")
 
 
-def _diverged(run: RunResult) -> tuple[float, str] | None:
-    losses = run.evals["train_loss"].tolist()
-    if len(losses) < 2 or losses[-1] <= losses[0]:
+def _merged(kind: _Kind, symptoms: Sequence[tuple[str, _Symptom]], num_settings: int) -> Finding:
+    """Return the finding of the setting with the highest score, and name it in advice that does not fit all."""
+    name, worst = max(symptoms, key=lambda pair: pair[1].score)
+    where = f"in {len(symptoms)} of {num_settings} settings, most with {name}" if len(symptoms) > 1 else f"with {name}"
+    fits_all = all(each.advice == worst.advice for _, each in symptoms)
+    advice = worst.advice if fits_all else f"With {name}: {_continued(worst.advice)}"
+    return Finding(f"{kind.several} {where}: {_continued(worst.what)}.", advice)
+
+
+def _continued(sentence: str) -> str:
+    return sentence[0].lower() + sentence[1:]
+
+
+def _curves(run: RunResult, metric: str) -> dict[int, list[float]]:
+    """Return the values of a metric for each model; `evals.csv` has the rows of all models in turn."""
+    curves: dict[int, list[float]] = {}
+    for model, value in zip(run.evals["model"].tolist(), run.evals[metric].tolist(), strict=True):
+        curves.setdefault(model, []).append(value)
+    return curves
+
+
+def _diverged(run: RunResult) -> _Symptom | None:
+    curves = _curves(run, "train_loss")
+    # Written as a negation, so that a loss of NaN counts as risen.
+    risen = {model: losses for model, losses in curves.items() if len(losses) > 1 and not losses[-1] <= losses[0]}
+    if not risen:
         return None
-    return losses[-1], f"The training loss rose from {losses[0]:.3g} to {losses[-1]:.3g}"
+    model, losses = max(risen.items(), key=lambda item: item[1][-1])
+    rise = f"rose from {losses[0]:.3g} to {losses[-1]:.3g}"
+    if len(curves) > 1:
+        return _Symptom(losses[-1], f"The training loss of model {model} {rise}", "Try a lower learning rate for it.")
+    return _Symptom(losses[-1], f"The training loss {rise}", "Try a lower optimizer.learning_rate.")
 
 
-def _rising(run: RunResult) -> tuple[float, str] | None:
-    accuracies = run.evals["test_accuracy"].tolist()
-    gain = accuracies[-1] - accuracies[-2] if len(accuracies) > 1 and "models" not in run.summary else 0.0
-    if not gain > RISING or run.summary.get("ended_by") in ("target_accuracy", "target", "patience"):
+def _rising(run: RunResult) -> _Symptom | None:
+    best = max(_curves(run, "test_accuracy").values(), key=lambda accuracies: accuracies[-1], default=[])
+    gain = best[-1] - best[-2] if len(best) > 1 else 0.0
+    ended_by = run.summary.get("ended_by")
+    if not gain > RISING or ended_by in ("target_accuracy", "target", "patience"):
         return None
-    return gain, f"Test accuracy still rose by {100 * gain:.1f} points in the last evaluation"
+    what = f"Test accuracy still rose by {100 * gain:.1f} points in the last evaluation"
+    return _Symptom(gain, what, f"Train longer: raise {ended_by}." if ended_by else "Train longer.")
 
 
-def _limited(several: str, advice: str) -> _Kind:
-    """Return the kind of finding for runs to which `explain` gives this advice."""
+def _limited(several: str, goal: str) -> _Kind:
+    """Return the kind of finding for runs to which `explain` gives advice with this goal."""
 
-    def of(run: RunResult) -> tuple[float, str] | None:
+    def of(run: RunResult) -> _Symptom | None:
         limit = limit_of(run)
-        if limit is None or limit.advice != advice:
+        if limit is None or not limit.advice.startswith(goal):
             return None
-        return limit.part, f"The run waits {100 * limit.part:.0f} % of its time for {limit.what}"
+        what = f"The run waits {100 * limit.part:.0f} % of its time for {limit.what}"
+        return _Symptom(limit.part, what, limit.advice)
 
-    return _Kind(of, several, advice)
+    return _Kind(of, several)
 
 
 _KINDS: Final = (
-    _Kind(_diverged, "Training diverged", "Try a lower optimizer.learning_rate."),
+    _Kind(_diverged, "Training diverged"),
     _limited("Bandwidth limits the speed", SEND_LESS),
     _limited("Latency limits the speed", SEND_LESS_OFTEN),
     _limited("Slow ranks limit the speed", SKIP_STRAGGLERS),
     _limited("Coding limits the speed", CODE_CHEAPLY),
     _limited("Lost workers limit the speed", RECOVER_SOONER),
-    _Kind(_rising, "Test accuracy was still rising at the end", "Train longer: more epochs."),
+    _Kind(_rising, "Test accuracy was still rising at the end"),
 )

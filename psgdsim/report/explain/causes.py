@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
 
@@ -18,20 +19,25 @@ MESSAGES: Final = "messages"
 NOTHING: Final = "nothing"
 RECOVERY: Final = "recovery"
 
-SEND_LESS: Final = (
-    "Try a codec that sends less (top_k, power_sgd), fewer exchanges (local_sgd), or another route for the bytes: "
-    "a ring (all_reduce), or more servers."
-)
-SEND_LESS_OFTEN: Final = (
-    "Try fewer or larger messages: a larger batch_size, local_sgd, or an all_reduce algorithm with fewer rounds."
-)
-SKIP_STRAGGLERS: Final = (
-    "Try a strategy that does not wait for the slowest: parameter_server with sync: backup or async, or ad_psgd."
-)
-RECOVER_SOONER: Final = "Try a shorter real.heartbeat_timeout, or on_peer_loss: drop with a lower min_workers."
-VOTE_LESS_OFTEN: Final = "Try a nearer coordinator (real.coordinator_latency), or local steps, which need no votes."
-SAVE_LESS_OFTEN: Final = "Try a longer checkpoint.every."
-CODE_CHEAPLY: Final = "Try a cheaper codec; `psgdsim codecs` measures them."
+# The goals of advice; each is the beginning of its sentence.
+SEND_LESS: Final = "To spend less time on transfers"
+SEND_LESS_OFTEN: Final = "To wait less for latency"
+SKIP_STRAGGLERS: Final = "To wait less for slow ranks"
+RECOVER_SOONER: Final = "To recover sooner"
+VOTE_LESS_OFTEN: Final = "To wait less for votes"
+SAVE_LESS_OFTEN: Final = "To pause less for checkpoints"
+CODE_CHEAPLY: Final = "To spend less time on coding"
+
+_ALWAYS: Final = {
+    SEND_LESS: "faster links",
+    SEND_LESS_OFTEN: "links with less latency",
+    SKIP_STRAGGLERS: "machines of equal speed",
+    RECOVER_SOONER: "machines that return sooner",
+    VOTE_LESS_OFTEN: "a nearer coordinator (real.coordinator_latency)",
+    SAVE_LESS_OFTEN: "a longer checkpoint.every",
+    CODE_CHEAPLY: "a cheaper codec; `psgdsim codecs` measures them",
+}
+"""For each goal, a remedy that fits every scenario."""
 
 _OF_GRADIENTS: Final = frozenset({"gradients", "first_rows", "more_rows", "forward"})
 
@@ -59,6 +65,12 @@ class Part(NamedTuple):
     cause: Cause
 
 
+def advice_text(goal: str, remedies: Sequence[str] = ()) -> str:
+    """Return the sentence that recommends some remedies for a goal; without any, one that fits every scenario."""
+    *others, last = remedies or [_ALWAYS[goal]]
+    return f"{goal}, try {', '.join(others)}, or {last}." if others else f"{goal}, try {last}."
+
+
 class Network:
     """Attributes the time of messages to the latency and links of a simulated network, by their utilisation."""
 
@@ -74,6 +86,22 @@ class Network:
             yield Part(piece.start, entry, Cause(LATENCY))
         if entry < piece.end:
             yield Part(entry, piece.end, Cause(LINK, self._busiest(route)) if route else Cause(MESSAGES))
+
+    def site_size(self, world_size: int) -> int | None:
+        """Return the number of workers per site, if the links between sites are the busiest.
+
+        A site is a group of neighbouring ranks at one switch. None unless there are several, of one size above 1.
+        """
+        network = self._topology.by_host
+        switches = set(network.switches)
+        switch_of = {link.src: link.dst for link in network.links if link.dst in switches}
+        homes = [switch_of.get(network.hosts[network.host_of(rank)]) for rank in range(world_size)]
+        sizes = [len(list(ranks)) for _, ranks in groupby(homes)]
+        if len(sizes) < 2 or len(sizes) != len({*homes} - {None}) or len({*sizes}) > 1 or sizes[0] == 1:
+            return None
+        busiest = max(network.links, key=lambda link: self._utilisation.get(link.name, 0.0))
+        is_between_sites = busiest.src in switches and busiest.dst in switches
+        return sizes[0] if is_between_sites or not self._utilisation else None  # emulation measures no links
 
     def _route(self, src: int, dst: int) -> tuple[int, ...]:
         """Return the links that a message crosses; for a multicast, only the sender's uplink."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
@@ -32,6 +32,7 @@ from psgdsim.report.explain.causes import (
     Cause,
     Network,
     Part,
+    advice_text,
     kind_of,
     parts,
     with_recoveries,
@@ -47,7 +48,7 @@ SLOWER: Final = 1.1
 FEW: Final = 3
 """At most this many ranks or links are named; more are only counted."""
 
-_ADVICE: Final = {
+_GOALS: Final = {
     GRADIENTS: SKIP_STRAGGLERS,
     LINK: SEND_LESS,
     MESSAGES: SEND_LESS,
@@ -89,6 +90,7 @@ class Record:
         end: the run's `time_s`; later steps did not contribute to its model.
         servers: the ranks of the servers.
         recoveries: the start and end of each wait for a new set of workers [s].
+        advice: returns the advice for one of the goals in `causes`.
     """
 
     events: Mapping[int, Sequence[Event]]
@@ -99,6 +101,7 @@ class Record:
     end: float = math.inf
     servers: range = range(0)
     recoveries: Sequence[tuple[float, float]] = ()
+    advice: Callable[[str], str] = advice_text
 
 
 class Bound(NamedTuple):
@@ -157,7 +160,7 @@ def explain(record: Record) -> Explanation:
     if recoveries := [(nanoseconds(start), nanoseconds(end)) for start, end in record.recoveries]:
         found = [each for part in found for each in with_recoveries(part, recoveries)]
     names = _names(found, _slow_ranks(record, path))
-    advice = {name: "" if name == GRADIENTS else _ADVICE.get(cause.kind, "") for cause, name in names.items()}
+    advice = {name: _advice(record, cause, name) for cause, name in names.items()}
     total, rounds = Counter[str](), defaultdict[int, Counter[str]](Counter)
     for start, end, cause in found:
         total[names[cause]] += end - start
@@ -170,6 +173,11 @@ def explain(record: Record) -> Explanation:
         bounds=tuple(Bound(name, time / total.total(), won[name], advice[name]) for name, time in total.most_common()),
         marks=tuple(_joined((start, end, names[cause]) for start, end, cause in found)),
     )
+
+
+def _advice(record: Record, cause: Cause, name: str) -> str:
+    is_usual_computation = name == GRADIENTS
+    return "" if is_usual_computation or cause.kind not in _GOALS else record.advice(_GOALS[cause.kind])
 
 
 def _last_step(record: Record) -> Step:

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.report.explain.causes import CODE_CHEAPLY, SEND_LESS, SEND_LESS_OFTEN, SKIP_STRAGGLERS
+from psgdsim.report.explain.causes import CODE_CHEAPLY, SEND_LESS, SEND_LESS_OFTEN, SKIP_STRAGGLERS, advice_text
 from psgdsim.report.explain.explanation import Bound, explain
-from psgdsim.report.explain.records import record_of
+from psgdsim.report.explain.records import advisor_of, record_of
 from psgdsim.report.explain.timeline import FILE
 from psgdsim.runs.results import RunResult, load_run
 
@@ -24,7 +24,13 @@ def limit_of(run: RunResult) -> Bound | None:
     with suppress(PsgdsimError, OSError):
         return _on_critical_path(run.folder.absolute(), (run.folder / FILE).stat().st_mtime_ns)
     found = max(_estimates(run.summary), key=lambda bound: bound.part)
-    return found if found.part > MOSTLY else None
+    return found._replace(advice=_advice(run, found.advice)) if found.part > MOSTLY else None
+
+
+def _advice(run: RunResult, goal: str) -> str:
+    with suppress(PsgdsimError, OSError):  # scenario.yaml is missing or damaged
+        return advisor_of(run).advice(goal)
+    return advice_text(goal)
 
 
 @lru_cache(maxsize=1024)
@@ -33,7 +39,10 @@ def _on_critical_path(folder: Path, _changed: int) -> Bound | None:
 
 
 def _estimates(summary: Mapping[str, Any]) -> list[Bound]:
-    """Divide the time in which ranks do not compute: the busiest link takes its share first."""
+    """Divide the time in which ranks do not compute: the busiest link takes its share first.
+
+    The `advice` of each bound is only its goal.
+    """
     total = sum(summary["seconds"].values()) or 1.0
     transfer, wait, encode = (summary["seconds"][name] / total for name in ("transfer", "wait", "encode"))
     found = [Bound("coding", encode, 0, CODE_CHEAPLY)]

@@ -12,6 +12,7 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.explain.causes import Network
 from psgdsim.report.explain.explanation import Record, Step
+from psgdsim.report.explain.remedies import Advisor
 from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
@@ -58,11 +59,26 @@ def record_of(run: RunResult) -> Record:
     recoveries = _recoveries(run.summary.get("membership"), run.summary.get("restarts", ()))
     if run.summary["mode"] == "real":
         begin = min(event.start for each in events.values() for event in each) if "resumed" in run.summary else 0.0
-        return Record(
-            events, [step for step in steps if step.time >= begin], None, is_cut, begin, end, servers, recoveries
-        )
+        steps = [step for step in steps if step.time >= begin]
+        return Record(events, steps, None, is_cut, begin, end, servers, recoveries, advisor_of(run).advice)
     links = dict(zip(run.links["name"].tolist(), run.links["utilisation"].tolist(), strict=True))
-    return Record(events, steps, _stored_network(run, links), is_cut, end=end, servers=servers, recoveries=recoveries)
+    stored = _stored_network(run, links)
+    advisor = _advisor(run, stored)
+    return Record(events, steps, stored, is_cut, 0.0, end, servers, recoveries, advisor.advice)
+
+
+def advisor_of(run: RunResult) -> Advisor:
+    """Return the advisor for the scenario in a run folder."""
+    is_emulated = scenario_data(run.folder).get("real", {}).get("emulate", "none") != "none"
+    if run.summary["mode"] == "real" and not is_emulated:  # its messages did not take the scenario's network
+        return _advisor(run, None)
+    utilisation = {name: link["utilisation"] for name, link in run.summary["links"].items()}
+    return _advisor(run, _stored_network(run, utilisation))
+
+
+def _advisor(run: RunResult, links: Network | None) -> Advisor:
+    step_seconds = (run.summary["time_s"] or 0.0) / max(1, run.summary["steps"])
+    return Advisor(scenario_data(run.folder), links, step_seconds)
 
 
 def _recoveries(
@@ -100,8 +116,10 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
     servers = range(experiment.world_size, experiment.num_ranks)
     membership = None if outcome.membership is None else outcome.membership.summary()
     recoveries = _recoveries(membership, [each._asdict() for each in outcome.restarts or ()])
-    record = Record(events, steps, links, is_cut, 0.0, outcome.time, servers, recoveries)
-    return Clock(outcome.time, experiment.num_steps(outcome.rows), record if events else None)
+    num_steps = experiment.num_steps(outcome.rows)
+    advisor = Advisor(changed.model_dump(mode="json"), links, outcome.time / max(1, num_steps))
+    record = Record(events, steps, links, is_cut, 0.0, outcome.time, servers, recoveries, advisor.advice)
+    return Clock(outcome.time, num_steps, record if events else None)
 
 
 def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:

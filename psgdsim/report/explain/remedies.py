@@ -1,0 +1,242 @@
+"""Advice that fits a scenario: changes that it does not have yet, and that its strategy, codec and network accept.
+
+The remedies follow from the strategy's declarations and parameters. Each is checked by validating the scenario with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cached_property
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.explain.causes import (
+    RECOVER_SOONER,
+    SEND_LESS,
+    SEND_LESS_OFTEN,
+    SKIP_STRAGGLERS,
+    VOTE_LESS_OFTEN,
+    Network,
+    advice_text,
+)
+from psgdsim.report.units import time_text
+from psgdsim.scenario import Scenario, from_dict
+from psgdsim.scenario.families import FAMILIES
+from psgdsim.scenario.spec import read_spec
+from psgdsim.strategies.base import Strategy
+
+_KEPT: Final = (
+    "world_size", "batch_size", "global_batch_size", "strategy", "codec", "optimizer", "topology", "hosts", "network",
+    "timed_as", "checkpoint", "real",
+)  # fmt: skip
+"""The keys that decide whether a remedy is accepted."""
+
+_REST: Final = {"name": "advice", "model": {"kind": "softmax_regression"}, "data": {"kind": "digits"}, "max_steps": 1}
+"""Stand-ins for the other required keys, whose own values may need plugins, libraries or files."""
+
+_STAND_INS: Final = {
+    "codec": ("codecs", {"kind": "identity"}),
+    "optimizer": ("optimizers", {"kind": "sgd", "learning_rate": 0.1}),
+    "topology": ("topologies", {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"}),
+}
+"""The family of each key whose part may be missing here, and the part that replaces it then."""
+
+_FOR_MODELS: Final = ("{kind: cast}",)
+_FOR_UPDATES: Final = ("{kind: qsgd}", "{kind: error_feedback, codec: {kind: power_sgd}}", *_FOR_MODELS)
+"""The codecs to recommend, of which the first that fits is named; parameters tolerate only small errors."""
+
+
+class Remedy(NamedTuple):
+    """Something to try, and the overrides that make it, such as `strategy.period=16`."""
+
+    what: str
+    changes: tuple[str, ...]
+
+    def __str__(self) -> str:
+        return f"{self.what} ({', '.join(self.changes)})"
+
+
+def _remedy(what: str, *changes: str) -> Remedy:
+    return Remedy(what, changes)
+
+
+class Advisor:
+    """Gives the advice for one scenario; it is general if the strategy is a plugin that has not been imported.
+
+    Args:
+        data: the scenario as plain data.
+        network: its network; None if the run did not use it.
+        step_seconds: the mean time of its steps [s].
+    """
+
+    def __init__(self, data: Mapping[str, Any], network: Network | None, step_seconds: float) -> None:
+        self._data = data
+        self._network = network
+        self._step_seconds = step_seconds
+        self._known: dict[str, str] = {}
+
+    def advice(self, goal: str) -> str:
+        """Return a sentence on how to reach one of the goals in `causes`."""
+        if goal not in self._known:
+            remedies = _REMEDIES[goal](self._setup) if goal in _REMEDIES and self._setup is not None else ()
+            self._known[goal] = advice_text(goal, list(map(str, remedies)))
+        return self._known[goal]
+
+    @cached_property
+    def _setup(self) -> _Setup | None:
+        with suppress(PsgdsimError):
+            return _Setup(self._data, self._network, self._step_seconds)
+        return None
+
+
+class _Setup:
+    """The part of a scenario that advice depends on; raises `ScenarioError` if its strategy is unknown."""
+
+    def __init__(self, data: Mapping[str, Any], network: Network | None, step_seconds: float) -> None:
+        missing = [key for key, (family, _) in _STAND_INS.items() if key in data and not _exists(family, data[key])]
+        self._data = {**_REST, **{key: data[key] for key in _KEPT if key in data}}
+        self._data |= {key: _STAND_INS[key][1] for key in missing}
+        self._data["faults"] = [fault for fault in data.get("faults", ()) if _exists("faults", fault)]
+        if data.get("data", {}).get("kind") == "none":  # a model without values rules out some codecs
+            self._data |= {"model": data["model"], "data": data["data"]}
+        self.has_known_codec = "codec" not in missing
+        self.scenario: Scenario = from_dict(self._data)
+        self.strategy: Strategy = self.scenario.strategy.build()
+        self.parameters: Mapping[str, Any] = self.scenario.strategy.parameters
+        self.step_seconds = step_seconds
+        self.site_size = None if network is None else network.site_size(self.scenario.world_size)
+
+    @property
+    def is_federated(self) -> bool:
+        """Whether the workers are clients that train on their own data, which rules out the other strategies."""
+        return self.strategy.steps.has_epochs
+
+    @property
+    def is_replaceable(self) -> bool:
+        """Whether the strategy only averages one model's gradients in each step, so that another can take its place."""
+        strategy = self.strategy
+        is_plain = strategy.is_lock_step and strategy.steps.period == 1 and strategy.models.is_replicated
+        has_one_model = len(strategy.models.seed_offsets(self.scenario.world_size)) == 1
+        is_guarded = self.parameters.get("aggregation") is not None or strategy.recovery.tolerates_loss
+        return is_plain and has_one_model and self.has_known_codec and not is_guarded and strategy.models.shard is None
+
+    def first_accepted(self, remedies: Iterable[Remedy]) -> Iterator[Remedy]:
+        """Yield the first of some alternatives with which the scenario is valid, if any."""
+        return islice(filter(self._accepts, remedies), 1)
+
+    def accepted(self, what: str, *changes: str) -> Iterator[Remedy]:
+        """Yield a remedy if the scenario is valid with it."""
+        return self.first_accepted([Remedy(what, changes)])
+
+    def _accepts(self, remedy: Remedy) -> bool:
+        with suppress(PsgdsimError):
+            from_dict(self._data, remedy.changes)
+            return True
+        return False
+
+
+def _exists(family: str, spec: Any) -> bool:
+    """Whether a part can be built without importing a plugin."""
+    with suppress(PsgdsimError, ValueError, OSError):
+        read_spec(FAMILIES[family], spec).build()
+        return True
+    return False
+
+
+def _send_less(setup: _Setup) -> Iterator[Remedy]:
+    yield from _hierarchy(setup)
+    yield from _codec(setup)
+    yield from _local_work(setup)
+    yield from _fewer_clients(setup)
+    has_hot_spot = setup.strategy.num_servers > 0 or setup.parameters.get("algorithm") == "broadcast"
+    if has_hot_spot and setup.scenario.world_size > 2 and setup.site_size is None:
+        yield from _variant(setup, "a ring", "all_reduce", algorithm="ring")
+    servers = setup.parameters.get("servers")
+    if isinstance(servers, int) and servers < setup.scenario.world_size:
+        yield from setup.accepted("more servers", f"strategy.servers={2 * servers}")
+
+
+def _send_less_often(setup: _Setup) -> Iterator[Remedy]:
+    yield from _hierarchy(setup)
+    yield from _local_work(setup)
+    if not setup.is_federated:  # a client's larger batches leave its messages as they are
+        key = "batch_size" if setup.scenario.batch_size else "global_batch_size"
+        yield from setup.accepted("larger batches", f"{key}={2 * getattr(setup.scenario, key)}")
+    if setup.parameters.get("algorithm") == "ring" and setup.scenario.world_size > 2 and setup.site_size is None:
+        yield from _variant(setup, "an all-reduce with fewer rounds", "all_reduce", algorithm="recursive_doubling")
+
+
+def _skip_stragglers(setup: _Setup) -> Iterator[Remedy]:
+    parameters = setup.parameters
+    if "timeout" in parameters and parameters["timeout"] is None and setup.step_seconds:
+        timeout = f"strategy.timeout={time_text(setup.step_seconds / 2)}"
+        with_quorum = _remedy("rounds with a deadline", timeout, "strategy.quorum=0.5")
+        alone = _remedy("rounds with a deadline", timeout)
+        yield from setup.first_accepted([alone, with_quorum])
+    if setup.strategy.is_lock_step:
+        yield from _variant(setup, "a backup worker", "parameter_server", sync="backup", backup=1)
+        yield from _variant(setup, "an asynchronous server", "parameter_server", sync="async")
+    if setup.is_replaceable:
+        yield from setup.accepted("asynchronous gossip", "strategy={kind: ad_psgd}")
+
+
+def _recover_sooner(setup: _Setup) -> Iterator[Remedy]:
+    timeout = time_text(setup.scenario.real.heartbeat_timeout / 2)
+    yield from setup.accepted("detecting losses sooner", f"real.heartbeat_timeout={timeout}")
+    on_peer_loss = setup.parameters.get("on_peer_loss")
+    if on_peer_loss not in (None, "drop"):
+        yield from setup.accepted("continuing without lost workers", "strategy.on_peer_loss=drop")
+    if on_peer_loss == "drop" and setup.parameters.get("min_workers", 1) > 1:
+        yield from setup.accepted("continuing with fewer workers", "strategy.min_workers=1")
+
+
+def _hierarchy(setup: _Setup) -> Iterator[Remedy]:
+    size = setup.site_size
+    if size is not None and setup.parameters.get("group_size") != size:
+        yield from _variant(
+            setup, "sums within each site first", "all_reduce", algorithm="hierarchical", group_size=size
+        )
+
+
+def _variant(setup: _Setup, what: str, kind: str, **parameters: object) -> Iterator[Remedy]:
+    """Yield a change of some parameters if the strategy has them, and otherwise a strategy of a kind that does."""
+    if parameters.keys() <= setup.parameters.keys() and setup.has_known_codec:
+        yield from setup.accepted(what, *(f"strategy.{name}={value}" for name, value in parameters.items()))
+    elif setup.is_replaceable:
+        listed = ", ".join(f"{name}: {value}" for name, value in parameters.items())
+        yield from setup.accepted(what, f"strategy={{kind: {kind}, {listed}}}")
+
+
+def _codec(setup: _Setup) -> Iterator[Remedy]:
+    updates = setup.strategy.updates
+    if not (setup.has_known_codec and setup.scenario.codec.build().is_identity and updates.is_encoded):
+        return
+    codecs = _FOR_MODELS if updates.sends_models else _FOR_UPDATES
+    yield from setup.first_accepted(_remedy("a codec", f"codec={codec}") for codec in codecs)
+
+
+def _local_work(setup: _Setup) -> Iterator[Remedy]:
+    """Yield more computation between two exchanges."""
+    for key in ("period", "local_steps", "local_epochs"):
+        if isinstance(value := setup.parameters.get(key), int):
+            yield from setup.accepted("more local work between exchanges", f"strategy.{key}={2 * value}")
+            return
+    if setup.is_replaceable:
+        yield from setup.accepted("local steps", "strategy={kind: local_sgd}")
+
+
+def _fewer_clients(setup: _Setup) -> Iterator[Remedy]:
+    fraction = setup.parameters.get("client_fraction", 0.0)
+    if fraction * setup.scenario.world_size >= 2:
+        yield from setup.accepted("fewer clients at a time", f"strategy.client_fraction={fraction / 2:g}")
+
+
+_REMEDIES: Final[dict[str, Callable[[_Setup], Iterator[Remedy]]]] = {
+    SEND_LESS: _send_less,
+    SEND_LESS_OFTEN: _send_less_often,
+    SKIP_STRAGGLERS: _skip_stragglers,
+    RECOVER_SOONER: _recover_sooner,
+    VOTE_LESS_OFTEN: _local_work,
+}
