@@ -19,6 +19,7 @@ from psgdsim.report.html import index, sections
 from psgdsim.report.html.index import State, state
 from psgdsim.report.html.page import whole
 from psgdsim.report.html.question import Question
+from psgdsim.report.units import bytes_text, time_text
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.tail import LiveRuns
 
@@ -31,9 +32,10 @@ OVERLAY: Final = "/overlay"
 _HEAD: Final = "<link rel='icon' href='data:,'><script src='/page.js'></script>"
 _PLOTLY: Final = "<script src='/plotly.js'></script>"
 _TOOLS: Final = (
-    "<div class='tools'><input id='filter' type='search' aria-label='Filter' placeholder='Filter by name or status'>"
+    "<div class='tools'><input id='filter' type='search' aria-label='Filter' placeholder='Name, setting or status'>"
     "<button id='overlay' disabled>Overlay the selected runs</button></div>"
 )
+_COLUMNS: Final = ("run", "settings", "status", "test accuracy", "time", "sent", "last change")
 _ORDER: Final = {"running": 0, "failed": 1, "unreadable": 1}
 _UNITS: Final = ((3600, "h"), (60, "min"))
 
@@ -64,7 +66,7 @@ class Dashboard:
 
     def _overview(self, found: Mapping[str, Path], words: Sequence[str]) -> str:
         name = self._root.resolve().name or "/"
-        rows = [_TOOLS, "".join(_table({each: state(place) for each, place in found.items()}, "", words))]
+        rows = [_TOOLS, "".join(_table(found, "", words))]
         nothing = "<p>No runs yet. They appear here as soon as they begin.</p>"
         return whole(name, [f"<h1>{html.escape(name)}</h1>", *(rows if found else [nothing])], _HEAD)
 
@@ -102,7 +104,7 @@ class Dashboard:
             with suppress(PsgdsimError):  # a sweep of which no run has completed
                 content.append(_content(place, now.changed))
         if index.is_sweep(place):
-            runs = {each: state(path) for each, path in index.runs_of(place).items()}
+            runs = index.runs_of(place)
             content += [f"<h2 id='runs'>{len(runs)} runs</h2>", _TOOLS, "".join(_table(runs, f"{name}/", words))]
         return whole(title, content, _PLOTLY + _HEAD)
 
@@ -131,22 +133,36 @@ def _remembered(place: Path, _changed: float) -> RunResult:
     return load_run(place)
 
 
-def _table(states: Mapping[str, State], prefix: str, words: Sequence[str]) -> Iterator[str]:
+def _table(folders: Mapping[str, Path], prefix: str, words: Sequence[str]) -> Iterator[str]:
     """Yield a table of the runs that match all words: running and failed ones first, then the most recent."""
-    texts = {name: f"{name} {each.status} {each.what}".lower() for name, each in states.items()}
+    states = {name: state(folder) for name, folder in folders.items()}
+    settings = index.settings(folders, states)
+    texts = {
+        name: f"{name} {settings.get(name, '')} {each.status} {each.what}".lower() for name, each in states.items()
+    }
     matches = [item for item in states.items() if all(word in texts[item[0]] for word in words)]
     ranked = sorted(matches, key=lambda item: (_ORDER.get(item[1].status, len(_ORDER)), -item[1].changed))
-    yield "<div><table class='list'><tr><th>run</th><th>status</th><th>test accuracy</th><th>last change</th></tr>"
+    yield f"<div class='wide'><table class='list'><tr>{''.join(f'<th>{column}</th>' for column in _COLUMNS)}</tr>"
     for name, each in ranked[:MAX_ROWS]:
-        link = f"<a href='{_address(prefix + name)}'>{html.escape(name)}</a><br><small>{html.escape(each.what)}</small>"
-        accuracy = "" if each.accuracy is None else f"{100 * each.accuracy:.1f} %"
-        changed = time.strftime("%d %b, %H:%M", time.localtime(each.changed)) if each.changed else ""
-        box = f"<input type='checkbox' aria-label='Select' value='{quote(os.fsencode(prefix + name))}'>"
-        yield f"<tr><td>{box} {link}</td><td>{_status(each)}</td><td>{accuracy}</td><td>{changed}</td></tr>"
+        cells = _cells(name, prefix, each, settings.get(name, ""))
+        yield f"<tr>{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>"
     yield "</table>"
     if len(ranked) > MAX_ROWS:
         yield f"<p>{len(ranked) - MAX_ROWS} more are not shown.</p>"
     yield f"<p>{len(ranked)} of {len(states)} match the filter.</p>" * bool(words) + "</div>"
+
+
+def _cells(name: str, prefix: str, now: State, settings: str) -> Iterator[str]:
+    """Yield the HTML of a row's cells, in the order of `_COLUMNS`."""
+    box = f"<input type='checkbox' aria-label='Select' value='{quote(os.fsencode(prefix + name))}'>"
+    link = f"<a href='{_address(prefix + name)}'>{html.escape(name)}</a>"
+    yield f"{box} {link}<br><small>{html.escape(now.what)}</small>"
+    yield html.escape(settings)
+    yield _status(now)
+    yield "" if now.accuracy is None else f"{100 * now.accuracy:.1f} %"
+    yield "" if now.seconds is None else time_text(now.seconds)
+    yield "" if now.nbytes is None else bytes_text(now.nbytes)
+    yield time.strftime("%d %b, %H:%M", time.localtime(now.changed)) if now.changed else ""
 
 
 def _address(name: str) -> str:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.report.compare.differences import differences
+from psgdsim.report.compare.groups import Group
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.liveness import is_alive
 from psgdsim.runs.sweeps import load_sweep
@@ -20,6 +22,8 @@ DEPTH: Final = 4
 """How many levels of folders are searched."""
 
 _SUMMARY: Final = ("summary.json", "live/status.json")
+_DAMAGED: Final = (PsgdsimError, OSError, ValueError, LookupError, TypeError, StopIteration)
+"""The errors of reading a folder that is damaged, or changes meanwhile."""
 
 
 class State(NamedTuple):
@@ -33,6 +37,9 @@ class State(NamedTuple):
         left: estimated seconds until the end, or None if unknown.
         accuracy: the latest test accuracy; of a sweep, the best one.
         changed: time of the last change [s since 1970].
+        scenario: the name of a run's scenario; empty for a sweep.
+        seconds: a run's training time so far [s], or None.
+        nbytes: what a run's ranks have sent so far [byte], or None.
     """
 
     status: str
@@ -42,6 +49,9 @@ class State(NamedTuple):
     left: float | None = None
     accuracy: float | None = None
     changed: float = 0.0
+    scenario: str = ""
+    seconds: float | None = None
+    nbytes: int | None = None
 
 
 def find(folder: Path) -> dict[str, Path]:
@@ -85,7 +95,7 @@ def state(folder: Path) -> State:
         file = next(folder / name for name in _SUMMARY if (folder / name).is_file())
         changed = file.stat().st_mtime
         return _ended(folder, changed) if file.name == _SUMMARY[0] else _state_of_run(folder, changed)
-    except (PsgdsimError, OSError, ValueError, LookupError, TypeError, StopIteration) as error:
+    except _DAMAGED as error:
         return State("unreadable", detail=str(error))
 
 
@@ -109,7 +119,38 @@ def _state_of_run(folder: Path, changed: float) -> State:
         left=summary["wall_s"] * (1 - part) / part if part and status == "running" else None,
         accuracy=summary["final"]["test_accuracy"],
         changed=changed,
+        scenario=str(summary["scenario"]),
+        seconds=summary["time_s"],
+        nbytes=summary["bytes"]["total"],
     )
+
+
+def settings(folders: Mapping[str, Path], states: Mapping[str, State]) -> dict[str, str]:
+    """Return by name what distinguishes each run from the others: its scenario, and its settings within that."""
+    by_scenario: dict[str, list[str]] = {}
+    for name, each in states.items():
+        if each.scenario:
+            by_scenario.setdefault(each.scenario, []).append(name)
+    found: dict[str, str] = {}
+    for scenario, names in by_scenario.items():
+        shared = [scenario] if len(by_scenario) > 1 else []
+        for name, label in zip(names, _labels([folders[name] for name in names]), strict=True):
+            found[name] = ", ".join(filter(None, [*shared, label]))
+    return found
+
+
+def _labels(folders: Sequence[Path]) -> Sequence[str]:
+    with suppress(*_DAMAGED):
+        versions = tuple((folder / "scenario.yaml").stat().st_mtime_ns for folder in folders)
+        return _cached_labels(tuple(folders), versions)
+    return [""] * len(folders)
+
+
+@lru_cache(maxsize=64)
+def _cached_labels(folders: tuple[Path, ...], _versions: tuple[int, ...]) -> Sequence[str]:
+    """Return the settings in which runs differ; a list is refreshed every few seconds, and may have thousands."""
+    found = differences([load_run(folder) for folder in folders])
+    return [Group(each, ()).name if each else "" for each in found]
 
 
 def _part(summary: Mapping[str, Any]) -> float | None:

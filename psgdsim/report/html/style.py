@@ -28,8 +28,8 @@ tbody + tbody { border-top: 2px solid #999; } .about { color: #555; font-size: 0
 .tools { display: flex; flex-wrap: wrap; gap: 0.5rem; margin: 0.6rem 0; } .tools * { font: inherit; }
 .tools input { flex: 0 1 24rem; min-width: 0; } pre.short { column-width: auto; }
 .list { white-space: normal; width: 100%; font-size: 0.95rem; } .list td { vertical-align: top; }
-.list td:first-child { overflow-wrap: anywhere; min-width: 8rem; }
-.list td:nth-child(n + 3), th { white-space: nowrap; }
+.list td:nth-child(-n + 2) { overflow-wrap: anywhere; min-width: 8rem; }
+.list td:nth-child(n + 4), th { white-space: nowrap; }
 small { color: #555; white-space: nowrap; } progress { width: 6rem; max-width: 100%; }
 .lost body::before { content: "Not up to date: no answer from the dashboard."; display: block; padding: 0.5rem;
                      background: #fbe3e0; }
@@ -37,7 +37,7 @@ pre { column-width: 22rem; white-space: pre-wrap; overflow-wrap: anywhere; backg
       font-size: 0.85rem; }
 @media print { main { grid-template-columns: 1fr 1fr; } h2, h3 { break-after: avoid; } .wide { overflow: visible; }
   table { font-size: 0.6rem; white-space: normal; } pre { font-size: 0.7rem; column-width: 14rem; } }
-@media (max-width: 40rem) { .list td:nth-child(4), .list th:nth-child(4) { display: none; }
+@media (max-width: 40rem) { .list td:last-child, .list th:last-child { display: none; }
   .list th { white-space: normal; } .wide th, .wide td { white-space: normal; min-width: 4rem; max-width: 9rem; } }
 @media screen and (prefers-color-scheme: dark) { html { filter: invert(0.9) hue-rotate(180deg); background: #fff; } }
 """
