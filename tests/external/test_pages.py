@@ -65,7 +65,8 @@ def test_a_comparison_needs_nothing_else_and_takes_names_as_text(folders, tmp_pa
         "Test accuracy over bytes",
         "What ranks spend their time on",
     ]
-    assert re.fullmatch(r"All settings, the best first by time to 0\.\d+", found[7])
+    assert found[7] == "All settings, the best first by test accuracy"
+    assert re.fullmatch(r"For information: by time to 0\.\d+", found[8])
     assert "Bandwidth limits the speed with world_size=2: the run waits 100 % of its time for link" in text
 
 
@@ -112,7 +113,11 @@ def test_what_limits_a_run_without_a_timeline_is_estimated():
         links = {"host8.down": {"nbytes": 1, "utilisation": load}}
         result = RunResult(Path(name), {"seconds": times, "links": links, "world_size": 8, "mode": "sim"})
         losses = [2.0, 1.0] if accuracies[-1] > 0.1 else [2.0, 1e31]
-        vars(result)["evals"] = {"test_accuracy": np.array(accuracies), "train_loss": np.array(losses)}
+        vars(result)["evals"] = {
+            "test_accuracy": np.array(accuracies),
+            "train_loss": np.array(losses),
+            "model": np.zeros(2, int),
+        }
         return Group({"name": name}, (result,))
 
     def said(*groups):

@@ -12,7 +12,7 @@ from typing import Final, Literal
 
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.report.compare.groups import short_value
-from psgdsim.report.compare.statistics import CONFIDENCE, Interval
+from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
 from psgdsim.report.compare.table import CLOSEST, Comparison, Row
 from psgdsim.report.units import bytes_unit, number_text, time_unit
 
@@ -27,7 +27,12 @@ _LAST: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
 _NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", "efficiency", "lost steps", *_LAST)
 _PERCENT: Final = ("test accuracy", "efficiency", "waiting", "busiest link")
 _NARROWEST: Final = 12
-_MARGIN: Final = f"mean ± half-width of its {100 * CONFIDENCE:g} % confidence interval over seeds"
+_EXACT_DIGITS: Final = 9
+_NOTES: Final = {
+    f"mean ± half-width of its {100 * CONFIDENCE:g} % confidence interval over seeds": "±",
+    "a to b: the range of two seeds": r"\d to -?\d",
+}
+"""The notes below a LaTeX table, each with the pattern of the cells that it explains."""
 _LATEX: Final = {
     **{character: f"\\{character}" for character in "&%$#_{}"},
     "\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "<": "$<$", ">": "$>$",
@@ -139,14 +144,30 @@ def mean_text(name: str, value: Interval) -> str:
 def measure_text(name: str, value: Interval, size: float | None = None) -> str:
     """Return the mean and the margin of a measure, in the unit that suits them, or as bare multiples of a `size`.
 
+    Two values are shown as their range.
+
     Example:
         >>> measure_text("sent [MB]", Interval(1.394e5, 2100, 3)), measure_text("waiting", Interval(0.25, 0, 3))
         ('139 ± 2.1 GB', '25 %')
+        >>> measure_text("time [s]", Interval(0.997, 3.805, 2))
+        '698 to 1,296 ms'
     """
     unit, size = _unit(name, value.mean) if size is None else ("", size)
     digits = 3 if name in (*_NO_METRICS, *_PERCENT) or " to " in name else 4
+    if value.is_range:
+        ends = (number_text(end / size, digits) for end in extent(value))
+        return f"{' to '.join(dict.fromkeys(ends))} {unit}".rstrip()
     margin = f" ± {number_text(value.margin / size, 2)}" if value.margin > 0 else ""
     return f"{number_text(value.mean / size, digits)}{margin} {unit}".rstrip()
+
+
+def extent(value: Interval) -> tuple[float, float]:
+    """Return the smaller and the larger of two values; of any other number of values, their mean twice."""
+    if not (value.is_range and value.margin > 0):
+        return value.mean, value.mean
+    # Without the rounding, a value of 0 would come back as 1e-17.
+    digits = _EXACT_DIGITS - math.ceil(math.log10(abs(value.mean) + value.spread))
+    return round(value.mean - value.spread, digits) + 0.0, round(value.mean + value.spread, digits) + 0.0
 
 
 def _unit(name: str, mean: float) -> tuple[str, float]:
@@ -160,7 +181,11 @@ def _unit(name: str, mean: float) -> tuple[str, float]:
 
 
 def _p_value(chance: float) -> str:
-    return "<0.001" if chance < 0.001 else f"{chance:.2g}"
+    if chance < 0.001:
+        return "<0.001"
+    text = f"{chance:.2g}"
+    is_rounded_over = is_significant(chance) and not is_significant(float(text))
+    return f"<{text}" if is_rounded_over else text
 
 
 def _length(widths: Sequence[int]) -> int:
@@ -199,7 +224,8 @@ def _latex(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
     for part in parts:
         yield from (r"\midrule", *map(line, part))
     yield r"\bottomrule"
-    has_margins = any("±" in cell for row in itertools.chain(*parts) for cell in row)
-    for text in filter(None, (_MARGIN * has_margins, note)):
+    cells = [cell for row in itertools.chain(*parts) for cell in row]
+    notes = [text for text, pattern in _NOTES.items() if any(re.search(pattern, cell) for cell in cells)]
+    for text in filter(None, (*notes, note)):
         yield rf"\multicolumn{{{len(head)}}}{{l}}{{{text.translate(escapes)}}} \\"
     yield r"\end{tabular}"

@@ -11,7 +11,7 @@ from typing import Final
 from psgdsim.base.errors import PsgdsimError, listed, nearest
 from psgdsim.report.compare.differences import SEED
 from psgdsim.report.compare.groups import STATUS, Group, Reading, Run, groups, without
-from psgdsim.report.compare.statistics import CONFIDENCE, MEASURES, chance, interval, paired_chance, until
+from psgdsim.report.compare.statistics import MEASURES, chance, interval, is_significant, paired_chance, until
 from psgdsim.report.metrics import Quantity, best_value, is_minimised, value_of
 from psgdsim.report.units import magnitude
 from psgdsim.runs.results import RunResult
@@ -140,17 +140,20 @@ class Ranking:
         return _chance(group, best, self.measure)
 
     def is_behind(self, group: Group, best: Group) -> bool:
-        """Whether the seeds show that a setting is worse than the best one."""
+        """Whether the seeds show that a setting is worse than the best one; by `chance`, wherever that is defined."""
         own, others = ([math.isfinite(self.measure(run)) for run in each.runs] for each in (group, best))
         if min(len(own), len(others)) < 2 or not all(others):
             return False
-
-        def cost(run: RunResult) -> float:  # a run that missed the target would have needed at least all that it spent
-            spent = _SENT if self.by_bytes else _TIME
-            return self._cost(run) if self.target is None else min(self._cost(run), spent(run))
-
+        cost = self._least_cost
         is_worse = interval(list(map(cost, group.runs))).mean > interval(list(map(cost, best.runs))).mean
-        return not any(own) or (is_worse and _chance(group, best, cost) < 1 - CONFIDENCE)
+        return not any(own) or (is_worse and is_significant(_chance(group, best, cost)))
+
+    def _least_cost(self, run: RunResult) -> float:
+        """Return the cost of a run; one that missed the target would have needed at least all that it spent."""
+        cost = self._cost(run)
+        if self.target is None or math.isfinite(cost):
+            return cost
+        return _SENT(run) if self.by_bytes else _TIME(run)
 
 
 def _chance(group: Group, other: Group, measure: Measure) -> float:

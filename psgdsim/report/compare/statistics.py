@@ -15,6 +15,8 @@ from psgdsim.runs.results import RunResult
 
 CONFIDENCE: Final = 0.95
 
+_SIGNIFICANCE: Final = round(1 - CONFIDENCE, 9)
+
 _ROUNDING: Final = 1e-12
 """Smaller relative differences count as zero: they come from summing in a different order."""
 
@@ -32,6 +34,21 @@ class Interval(NamedTuple):
     margin: float
     num: int
 
+    @property
+    def is_range(self) -> bool:
+        """Whether to show the range of the values: with two, the confidence interval is 13 times as wide as that."""
+        return self.num == 2
+
+    @property
+    def spread(self) -> float:
+        """The half-width to show around the mean: that of the range of two values, or else the margin.
+
+        Example:
+            >>> round(interval([1.0, 2.0]).spread, 9)
+            0.5
+        """
+        return self.margin / _quantile(self.num) if self.is_range else self.margin
+
 
 def interval(values: Sequence[float]) -> Interval:
     """Return the mean of the values with its confidence interval, ignoring NaN and infinite values.
@@ -40,8 +57,6 @@ def interval(values: Sequence[float]) -> Interval:
         >>> [round(number, 3) for number in interval([1.0, 2.0, 3.0])]
         [2.0, 2.484, 3]
     """
-    from scipy.special import stdtrit  # scipy.stats takes much longer to import
-
     finite = [value for value in values if math.isfinite(value)]
     if not finite:
         return Interval(math.nan, math.nan, 0)
@@ -51,8 +66,19 @@ def interval(values: Sequence[float]) -> Interval:
     deviation = math.sqrt(math.fsum((value - mean) ** 2 for value in finite) / (len(finite) - 1))
     if deviation < _ROUNDING * abs(mean):
         return Interval(mean, 0.0, len(finite))
-    quantile = float(stdtrit(len(finite) - 1, (1 + CONFIDENCE) / 2))
-    return Interval(mean, quantile * deviation / math.sqrt(len(finite)), len(finite))
+    return Interval(mean, _quantile(len(finite)) * deviation / math.sqrt(len(finite)), len(finite))
+
+
+def _quantile(num: int) -> float:
+    """Return the margin of a mean of `num` values, in standard errors."""
+    from scipy.special import stdtrit  # scipy.stats takes much longer to import
+
+    return float(stdtrit(num - 1, (1 + CONFIDENCE) / 2))
+
+
+def is_significant(p_value: float) -> bool:
+    """Whether a p-value shows a difference; NaN does not."""
+    return p_value < _SIGNIFICANCE
 
 
 def chance(values: Sequence[float], others: Sequence[float]) -> float:

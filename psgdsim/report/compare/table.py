@@ -13,6 +13,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Group, Reading, Run, read
 from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
+from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
 from psgdsim.report.compare.statistics import MEASURES, Interval, fastest, interval, speedup, summary_number, until
 from psgdsim.report.metrics import (
     LOSSES,
@@ -74,6 +75,7 @@ class Comparison:
         behind: for each row, whether the seeds show that it is worse than the first one of its ranking.
         metric: the metric that ranks the rows.
         metrics_of: `the small model` if the metrics are not those of the model that was timed; else empty.
+        unresolved: for each row, whether evaluations are too rare to rank it against the first one of its ranking.
     """
 
     rows: tuple[Row, ...]
@@ -84,6 +86,7 @@ class Comparison:
     behind: tuple[bool, ...] = ()
     metric: str | None = None
     metrics_of: str = ""
+    unresolved: tuple[bool, ...] = ()
 
     @property
     def parts(self) -> list[list[int]]:
@@ -165,12 +168,13 @@ def compare_runs(
     return Comparison(
         tuple(_row(group, measures, ranking.chance(group, best)) for group, best in pairs),
         name,
-        (*reading.warnings, *_warnings(runs, ranking), *edges),
+        (*reading.warnings, *_warnings(runs, ranking), *edges, *rarity_warnings(ranking, pairs)),
         tuple(ranking.num_unfinished(group) for group, _ in pairs),
         within,
         tuple(behind),
         ranking.metric,
         whose(run.result.summary for run in runs).removeprefix(" of "),
+        tuple(is_unresolved(ranking, group, best) for group, best in pairs),
     )
 
 

@@ -7,8 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from psgdsim.core.metrics.workers import SUFFIXES
-from psgdsim.report.compare.formats import mean_text
+from psgdsim.report.compare.formats import extent, mean_text
 from psgdsim.report.compare.ranking import some_settings
+from psgdsim.report.compare.statistics import Interval, is_significant
 from psgdsim.report.compare.table import CLOSEST, Comparison
 from psgdsim.report.metrics import METRICS, label_of, whose
 from psgdsim.report.units import bytes_text, time_text
@@ -39,35 +40,54 @@ def of_run(summary: Mapping[str, Any]) -> Iterator[Answer]:
 
 
 def finalists(found: Comparison, part: Sequence[int]) -> list[int]:
-    """Return the rows of a ranking that the seeds do not tell from its first; only the first if it has one seed."""
+    """Return the rows of a ranking that neither the seeds nor the evaluations tell from its first.
+
+    If that has one seed, only rare evaluations add other rows.
+    """
     first = found.rows[part[0]]
     has_seeds = first.num > 1 and first.measures[found.by].num
-    return [i for i in part if not found.behind[i]] if has_seeds else [part[0]]
+    return [i for i in part if i == part[0] or found.unresolved[i] or (has_seeds and not found.behind[i])]
 
 
 def verdict(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
     """Return the result of one ranking in a sentence, given the name of each row of the comparison."""
-    first, name, close = found.rows[part[0]], names[part[0]], [names[i] for i in finalists(found, part)]
-    num = first.measures[found.by].num
-    if not num:
+    first, name = found.rows[part[0]], names[part[0]]
+    if not first.measures[found.by].num:
         has_closest = CLOSEST in first.measures and first.measures[CLOSEST].num
         return f"No setting reached the target; {name} came closest." if has_closest else "No setting has a result."
     if len(part) == 1:
         return f"There is one setting{'' if name == 'all' else f': {name}'}."
-    equal = [
-        names[i] for i in part if math.isclose(found.rows[i].measures[found.by].mean, first.measures[found.by].mean)
-    ]
-    if first.num == 1 and len(equal) > 1:
+    if unresolved := [names[i] for i in part if found.unresolved[i]]:
+        return f"Evaluations are too rare to rank: {some_settings([name, *unresolved])}."
+    return _of_one_seed(found, part, names) if first.num == 1 else _of_seeds(found, part, names)
+
+
+def _of_one_seed(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
+    means = {i: found.rows[i].measures[found.by].mean for i in part}
+    equal = [names[i] for i in part if math.isclose(means[i], means[part[0]])]
+    if len(equal) > 1:
         return f"Equal with one seed: {some_settings(equal)}."
-    if first.num == 1:
-        return f"The first is {name}, but with one seed that may be chance."
+    return f"The first is {names[part[0]]}, but with one seed that may be chance."
+
+
+def _of_seeds(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
+    first, name = found.rows[part[0]], names[part[0]]
+    num = first.measures[found.by].num
     if num < first.num:
         return f"No clear winner: the first is {name}, but only {num} of its {first.num} seeds have a result."
+    if better := [names[i] for i in part if _is_better_but_unfinished(found, i)]:
+        return f"No clear winner: {name} is worse than {some_settings(better)}, of which some runs have not finished."
+    close = [names[i] for i in finalists(found, part)]
     return f"The best is {name}." if len(close) == 1 else f"Too close to call: {some_settings(close)}."
 
 
+def _is_better_but_unfinished(found: Comparison, row: int) -> bool:
+    """Whether a row ranks behind the first only because some of its runs have failed or not ended."""
+    return bool(found.unfinished[row]) and is_significant(found.rows[row].chance) and not found.behind[row]
+
+
 def of_settings(found: Comparison, rows: Sequence[int]) -> Iterator[Answer]:
-    """Yield the headline numbers of some rows: their means over the seeds, as a range if they differ."""
+    """Yield the headline numbers of some rows: the range of their means, or of their values if they have two seeds."""
     owner = f" of {found.metrics_of}" if found.metrics_of else ""
     labels = {
         found.by: found.by.replace("rows/s", "samples per second") + owner,
@@ -79,9 +99,10 @@ def of_settings(found: Comparison, rows: Sequence[int]) -> Iterator[Answer]:
         labels = {time: f"to {target_text(found)}", nbytes: "sent until then"}
         labels["test accuracy"] = f"final test accuracy{owner}"
     for name, label in labels.items():
-        values = sorted(each for i in rows if (each := found.rows[i].measures[name]).num)
+        values = [end for i in rows if (each := found.rows[i].measures[name]).num for end in extent(each)]
         if values:
-            yield Answer(" to ".join(dict.fromkeys(mean_text(name, each) for each in (values[0], values[-1]))), label)
+            ends = (mean_text(name, Interval(end, math.nan, 1)) for end in (min(values), max(values)))
+            yield Answer(" to ".join(dict.fromkeys(ends)), label)
 
 
 def target_text(found: Comparison) -> str:

@@ -69,12 +69,12 @@ def of_run(run: RunResult) -> Iterator[Plot]:
         yield Plot("Test accuracy", _progress([Group({"": ""}, (run,))], "test_accuracy", "time"))
     yield Plot("Loss", _loss(run))
     for metric in _further_metrics([run]):
-        if not metric.endswith(SUFFIXES[1]):
+        if metric.endswith(SUFFIXES[1]):
+            with suppress(PsgdsimError):  # an active run may not have written them yet
+                name = metric.removesuffix(SUFFIXES[1])
+                yield Plot(f"{as_text(in_words(name).capitalize())} of each worker", _workers(run, name))
+        elif _changes(run, metric):
             yield Plot(as_text(in_words(metric)), _progress([Group({"": ""}, (run,))], metric, "time"))
-            continue
-        with suppress(PsgdsimError):  # an active run may not have written them yet
-            name = metric.removesuffix(SUFFIXES[1])
-            yield Plot(f"{as_text(in_words(name).capitalize())} of each worker", _workers(run, name))
     ranks, shares = series.shares(run)
     if ranks:
         yield Plot("Time of each rank" if len(ranks) > 1 else "Time of the rank", _shares(ranks, shares))
@@ -90,6 +90,18 @@ def _further_metrics(runs: Sequence[RunResult]) -> list[str]:
     return [name for name in [*added, *recorded_metrics(runs)] if name not in omitted and first_metric(runs, [name])]
 
 
+def _changes(run: RunResult, metric: str) -> bool:
+    """Whether the curve of a metric is more than a point or a flat line."""
+    _, values = metric_over(run, metric, "step")
+    return not _is_constant(values.tolist())
+
+
+def _is_constant(values: Sequence[float]) -> bool:
+    """Whether the finite values are equal, except for the rounding of means."""
+    finite = [value for value in values if math.isfinite(value)]
+    return all(math.isclose(value, finite[0]) for value in finite)
+
+
 def of_settings(found: Sequence[Group], metric: str | None, styles: Mapping[str, Style]) -> Iterator[Plot]:
     """Yield the plots that compare a few settings under one legend; `metric` first, or else accuracy or a loss."""
     firsts = [group.runs[0] for group in found]
@@ -99,7 +111,7 @@ def of_settings(found: Sequence[Group], metric: str | None, styles: Mapping[str,
         if any(run.summary["bytes"]["total"] for group in found for run in group.runs):
             yield Plot(f"{name} over bytes", _progress(found, metric, "bytes", styles))
     for further in _further_metrics(firsts):
-        if further != metric:
+        if further != metric and any(_changes(run, further) for group in found for run in group.runs):
             yield Plot(f"{as_text(in_words(further))} over time", _progress(found, further, "time", styles))
     yield Plot("What ranks spend their time on", _breakdown(found, styles))
 
@@ -131,7 +143,8 @@ def over_settings(ranking: Ranking, tuned: Sequence[str], label: str, among: Seq
         if len({run.settings[key] for run in chosen}) < 2:  # the runs with the other values have failed
             continue
         places, curves = curves_over(chosen, key, measure)
-        if not any(reach.mean.num for points in curves.values() for reach in points.values()):
+        means = [reach.mean.mean for points in curves.values() for reach in points.values() if reach.mean.num]
+        if not means or (len(means) > 1 and _is_constant(means)):  # a single point shows where the target is reached
             continue
         styles = styles_of(groups(chosen, key)[:MAX_CURVES], among)
         which = f" (best {len(styles)} of {len(curves)})" if len(styles) < len(curves) else ""
@@ -161,7 +174,7 @@ def speedups(runs: Sequence[Run], among: Sequence[Run]) -> Iterator[Plot]:
         best = dict(sorted(found.items(), key=lambda item: -[*item[1].values()][-1].mean)[:MAX_CURVES])
         which = f" (best {len(best)} of {len(found)})" if len(best) < len(found) else ""
         styles = styles_of([group for group in groups(runs, "world_size") if group.name in best], among)
-        if any(point.margin >= point.mean for each in best.values() for point in each.values()):
+        if any(point.spread >= point.mean for each in best.values() for point in each.values()):
             which += "; bars without a lower end reach zero"  # which a logarithmic axis cannot show
         yield Plot(f"Speed-up over one worker{which}", _speedup(best, styles), styles if len(best) > 1 else None)
 
@@ -181,7 +194,7 @@ def _speedup(found: Mapping[str, Mapping[int, Interval]], styles: Mapping[str, S
         x=sizes, y=sizes, name="ideal", mode="lines", hoverinfo="skip", line={"color": "#999999", "width": 1}
     )
     for name, each in found.items():
-        margins = [point.margin if point.margin > 0 else 0 for point in each.values()]
+        margins = [point.spread if point.spread > 0 else 0 for point in each.values()]
         figure.add_scatter(
             x=list(each), y=[point.mean for point in each.values()], error_y={"array": margins},
             hovertemplate="%{x} workers: %{y:.3g}", **curve(styles[name], name),
@@ -255,7 +268,9 @@ def _loss(run: RunResult) -> Figure:
     figure = new_figure("time [s]", f"loss{whose([run.summary])}")
     look = {"name": "training, mean of ranks", "mode": "lines", "line": {"color": SHADES["compute"], "width": 1.5}}
     _add_curve(figure, *series.losses(run), look)
-    _add_curve(figure, run.evals["time"], run.evals["test_loss"], curve(curve_style(1), "test"))
+    num_models = len(np.unique(run.evals["model"]))
+    name = f"test, best of {num_models} models" if num_models > 1 else "test"
+    _add_curve(figure, *metric_over(run, "test_loss", "time"), curve(curve_style(1), name))
     figure.update_xaxes(rangemode="tozero")
     return figure
 

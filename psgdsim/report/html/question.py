@@ -13,7 +13,12 @@ from psgdsim.report.metrics import own_target
 from psgdsim.scenario.schema import CONDITIONS
 
 GOOD: Final = 0.95
-"""Without a target, settings are compared by the time to this fraction of the best final accuracy."""
+"""Without a target, a report also shows the time to this fraction of the best final accuracy."""
+
+_ONLY_SHOWN: Final = (
+    "As in compare, the final accuracy ranks the settings; --target ranks them by time. "
+    f"The times to a target below are for {100 * GOOD:g} % of the best final accuracy."
+)
 
 
 class Question(NamedTuple):
@@ -38,13 +43,15 @@ class Question(NamedTuple):
         best_of = self.best_of or (RATE if RATE in choices and len(choices) > 1 else None)
         return Question(target, metric, best_of, self.by or (",".join(conditions) if choices else "") or None)
 
+    def stops_runs(self, runs: Sequence[Run]) -> bool:
+        """Whether the target is the one at which the scenarios of all runs stop."""
+        return own_target(run.result for run in runs) == (self.metric, self.target)
+
     def guesses(self, asked: Question, runs: Sequence[Run], *, is_plan: bool = False) -> Iterator[str]:
         """Yield a sentence for each choice that the user left to the report."""
         if asked.target is None and self.target is not None:
-            is_own = own_target(run.result for run in runs) == (self.metric, self.target)
             whose = "the plan's" if is_plan else "the scenario's"
-            source = whose if is_own else f"{100 * GOOD:g} % of the best final accuracy"
-            yield f"The target is {source} (--target)."
+            yield f"The target is {whose} (--target)." if self.stops_runs(runs) else _ONLY_SHOWN
         if self.best_of:
             yield f"Each setting is shown at its best {self.best_of} (--best-of)."
         if self.by:

@@ -73,30 +73,65 @@ def of_overlay(found: Sequence[Group]) -> Iterator[str]:
 
 
 def _of_settings(reading: Reading, asked: Question) -> Iterator[str]:
-    runs, question = reading.runs, asked.completed(reading.runs)
-    found = compare_runs(reading, question.target, question.best_of, metric=question.metric, by=question.by)
+    """Yield the sections on several runs. The verdict is that of `compare`, whatever target the report chooses."""
+    runs, timed = reading.runs, asked.completed(reading.runs)
+    question = timed._replace(target=asked.target, metric=asked.metric)
+    found = _compared(reading, question)
+    by_time = found if timed == question else _compared(reading, timed)
+    further = None if by_time.by == found.by else by_time
+    if further is not None and timed.stops_runs(runs):  # `compare` disowns this ranking, too, and names that target
+        yield "<p>The runs stop at their target, so their final values do not rank them. By the time to the target:</p>"
+        question, found, further = timed, further, found
     every = {frozenset(group.settings.items()): group for group in groups(runs)}
     ranked = [every[frozenset(row.settings.items())] for row in found.rows]
-    means = "Numbers are means over the seeds." * any(row.num > 1 for row in found.rows)
-    guesses = question.guesses(asked, runs, is_plan=reading.plan is not None)
-    about = " ".join([f"{len(runs)} runs of {len(every)} settings.", means, *guesses])
+    guesses = timed.guesses(asked, runs, is_plan=reading.plan is not None)
+    about = " ".join([f"{len(runs)} runs of {len(every)} settings.", *_about_seeds(found), *guesses])
     yield from _headline(found, ranked, question)
     yield f"<p class='about'>{html.escape(about)}</p>"
     yield from _list([*map(Finding, found.remarks), *findings(ranked)])
-    ranking = Ranking(reading, found.metric, question.target)
-    label = found.by if question.target is None else f"time to {answers.target_text(found)} [s]"
-    if question.target is None and found.metric is not None:
-        label = label_of(found.metric, [run.result for run in runs])
     among = runs_of(groups(runs), *keys_in(question.best_of), *found.within)  # all plots take their styles from these
-    over = list(figures.over_settings(ranking, keys_in(question.best_of), label, among))
-    yield from _curves(found, ranked, question, over, among)
-    what = "Settings" if question.best_of else "All settings"
-    by = in_words(found.by.removesuffix(" [s]").replace("MB to ", "bytes to "))
-    yield f"<h2>{what}, the best first by {html.escape(by)}</h2>{_cells(found)}"
-    if question.best_of:
-        whole = compare_runs(reading, question.target, metric=question.metric, by=question.by)
-        yield f"<details><summary>All {len(every)} settings</summary>{_cells(whole)}</details>"
+    yield from _curves(found, ranked, question, _over_settings(reading, timed, by_time, among), among)
+    yield from _tables(reading, question, found, further)
     yield from _scenario(ranked[0].runs[0], "Scenario of the first row")
+
+
+def _compared(reading: Reading, question: Question) -> Comparison:
+    return compare_runs(reading, question.target, question.best_of, metric=question.metric, by=question.by)
+
+
+def _about_seeds(found: Comparison) -> Iterator[str]:
+    nums = {row.num for row in found.rows}
+    if max(nums) > 2:
+        yield "Numbers are means over the seeds."
+    if 2 in nums:
+        yield "Two seeds are shown as their range."
+
+
+def _over_settings(reading: Reading, question: Question, found: Comparison, among: Sequence[Run]) -> list[figures.Plot]:
+    if question.target is not None:
+        label = f"time to {answers.target_text(found)} [s]"
+    elif found.metric is not None:
+        label = label_of(found.metric, [run.result for run in reading.runs])
+    else:
+        label = found.by
+    ranking = Ranking(reading, found.metric, question.target)
+    return list(figures.over_settings(ranking, keys_in(question.best_of), label, among))
+
+
+def _tables(reading: Reading, question: Question, found: Comparison, further: Comparison | None) -> Iterator[str]:
+    """Yield the table behind the verdict, and one by a further measure with the warnings that only it has."""
+    what = "Settings" if question.best_of else "All settings"
+    yield f"<h2>{what}, the best first by {_measure_in_words(found)}</h2>{_cells(found)}"
+    if question.best_of:
+        whole = _compared(reading, question._replace(best_of=None))
+        yield f"<details><summary>All {len(whole.rows)} settings</summary>{_cells(whole)}</details>"
+    if further is not None:
+        yield f"<h2>For information: by {_measure_in_words(further)}</h2>{_cells(further)}"
+        yield from _list(Finding(remark) for remark in further.remarks if remark not in found.remarks)
+
+
+def _measure_in_words(found: Comparison) -> str:
+    return html.escape(in_words(found.by.removesuffix(" [s]").replace("MB to ", "bytes to ")))
 
 
 def _headline(found: Comparison, ranked: Sequence[Group], question: Question) -> Iterator[str]:

@@ -80,7 +80,7 @@ def draw_over(
         _draw(axes, {places[value]: reach for value, reach in curve.items()}, name, styles[name])
     _scale(axes, places, [number for curve in curves.values() for reach in curve.values() for number in reach.numbers])
     points = [(name, places[value], reach.mean) for name, curve in curves.items() for value, reach in curve.items()]
-    mark_cuts(axes, [(place, each.mean, each.margin, styles[name]["color"]) for name, place, each in points])
+    mark_cuts(axes, [(place, each.mean, each.spread, styles[name]["color"]) for name, place, each in points])
     axes.set(xlabel=as_typed(in_words(key)), ylabel=label)
 
 
@@ -105,9 +105,10 @@ def is_wide(numbers: Collection[float]) -> bool:
 
 
 def _draw(axes: Axes, curve: Mapping[float, Reach], name: str, style: Mapping[str, Any]) -> None:
-    means, margins = zip(*(reach.mean[:2] for reach in curve.values()), strict=True)
+    means = [reach.mean.mean for reach in curve.values()]
+    spreads = [reach.mean.spread for reach in curve.values()]
     axes.plot([*curve], means, label=as_label(name), **style)
-    axes.errorbar([*curve], means, margins, capsize=4, fmt="none", ecolor=style["color"], elinewidth=1)
+    axes.errorbar([*curve], means, spreads, capsize=4, fmt="none", ecolor=style["color"], elinewidth=1)
     late = [(place, time) for place, reach in curve.items() for time in reach.ended]
     axes.plot([place for place, _ in late], [time for _, time in late], marker="^", color=style["color"], **ENDED)
 

@@ -90,11 +90,13 @@ def test_only_an_accuracy_must_be_a_fraction(runs, capsys):
 
 def test_reports_show_every_metric(runs):
     page = page_text([runs["fast"].folder])
-    for heading in ("f1", "gradient norm", "F1 of each worker", "clients"):
+    for heading in ("f1", "gradient norm", "F1 of each worker"):
         assert f"<h2>{heading}</h2>" in page
+    assert "<h2>clients</h2>" not in page  # two in every round
     page = page_text([run.folder for run in runs.values()], Question(0.3, "f1"))
     for text in ("<dt>to f1 0.3</dt>", "<h3>f1 over bytes</h3>", "<h3>f1 worst tenth over time</h3>"):
         assert text in page
+    assert "<h3>clients over time</h3>" not in page
 
 
 def test_a_run_of_no_steps_is_reported_and_tracked(runs):

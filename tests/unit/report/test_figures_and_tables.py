@@ -87,10 +87,10 @@ def test_runs_that_miss_the_target_are_ordered_by_how_close_they_came(tmp_path):
 
 def test_every_format_has_the_same_rows(grid):
     found = psgdsim.compare(*grid, target=0.9, best_of=RATE, by=BANDWIDTH)
-    assert re.match(r"10 Mbit/s +b&c +1\.0 +2 +12 ± 0\.19 s", as_table(found).splitlines()[1])
-    assert "| 10 Mbit/s | b&c | 1.0 | 2 | 12 ± 0.19 s |" in as_table(found, "markdown")
+    assert re.match(r"1 Gbit/s +a_1 +0\.3 +2 +3 to 3\.03 s", as_table(found).splitlines()[4])
+    assert "| 1 Gbit/s | a_1 | 0.3 | 2 | 3 to 3.03 s |" in as_table(found, "markdown")
     latex = as_table(found, "latex")
-    assert r"10 Mbit/s & b\&c & 1.0 & 2 & 12 $\pm$ 0.19 &" in latex
+    assert r"10 Mbit/s & b\&c & 1.0 & 2 & 12 &" in latex
     assert (latex.count(r"\midrule"), latex.count(r"a\_1"), latex.isascii()) == (2, 2, True)
     rows = list(csv.DictReader(as_table(found, "csv").splitlines()))
     assert [float(row[found.by]) for row in rows] == [row.measures[found.by].mean for row in found.rows]
@@ -169,11 +169,11 @@ def test_a_method_keeps_its_colour(tmp_path):
 )
 def test_a_report_names_only_a_winner_that_the_seeds_support(tmp_path, paces, verdict):
     folders = [made(tmp_path, name, seed, pace) for name in paces for seed, pace in enumerate(paces[name])]
-    assert f"<p class='verdict'>{verdict}</p>" in page_text(folders)
+    assert f"<p class='verdict'>{verdict}</p>" in page_text(folders, Question(0.9))
 
 
 def test_a_report_crowns_no_network_and_plots_over_it(grid):
-    page = page_text(grid).partition("</head>")[2]
+    page = page_text(grid, Question(0.9)).partition("</head>")[2]
     assert "<td>10 Mbit/s</td><td>The best is b&amp;c, learning_rate=1.0.</td>" in page
     assert "<td>1 Gbit/s</td><td>The best is a_1, learning_rate=0.3.</td>" in page
     figure = json.loads(re.search("<h3>Over the bandwidth</h3>.*?json'>(.*?)</script>", page)[1])
@@ -265,13 +265,13 @@ def arrowheads(axes):
 
 
 def test_an_interval_that_is_cut_ends_in_an_arrowhead(tmp_path):
-    paces = {"1 Mbit/s": (1, 3), "2 Mbit/s": (1, 1.01)}
-    folders = [made(tmp_path, "a", i, paces[each][i], settings={BANDWIDTH: each}) for each in paces for i in (0, 1)]
+    paces = {"1 Mbit/s": (1, 2, 3), "2 Mbit/s": (1, 1.01, 1.02)}
+    folders = [made(tmp_path, "a", i, paces[each][i], settings={BANDWIDTH: each}) for each in paces for i in range(3)]
     axes = plot(*folders, target=0.9, over=BANDWIDTH)
     assert arrowheads(axes) == [(1e6, limit) for limit in axes.get_ylim()]
     assert axes.get_legend().get_texts()[-1].get_text() == "interval continues"
     assert arrowheads(plot(*folders, target=0.9)) == [(0, 1)]
-    assert arrowheads(plot(*folders[2:], target=0.9)) == []
+    assert arrowheads(plot(*folders[3:], target=0.9)) == []
     assert arrowheads(plot_speedup({"a": {1: 1, 2: 2}}, margins={"a": {2: 3}})) == [(2, 0.25)]
 
 
@@ -284,13 +284,14 @@ def test_keys_are_put_into_words_and_stay_distinct(grid):
 
 
 def test_a_latex_column_has_one_unit_and_the_margin_is_explained(tmp_path):
-    paces = {"a": (0.1, 0.1), "b": (1, 1.1), "c": (50, 50)}
-    folders = [made(tmp_path, name, seed, paces[name][seed]) for name in paces for seed in (0, 1)]
+    paces = {"a": (0.1, 0.1), "b": (1, 1.1), "c": (50, 50), "d": (2, 3, 4)}
+    folders = [made(tmp_path, name, seed, pace) for name in paces for seed, pace in enumerate(paces[name])]
     latex = as_table(psgdsim.compare(*folders, target=0.9), "latex")
     column = [line.split(" & ")[2] for line in latex.splitlines() if " & " in line]
-    assert column == ["time to 0.9 {[}s]", "0.3", r"3.15 $\pm$ 1.9", "150"]
+    assert column == ["time to 0.9 {[}s]", "0.3", "3 to 3.3", r"9 $\pm$ 7.5", "150"]
     assert r"95 \% confidence interval over seeds" in latex
-    assert "confidence" not in as_table(psgdsim.compare(*folders[::2], target=0.9), "latex")
+    assert "the range of two seeds" in latex
+    assert "seeds" not in as_table(psgdsim.compare(*folders[:6:2], target=0.9), "latex")
 
 
 def test_a_method_has_one_colour_and_marker_in_all_plots_of_a_report(grid):
@@ -305,3 +306,17 @@ def test_a_method_has_one_colour_and_marker_in_all_plots_of_a_report(grid):
 
 def test_fourteen_methods_have_fourteen_colours():
     assert len({style["color"] for style in method_styles(f"method {i}" for i in range(14)).values()}) == 14
+
+
+def test_the_dashboard_lists_settings_time_and_bytes(tmp_path):
+    for name, rate in (("first", "0.1"), ("second", "0.3")):
+        (write_run(tmp_path / name) / "scenario.yaml").write_text(SCENARIO.replace("0.1", rate))
+    write_run(tmp_path / "third", scenario="<other>", time_s=150, bytes={"total": 2_500_000})
+    pages = Dashboard(tmp_path)
+    rows = [re.findall("<td>(.*?)</td>", row) for row in re.findall("<tr>(.*?)</tr>", pages.page("/"))[1:]]
+    assert sorted((row[1], row[4], row[5]) for row in rows) == [
+        ("&lt;other&gt;", "2.5 min", "2.5 MB"),
+        ("by_hand, learning_rate=0.1", "3.1 s", "600 B"),
+        ("by_hand, learning_rate=0.3", "3.1 s", "600 B"),
+    ]
+    assert re.findall(r"href='/runs/(\w+)", pages.page("/", {"filter": ["learning_rate=0.3"]})) == ["second"]
