@@ -81,7 +81,7 @@ Span = Annotated[
     Interval | float,
     PlainValidator(_read_span),
     PlainSerializer(lambda span: units.TIME.format(span) if isinstance(span, float) else str(span), return_type=str),
-    WithJsonSchema({"type": "string", "examples": ["50 steps", "1 epoch", "5 min"]}),
+    WithJsonSchema({"type": "string", "pattern": r"^[0-9.].*[^0-9.]$", "examples": ["50 steps", "1 epoch", "5 min"]}),
 ]
 
 

@@ -81,6 +81,17 @@ def test_a_resumed_run_stops_at_the_same_evaluation(timed, tmp_path, strategy, f
         assert resumed.evals[column].tolist() == pytest.approx(whole.evals[column].tolist())
 
 
+def test_a_restart_keeps_one_evaluation_per_interval(timed, tmp_path):
+    timed |= {"checkpoint": {"every": "5 steps"}, "max_steps": 30}
+    timed["faults"] = [{"kind": "crash", "rank": 1, "at": "68 ms", "restart_after": "50 ms"}]
+    run = psgdsim.run(timed, out=tmp_path / "run")
+    assert run.summary["lost_steps"] > 0
+    steps = run.evals["step"].tolist()
+    intervals = (run.evals["time"][:-1] // SECONDS).tolist()
+    assert (steps, intervals) == (sorted({*steps}), sorted({*intervals}))
+    assert intervals[0] < 3 < 6 < intervals[-1]
+
+
 def test_runs_share_no_values_and_a_plan_counts_steps(timed):
     base, notes = scenario.read(timed), []
     assert not is_time_free(base)
