@@ -39,7 +39,7 @@ def compare(
 ) -> None:
     """Rank runs, with confidence intervals.
 
-    Runs that differ only in their seed form one row, with a 95 % confidence interval.
+    Runs that differ only in their seed form one row, with a 95 % confidence interval, or the range of two seeds.
     """
     from psgdsim.cli.output import check_target, print_json
     from psgdsim.report.compare.formats import as_table

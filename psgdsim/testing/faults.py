@@ -73,7 +73,8 @@ class _Subject:
                 "for at least one step"
             )
         every = 1 + min(schedule.last_step, 10_000) // (MAX_EVALUATIONS + 1)
-        task = replace(experiment.task, schedule=replace(schedule, evaluate_every=int(every), evaluates_start=True))
+        schedule = replace(schedule, evaluate_every=int(every), evaluate_seconds=None, evaluates_start=True)
+        task = replace(experiment.task, schedule=schedule)
         scenario = experiment.scenario.model_copy(update={"trace": "off"})
         self._experiment = replace(experiment, scenario=scenario, task=task)
         self._calm = observe(self._experiment)

@@ -16,6 +16,7 @@ from psgdsim.base.wording import for_caller
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Folder, Group, Reading, Run, Source, folders_in, read
 from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
+from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
 from psgdsim.report.compare.speedup import baselines, speedup
 from psgdsim.report.compare.statistics import MEASURES, Interval, interval, summary_number, until
 from psgdsim.report.metrics import (
@@ -86,6 +87,7 @@ class Comparison(Displayed):
         behind: for each row, whether the seeds show that it is worse than the first one of its ranking.
         metric: the metric that ranks the rows.
         metrics_of: `the small model` if the metrics are not those of the model that was timed; else empty.
+        unresolved: for each row, whether evaluations are too rare to rank it against the first one of its ranking.
         sources: the runs and sweeps that were compared.
     """
 
@@ -97,6 +99,7 @@ class Comparison(Displayed):
     behind: tuple[bool, ...] = ()
     metric: str | None = None
     metrics_of: str = ""
+    unresolved: tuple[bool, ...] = ()
     sources: tuple[Folder, ...] = field(default=(), compare=False)
 
     def __fspath__(self) -> str:
@@ -202,12 +205,13 @@ def compare_runs(
     return Comparison(
         tuple(_row(group, measures, ranking.chance(group, best)) for group, best in pairs),
         name,
-        (*reading.warnings, *_warnings(runs, ranking), *edges),
+        (*reading.warnings, *_warnings(runs, ranking), *edges, *rarity_warnings(ranking, pairs)),
         tuple(ranking.num_unfinished(group) for group, _ in pairs),
         within,
         tuple(behind),
         ranking.metric,
         whose(run.result.summary for run in runs).removeprefix(" of "),
+        tuple(is_unresolved(ranking, group, best) for group, best in pairs),
     )
 
 

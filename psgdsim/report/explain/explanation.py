@@ -6,7 +6,7 @@ import math
 import os
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
 from operator import itemgetter
@@ -35,6 +35,7 @@ from psgdsim.report.explain.causes import (
     Cause,
     Network,
     Part,
+    advice_text,
     kind_of,
     parts,
     with_recoveries,
@@ -53,7 +54,7 @@ FEW: Final = 3
 MAX_ROWS: Final = 5
 """The number of bottlenecks listed individually; the rest are summed."""
 
-_ADVICE: Final = {
+_GOALS: Final = {
     GRADIENTS: SKIP_STRAGGLERS,
     LINK: SEND_LESS,
     MESSAGES: SEND_LESS,
@@ -95,6 +96,7 @@ class Record:
         end: the run's `time_s`; later steps did not contribute to its model.
         servers: the ranks of the servers.
         recoveries: the start and end of each wait for a new set of workers [s].
+        advice: returns the advice for one of the goals in `causes`.
     """
 
     events: Mapping[int, Sequence[Event]]
@@ -105,6 +107,7 @@ class Record:
     end: float = math.inf
     servers: range = range(0)
     recoveries: Sequence[tuple[float, float]] = ()
+    advice: Callable[[str], str] = advice_text
 
 
 class Bound(NamedTuple):
@@ -187,7 +190,7 @@ def explain(record: Record) -> Explanation:
     if recoveries := [(nanoseconds(start), nanoseconds(end)) for start, end in record.recoveries]:
         found = [each for part in found for each in with_recoveries(part, recoveries)]
     names = _names(found, _slow_ranks(record, path))
-    advice = {name: "" if name == GRADIENTS else _ADVICE.get(cause.kind, "") for cause, name in names.items()}
+    advice = {name: _advice(record, cause, name) for cause, name in names.items()}
     total, rounds = Counter[str](), defaultdict[int, Counter[str]](Counter)
     for start, end, cause in found:
         total[names[cause]] += end - start
@@ -200,6 +203,11 @@ def explain(record: Record) -> Explanation:
         bounds=tuple(Bound(name, time / total.total(), won[name], advice[name]) for name, time in total.most_common()),
         marks=tuple(_joined((start, end, names[cause]) for start, end, cause in found)),
     )
+
+
+def _advice(record: Record, cause: Cause, name: str) -> str:
+    is_usual_computation = name == GRADIENTS
+    return "" if is_usual_computation or cause.kind not in _GOALS else record.advice(_GOALS[cause.kind])
 
 
 def _last_step(record: Record) -> Step:

@@ -61,7 +61,7 @@ def plot_scaling(
     labels = {group.name: with_models(group) for group in every}
     axes = plot_speedup(
         _named(curves, labels, "mean"),
-        margins=_named(curves, labels, "margin"),
+        margins=_named(curves, labels, "spread"),
         measured=_named(curves_of(real, measure), labels, "mean"),
         title=title,
         ax=ax,

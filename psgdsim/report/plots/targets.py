@@ -74,7 +74,7 @@ def reach_of(runs: Sequence[RunResult], target: float, metric: str) -> Reach:
 def _draw_lines(axes: Axes, found: Mapping[str, Reach], styles: Mapping[str, Style], label: str) -> None:
     ranked = sorted(found.items(), key=lambda item: _rank(item[1]))
     for row, (name, reach) in enumerate(ranked):
-        margin = reach.mean.margin if reach.mean.margin > 0 else 0
+        margin = reach.mean.spread if reach.mean.spread > 0 else 0
         look = {key: styles[name][key] for key in ("color", "marker")}
         axes.errorbar(reach.mean.mean, row, xerr=margin, capsize=4, **look)
         axes.plot(reach.ended, [row] * len(reach.ended), marker=">", color="black", **ENDED)
@@ -82,7 +82,7 @@ def _draw_lines(axes: Axes, found: Mapping[str, Reach], styles: Mapping[str, Sty
     axes.set_ylim(len(ranked) - 0.5, -0.5)
     axes.set_xlim(left=0)
     axes.set_xlabel(label)
-    bars = [(row, each.mean, each.margin, styles[name]["color"]) for row, (name, (each, _)) in enumerate(ranked)]
+    bars = [(row, each.mean, each.spread, styles[name]["color"]) for row, (name, (each, _)) in enumerate(ranked)]
     mark_cuts(axes, bars, is_vertical=False)
     if any(reach.ended for reach in found.values()):
         _explain(axes, ">")
