@@ -1,0 +1,216 @@
+"""Detect which of the user's modules have been edited since this process imported them.
+
+The unit is a top-level module or package, called `top`. It counts as edited if one of its files, or of the siblings
+that it imports, has another content than the one that was executed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import importlib.util
+import inspect
+import sys
+import sysconfig
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from importlib.machinery import ModuleSpec, NamespaceLoader, SourceFileLoader
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Final
+
+from psgdsim.base.sources import place_of, source_files, top_of
+
+_UNKNOWN: Final = ""
+"""In place of the hash of a file whose executed content is lost."""
+
+
+@dataclass(frozen=True)
+class _Record:
+    """One import of a top-level module, the hashes of its files at that time, and the homes of its factories."""
+
+    spec: ModuleSpec
+    hashes: dict[Path, str]
+    uses: frozenset[str] = frozenset()
+
+
+_records: Final[dict[str, _Record]] = {}
+
+
+def spec_of(module: str) -> ModuleSpec | None:
+    """Return the spec of a module that has been imported; each import or reload makes a new one."""
+    return getattr(sys.modules.get(module), "__spec__", None)
+
+
+def is_users(top: str) -> bool:
+    """Whether a top-level module is the user's Python source, and not psgdsim, a library or the running script."""
+    if top in ("", "__main__", "psgdsim"):
+        return False
+    try:
+        spec = importlib.util.find_spec(top)
+    except (ImportError, ValueError):
+        return False
+    if spec is None or not (spec.loader is None or type(spec.loader) in (SourceFileLoader, NamespaceLoader)):
+        return False
+    place = place_of(top)
+    if place is None or place.parent == Path(sysconfig.get_path("stdlib")):
+        return False
+    return not any(folder.name.endswith("-packages") for folder in place.parents)
+
+
+def is_gone(module: str) -> bool:
+    """Whether the file of a user's imported module has been deleted or moved."""
+    place = place_of(top_of(module))
+    return is_users(top_of(module)) and place is not None and not place.exists()
+
+
+def watch(top: str, uses: str = "") -> None:
+    """Record the present content of an imported module and its siblings, unless an earlier one is recorded.
+
+    Args:
+        top: the module; nothing is recorded for a library.
+        uses: another top-level module whose edits count for this one, wherever its file is.
+    """
+    if spec_of(top) is None or not is_users(top):
+        return
+    if _record(top) is None:
+        _record_new(top)
+    record = _records[top]
+    if uses not in (top, *record.uses) and spec_of(uses) is not None and is_users(uses):
+        watch(uses)
+        _records[top] = _Record(record.spec, record.hashes | _records[uses].hashes, record.uses | {uses})
+
+
+def edited(top: str) -> set[str]:
+    """Return the top-level modules that must be imported again for this one to match its files."""
+    if not is_users(top):
+        return set()
+    watch(top)
+    if top in sys.modules and not _is_edited(top):  # its record covers its siblings
+        return set()
+    units = _units(top)
+    for unit in units:
+        watch(unit)
+    return set(filter(_is_edited, units))
+
+
+@contextmanager
+def importing(module: str) -> Iterator[None]:
+    """Let a block import a module from its present source, and record that source."""
+    top = top_of(module)
+    if module in sys.modules or not is_users(top):
+        yield
+        return
+    remove_old_bytecode(top)
+    executed = _executed(top)  # before the import, so that an edit during a slow one does not count as executed
+    loaded = set(sys.modules)
+    yield
+    for unit in _units(top) - loaded:
+        _store(unit, executed)
+
+
+def remove_old_bytecode(top: str) -> None:
+    """Remove cached bytecode that is not newer than its source: Python compares only sizes and whole seconds."""
+    for file in source_files(top).values():
+        with suppress(OSError):
+            source = file.stat()
+            if _bytecode(file).stat().st_mtime_ns <= max(source.st_mtime_ns, source.st_ctime_ns):
+                _bytecode(file).unlink()
+
+
+def _record(top: str) -> _Record | None:
+    """Return the record of a module, unless that is of an earlier import."""
+    record = _records.get(top)
+    return record if record is not None and record.spec is spec_of(top) else None
+
+
+def _record_new(top: str) -> None:
+    executed = _executed(top)
+    for unit in _units(top):
+        if _record(unit) is None:
+            _store(unit, executed)
+
+
+def _store(top: str, executed: dict[Path, str]) -> None:
+    spec = spec_of(top)
+    assert spec is not None
+    record = _record(top) or _Record(spec, {})
+    known = record.hashes | executed
+    _records[top] = _Record(spec, {file: known.get(file, _UNKNOWN) for file in _files(top)}, record.uses)
+
+
+def _is_edited(top: str) -> bool:
+    record = _record(top)
+    if record is None or getattr(record.spec, "_initializing", False):  # it calls psgdsim while it is imported
+        return False
+    return record.hashes != _hashes(top)
+
+
+def _used(top: str) -> list[str]:
+    record = _record(top)
+    return [top, *(record.uses if record else ())]
+
+
+def _files(top: str) -> list[Path]:
+    return [file for each in _used(top) for file in source_files(each).values()]
+
+
+def _hashes(top: str) -> dict[Path, str]:
+    hashes = {}
+    for file in _files(top):
+        with suppress(OSError):
+            hashes[file] = hashlib.sha256(file.read_bytes()).hexdigest()
+    return hashes
+
+
+def _units(top: str) -> set[str]:
+    """Return the user's imported top-level modules that have a file among those of this one."""
+    names = {top}
+    for each in _used(top):
+        names |= {name.partition("/")[0].removesuffix(".py") for name in source_files(each)}
+    return {name for name in names if spec_of(name) is not None and is_users(name)}
+
+
+def _executed(top: str) -> dict[Path, str]:
+    """Return the hashes of a module's files; for those that are imported already, as they were then."""
+    hashes = _hashes(top)
+    units = _units(top)
+    for module in _modules_of(unit for unit in units if _record(unit) is None):
+        file = Path(vars(module).get("__file__") or "")
+        if file in hashes and _seems_edited(module, file):
+            hashes[file] = _UNKNOWN
+    for record in filter(None, map(_record, units)):
+        hashes |= {file: digest for file, digest in record.hashes.items() if file in hashes}
+    return hashes
+
+
+def _modules_of(tops: Iterable[str]) -> list[ModuleType]:
+    wanted = set(tops)
+    return [module for name, module in list(sys.modules.items()) if top_of(name) in wanted and inspect.ismodule(module)]
+
+
+def _seems_edited(module: ModuleType, file: Path) -> bool:
+    """Whether a module that was imported unobserved shows an edit: by its cached bytecode, or by its functions."""
+    with suppress(OSError):
+        if _bytecode(file).stat().st_mtime_ns < file.stat().st_mtime_ns:
+            return True
+    functions = [each for each in vars(module).values() if type(each) is FunctionType]
+    running = {each.__code__ for each in functions if each.__code__.co_filename == str(file)}
+    if not running:
+        return False
+    try:
+        written = compile(file.read_bytes(), file, "exec", dont_inherit=True)
+    except (OSError, SyntaxError, ValueError):
+        return True
+    return not running.issubset(_nested(written))
+
+
+def _nested(code: CodeType) -> Iterator[CodeType]:
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield constant
+            yield from _nested(constant)
+
+
+def _bytecode(file: Path) -> Path:
+    return Path(importlib.util.cache_from_source(str(file)))
