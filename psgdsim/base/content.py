@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import dataclasses
+import dis
 import hashlib
+import importlib
 import math
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
+from psgdsim.base.edits import is_users
 from psgdsim.base.lazy import np
+from psgdsim.base.sources import top_of
 
 MAX_NBYTES: Final = 2**30
 """Of a larger array, evenly spaced rows of about this size are hashed."""
@@ -32,6 +36,28 @@ def content_digest(root: object) -> str:
         >>> [content_digest(scale(factor)) == content_digest(scale(2)) for factor in (2, 3)]
         [True, False]
     """
+    return _digest(root, _parts)
+
+
+def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
+    """Return a hash of a factory that has no file, and the user's functions that it refers to.
+
+    This is stricter than `content_digest`, whose hashes are in stored runs and must not change. A notebook's variable
+    counts only if the code reads it, and not because an attribute has its name. The names of arguments count, as do
+    the attributes of functions and the user's modules that a function imports.
+    """
+    functions = []
+
+    def parts_of(value: Any) -> list[Any]:
+        if isinstance(value, FunctionType) and not _is_library(value.__globals__.get("__name__", "")):
+            functions.append(value)
+            return _of_own_function(value)
+        return _parts(value) + _details(value)
+
+    return _digest(factory, parts_of), functions
+
+
+def _digest(root: object, parts_of: Callable[[Any], list[Any]]) -> str:
     found, todo = hashlib.sha256(), [root]
     seen: dict[int, tuple[int, object]] = {}  # it holds each object, so that no other gets its id
     while todo:
@@ -43,7 +69,7 @@ def content_digest(root: object) -> str:
         else:
             if type(value) not in (tuple, frozenset):  # whether equal constants are one object is up to Python
                 seen[id(value)] = len(seen), value
-            parts = _parts(value)
+            parts = parts_of(value)
             found.update(f"{type(value).__qualname__}({len(parts)}".encode())
             todo += parts
     return found.hexdigest()
@@ -82,10 +108,7 @@ def _of_class(kind: type) -> list[Any]:
 
 
 def _of_function(function: FunctionType) -> list[Any]:
-    parts: list[Any] = [function.__qualname__]
-    for cell in function.__closure__ or ():
-        with suppress(ValueError):  # not assigned yet
-            parts.append(cell.cell_contents)
+    parts = [function.__qualname__, *_closure(function)]
     if _is_library(function.__globals__.get("__name__", "")):
         return parts
     names = [name for name in dict.fromkeys(_names(function.__code__)) if name[:2] != "__"]
@@ -97,6 +120,68 @@ def _of_function(function: FunctionType) -> list[Any]:
             if is_own and all(vars(value) is not each for each in spaces):
                 spaces.append(vars(value))
     return [*parts, function.__code__, function.__defaults__, function.__kwdefaults__]
+
+
+def _closure(function: FunctionType) -> Iterator[Any]:
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # not assigned yet
+            yield cell.cell_contents
+
+
+def _of_own_function(function: FunctionType) -> list[Any]:
+    """Return the parts of a user's function for `factory_digest`."""
+    code, space = function.__code__, function.__globals__
+    read = _operands(code, "LOAD_GLOBAL", "LOAD_NAME")
+    values = [*_closure(function), *((name, space[name]) for name in read if name in space and name[:2] != "__")]
+    modules = [*_closure(function), *map(space.get, read), *map(_imported, _operands(code, "IMPORT_NAME"))]
+    values += _attributes(modules, list(dict.fromkeys(_names(code))))
+    return [*values, code, function.__defaults__, function.__kwdefaults__, dict(vars(function))]
+
+
+def _operands(code: CodeType, *operations: str) -> list[str]:
+    """Return the names that some operations use in a function and in those within it."""
+    names = [each.argval for each in dis.get_instructions(code) if each.opname in operations]
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            names += _operands(constant, *operations)
+    return list(dict.fromkeys(names))
+
+
+def _imported(name: str) -> ModuleType | None:
+    """Return a user's module that a function imports; the hash must be the same before and after its first call."""
+    with suppress(Exception):  # the function will report it
+        return importlib.import_module(name) if is_users(top_of(name)) else None
+    return None
+
+
+def _attributes(values: list[Any], names: list[str]) -> list[Any]:
+    """Return the attributes with some names of the user's modules among some values, and of their submodules."""
+    found, seen, todo = [], set(), list(values)
+    while todo:
+        module = todo.pop()
+        if isinstance(module, ModuleType) and module not in seen and is_users(top_of(module.__name__)):
+            seen.add(module)
+            attributes = [vars(module)[name] for name in names if name in vars(module) and name[:2] != "__"]
+            found += attributes
+            todo += attributes
+    return found
+
+
+def _details(value: Any) -> list[Any]:
+    """Return the parts that only `factory_digest` covers."""
+    if isinstance(value, CodeType):
+        return [value.co_varnames, value.co_freevars, value.co_exceptiontable]
+    if type(value).__name__ in ("custom_jvp", "custom_vjp"):  # jax keeps the rules beside the wrapped function
+        return [getattr(value, name, None) for name in ("jvp", "fwd", "bwd")]
+    if type(value).__name__ in ("Random", "RandomState") and not _is_global_generator(value):
+        with suppress(Exception):
+            return _state(value)
+    return []
+
+
+def _is_global_generator(value: object) -> bool:
+    homes = {"random": "_inst", "numpy.random.mtrand": "_rand"}
+    return any(getattr(sys.modules.get(module), name, None) is value for module, name in homes.items())
 
 
 def _names(code: CodeType) -> Iterator[str]:

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from psgdsim.base import content
-from psgdsim.base.content import content_digest
+from psgdsim.base.content import content_digest, factory_digest
 
 CELL = """
 import functools, logging, random
@@ -93,3 +93,58 @@ def test_of_a_huge_array_only_some_rows_are_read(monkeypatch):
     monkeypatch.setattr(content, "MAX_NBYTES", 1000)
     zeros, ones = (np.broadcast_to(np.float32(each), (10**12, 2)) for each in (0, 1))
     assert content_digest(zeros) != content_digest(ones)
+
+
+FACTORY = """
+import jax, numpy as np
+
+DRAWS = np.random.RandomState(1)
+KEY = jax.random.key(2)
+
+def gap(a, b):
+    return a - b
+
+gap.scale = 3
+
+@jax.custom_jvp
+def rounded(x):
+    return x.round()
+
+rounded.defjvp(lambda x, dx: (rounded(*x), 4 * dx[0]))
+
+def root(x):
+    return gap.scale * gap(a=rounded(x).size, b=DRAWS.rand()), KEY
+"""
+
+
+def test_a_variable_with_the_name_of_an_attribute_does_not_count_for_a_factory():
+    first, second = cell(FACTORY), cell(f"{FACTORY}\nsize = 1")
+    assert factory_digest(first["root"])[0] == factory_digest(second["root"])[0]
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("State(1)", "State(2)"),
+        ("key(2)", "key(3)"),
+        ("(a, b):\n    return a - b", "(b, a):\n    return b - a"),
+        ("scale = 3", "scale = 4"),
+        ("4 * dx", "5 * dx"),
+    ],
+)
+def test_any_change_that_a_factory_uses_changes_its_hash(old, new):
+    assert factory_digest(cell(FACTORY)["root"])[0] != factory_digest(cell(FACTORY.replace(old, new))["root"])[0]
+
+
+@pytest.mark.parametrize(
+    "text", ["import my_widths\nroot = lambda: my_widths.WIDTH", "def root():\n from my_widths import WIDTH"]
+)
+def test_a_users_module_that_a_factory_imports_counts(tmp_path, monkeypatch, text):
+    (tmp_path / "my_widths.py").write_text("WIDTH = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    root = cell(text)["root"]
+    before = factory_digest(root)[0]
+    sys.modules["my_widths"].WIDTH = 2
+    after = factory_digest(root)[0]
+    del sys.modules["my_widths"]
+    assert after != before
