@@ -22,14 +22,20 @@ from __future__ import annotations
 import inspect
 import keyword
 import re
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
+from importlib.machinery import ModuleSpec
+from types import FrameType
 from typing import Any, TypeVar
 
+from psgdsim.base import edits
 from psgdsim.base.errors import PsgdsimError, nearest, place, shown
+from psgdsim.base.log import logger
+from psgdsim.base.sources import top_of
 
 Factory = TypeVar("Factory", bound=Callable[..., Any])
 
@@ -49,13 +55,31 @@ class Parameter:
 
 @dataclass(frozen=True)
 class Part:
-    """A factory registered under a name in a family. `finish`, if given, post-processes the factory's product."""
+    """A factory registered under a name in a family.
+
+    Attributes:
+        finish: post-processes the factory's product.
+        origin: the spec of the module whose import has registered it; None if no import has.
+        is_of_main: whether a notebook cell or the running script has defined or registered it.
+    """
 
     family: str
     name: str
     factory: Callable[..., Any]
     product: type = object
     finish: Callable[..., Any] | None = None
+    origin: ModuleSpec | None = field(default=None, compare=False)
+    is_of_main: bool = field(default=False, compare=False)
+
+    @property
+    def home(self) -> str:
+        """The module that another process must import to get the part; empty if there is none."""
+        return "" if self.origin is None else self.origin.name
+
+    @property
+    def is_built_in(self) -> bool:
+        """Whether psgdsim itself has registered it."""
+        return top_of(self.home) == "psgdsim"
 
     @property
     def module(self) -> str:
@@ -147,6 +171,28 @@ def _argument_help(docstring: str) -> dict[str, str]:
     return {name: " ".join(text.split()) for name, text in entries}
 
 
+def _origin(frame: FrameType | None) -> ModuleSpec | None:
+    """Return the spec of the module whose top-level code has led to a frame; None for a cell, a script or a thread."""
+    while frame is not None and frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    if frame is None:
+        return None
+    name = frame.f_globals.get("__name__", "")
+    is_imported = getattr(sys.modules.get(name), "__dict__", None) is frame.f_globals
+    return edits.spec_of(name) if is_imported and name != "__main__" else None
+
+
+def _check_replacement(old: Part, new: Part) -> None:
+    """Raise `PsgdsimError` unless a part is a later version of the one that has its name."""
+    first, second = (f"{part.module}.{part.factory.__qualname__}" for part in (old, new))
+    is_reloaded = old.home == new.home and old.origin is not new.origin
+    if first == second or is_reloaded or (old.is_of_main and new.is_of_main):
+        return
+    if old.is_built_in or not (old.is_of_main or new.is_of_main):
+        raise PsgdsimError(f"{new.family} {new.name!r} is registered twice: by {first} and by {second}; rename one")
+    logger.warning(f"{new.family} {new.name!r}: {second} replaces {first}")
+
+
 class Family:
     """All parts of one kind, by name.
 
@@ -173,24 +219,32 @@ class Family:
             gives_way: whether a later part may take the name; users' plugins may be older than a built-in part.
 
         Raises:
-            PsgdsimError: the name is taken by a factory of another module or function.
+            PsgdsimError: the name is taken by a factory of another module or function. A notebook cell or a script
+                may define a part again, and may take a name from a module of the user's or lose one to it.
         """
         if not re.fullmatch(r"[a-z][a-z0-9_]*", name):
             raise PsgdsimError(f"{self.name} name {name!r}: expected snake_case, such as 'my_{self.name}'")
 
         def decorate(factory: Factory) -> Factory:
-            taken = None if name in self._giving_way else self._parts.get(name)
-            source = (factory.__module__, factory.__qualname__)
-            if taken is not None and (taken.module, taken.factory.__qualname__) != source:
-                raise PsgdsimError(
-                    f"{self.name} {name!r} is registered twice: by {taken.module}.{taken.factory.__qualname__} "
-                    f"and by {'.'.join(source)}; rename one"
-                )
-            self._parts[name] = Part(self.name, name, factory, self.product, self._finish)
+            caller = sys._getframe(1)  # noqa: SLF001 - documented, and `inspect.stack` reads all source files
+            is_of_main = "__main__" in (factory.__module__, caller.f_globals.get("__name__"))
+            part = Part(self.name, name, factory, self.product, self._finish, _origin(caller), is_of_main)
+            if name in self._parts and name not in self._giving_way:
+                _check_replacement(self._parts[name], part)
+            edits.watch(top_of(part.home), uses=top_of(part.module))
+            self._parts[name] = part
             self._giving_way = self._giving_way | {name} if gives_way else self._giving_way - {name}
             return factory
 
         return decorate
+
+    def get(self, name: str) -> Part | None:
+        """Return the registered part of a name, or None."""
+        return self._parts.get(name)
+
+    def forget(self, name: str) -> None:
+        """Remove a part."""
+        del self._parts[name]
 
     @contextmanager
     def lend(self, name: str, factory: Callable[..., Any]) -> Iterator[None]:

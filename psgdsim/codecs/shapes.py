@@ -33,6 +33,11 @@ def _payload_shapes(codec: Codec, structure: Any, kinds: tuple[tuple[Any, Any], 
     return jax.eval_shape(encode, like)
 
 
+def forget_shapes() -> None:
+    """Empty the cache of `payload_shapes`, after a change of a variable that a codec reads."""
+    _payload_shapes.cache_clear()
+
+
 def has_floats_alone(codec: Codec, like: PyTree) -> bool:
     """Return whether a codec's payloads for updates shaped as `like` contain only floats."""
     return all(

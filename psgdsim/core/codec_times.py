@@ -34,6 +34,11 @@ class CountedAs:
         return self.function(*arguments)
 
 
+def forget_times() -> None:
+    """Empty the cache of `codec_seconds`, after a change of a variable that a kernel reads."""
+    _KNOWN.clear()
+
+
 def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerator) -> float:
     """Return the time of a call [s]: for each of its passes, the longest of its launch, operations and bytes.
 

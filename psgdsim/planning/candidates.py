@@ -71,6 +71,10 @@ class Candidates:
         self.variants = list(map(self._compressed_alike, found))
         self.own = self._own()
 
+    def scenarios(self) -> list[Scenario]:
+        """Return the scenario, and those of its valid variants."""
+        return [self._base, *filter(None, (self._read(variant.setting) for variant in self.variants))]
+
     def _read(self, setting: Setting) -> Scenario | None:
         try:
             return scenario.read(self._source, as_assignments(merged(self._common, setting)))

@@ -32,6 +32,7 @@ from psgdsim.runs.sweeps.outdated import outdated_runs, reuse_warning
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.local_code import holding_code
 from psgdsim.scenario.objects import Data, WithObjects, given_objects
 from psgdsim.scenario.sweep import read_assignments
 from psgdsim.scenario.yaml.reader import parse
@@ -44,6 +45,7 @@ NEAR_THE_END: Final = 0.85
 """With `timed_as`, the default target is what the tuned baseline has reached after this share of its run."""
 
 
+@holding_code
 def plan(
     source: Source,
     over: Mapping[str, str | Sequence[Any]] | None = None,
@@ -102,7 +104,8 @@ def plan(
     started, limit, axis = time.monotonic(), arguments.read_budget(budget), arguments.read_over(over or {})
     arguments.check_arguments(target_loss, target, metric, minimise, seeds)
     source = WithObjects(source, given_objects(model, data))
-    base, notes = scenario.read(source, overrides), list(source.notes)
+    with messages_to(announce):
+        base, notes = scenario.read(source, overrides), list(source.notes)
     metric, target = (
         ("test_loss", target_loss) if target_loss is not None else arguments.target_of(base, metric, target)
     )
@@ -115,7 +118,12 @@ def plan(
         messages_to(announce),
         use_executor(executor) as place,
         session(
-            folder, "sim", fitting(place, source.objects, "sim", jobs), jobs, is_quiet=True, recompute_old=recompute_old
+            folder,
+            "sim",
+            fitting(place, source.objects, candidates.scenarios(), "sim", jobs),
+            jobs,
+            is_quiet=True,
+            recompute_old=recompute_old,
         ) as run,
     ):
         if not is_plan(folder):

@@ -29,6 +29,7 @@ from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario, placement
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.own_parts import with_all_plugins
 from psgdsim.scenario.privacy import has_noise_for_length
 from psgdsim.scenario.warnings import warnings_after, warnings_before
 
@@ -218,7 +219,7 @@ def _run_in(
     from psgdsim.real.coordinator.run import run_real
     from psgdsim.runs.emulation import group_factory
 
-    text = scenario.dump(experiment.scenario)
+    text = scenario.dump(with_all_plugins(experiment.scenario))
     make_group = group_factory(experiment, has_hosts=machines is not None)
     run = partial(run_real, progress=progress, journal=live, hosts=machines, output=live.run_folder / "output")
     return attempts.run(lambda resumed, restarts: run(resumed, text, make_group=make_group, restarts=restarts))

@@ -21,6 +21,7 @@ from psgdsim.runs.folder import Start
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.worker import FOLLOW, MODULE, Reply, Request
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.own_parts import unlisted_modules
 
 _forks: list[bool] = []
 """For each fork that led to this process, whether jax had started before it."""
@@ -45,14 +46,17 @@ def simulate(
     """Simulate a scenario in a new process, which ends with this one; see `psgdsim.run` for the arguments.
 
     Raises:
-        PsgdsimError: nothing was simulated. Parts that no plugin registers are not known in the new process.
+        PsgdsimError: nothing was simulated.
     """
     from psgdsim.real.launchers.devices import environments, kernel_flags
 
     listeners: dict[str, Callable[..., None] | None] = {"progress": progress, "message": logger.info, "stage": stage}
     variables = environments(None, 1, kernel_flags(resolved, is_real=False))[0]
     reply = Reply("the process that was to simulate has died")
-    request = Request(scenario.dump(resolved), start.written, "sim", str(folder), warnings=start.warnings)
+    modules = unlisted_modules(resolved)
+    request = Request(
+        scenario.dump(resolved), start.written, "sim", str(folder), warnings=start.warnings, modules=modules
+    )
     with start_module(MODULE, FOLLOW, variables=variables) as process:
         assert process.stdin is not None
         assert process.stdout is not None

@@ -28,8 +28,8 @@ from psgdsim.runs.restarts import describe_loss, earlier_losses, is_final, last_
 from psgdsim.runs.results import RunResult, backup, recovery
 from psgdsim.runs.results.identity import (
     AS_WRITTEN,
+    CODE,
     FIRST_VERSION,
-    OBJECT,
     Identity,
     identify,
     read_identity,
@@ -40,6 +40,7 @@ from psgdsim.runs.results.old_settings import old_meanings, with_override
 from psgdsim.runs.results.progress import scenario_data, step_times
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
+from psgdsim.scenario.local_code import holding_code
 from psgdsim.scenario.objects import Data, Objects, WithObjects, given_objects, is_of_object, objects_of
 from psgdsim.scenario.privacy import has_noise_for_length
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
@@ -48,6 +49,7 @@ from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
 
 
+@holding_code
 def resume(
     folder: str | os.PathLike[str],
     *,
@@ -108,7 +110,7 @@ def _resume(
         raise PsgdsimError("resume: jax has computed in the process that this one is a fork of; start a new process")
     occupy_standard_streams()
     if mode == "real":
-        require_importable(objects_of(resolved), "real mode")
+        require_importable(objects_of(resolved), [resolved], "real mode")
     prepared = prepare(resolved, mode, start, stage)
     if recovery.find(path).summary.get("wall_s") != before.summary.get("wall_s"):  # reading the data may take minutes
         raise PsgdsimError(f"{path}: another process has resumed the run meanwhile")
@@ -222,7 +224,7 @@ def _continuation(
     """
     began = read_identity(run.folder)
     if began is not None:
-        began.import_plugins()
+        began.require_parts()
     source = WithObjects(run.folder / "scenario.yaml", _as_stored(run.folder, objects))
     old = old_meanings(run.folder)
     before, now = (scenario.read(source, [*old, *changes]) for changes in ((), overrides))
@@ -278,7 +280,7 @@ def _changed_plugins(folder: Path, began: Identity, now: Identity) -> Iterator[s
     for name, digest in now.inputs.items():
         if began.inputs.get(name, digest).rpartition("+")[2] == digest:
             continue
-        if not name.startswith(("plugin ", OBJECT)):
+        if not name.startswith(CODE):
             how = "has changed since the run began" if Path(name).exists() else f"is not found from {Path.cwd()}"
             raise ScenarioError(f"{folder}: the input {name} {how}; a run continues only with the same data")
         yield f"{name} has changed since the run began; the results mix both versions"

@@ -23,9 +23,11 @@ from psgdsim.runs.tracking.beside import tracked
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.local_code import holding_code
 from psgdsim.scenario.objects import Data, WithObjects, given_objects, objects_of
 
 
+@holding_code
 def run(
     source: Scenario | Mapping[str, Any] | str | os.PathLike[str],
     *,
@@ -83,12 +85,14 @@ def run(
     given = [overrides] if isinstance(overrides, str) else overrides
     changes = [*given, *([] if seed is None else [f"seed={seed}"])]
     whole = WithObjects(source, given_objects(model, data))
-    resolved, written = scenario.read_as_written(whole, changes)
+    with messages_to(announce):
+        resolved, written = scenario.read_as_written(whole, changes)
     folder, machines = preflight.check(resolved, mode, out, hosts)
     trackers = check_trackers(track)
     occupy_standard_streams()
     if mode == "real" or fork_guard.is_needed():
-        require_importable(objects_of(resolved), "real mode" if mode == "real" else "a run in a fork that has used jax")
+        need = "real mode" if mode == "real" else "a run in a fork that has used jax"
+        require_importable(objects_of(resolved), [resolved], need)
     start = Start(written, warnings=tuple(whole.notes))
     with messages_to(announce), tracked(folder, trackers):
         if mode == "sim" and fork_guard.is_needed():

@@ -38,7 +38,10 @@ PERIOD: Final = 1.0
 
 
 class Request(NamedTuple):
-    """A run: its resolved scenario, that as the user wrote it, its mode, folder and hosts, and parts of `Start`."""
+    """A run: its resolved scenario, that as the user wrote it, its mode, folder and hosts, and parts of `Start`.
+
+    `modules` register parts of the scenario, and are not among its `plugins`.
+    """
 
     text: str
     written: str
@@ -48,6 +51,7 @@ class Request(NamedTuple):
     source: str | None = None
     warnings: Sequence[str] = ()
     may_skip: bool = False
+    modules: Sequence[str] = ()
 
     def line(self) -> str:
         """Return it as the process reads it."""
@@ -121,8 +125,11 @@ def _run(
     from psgdsim import scenario
     from psgdsim.base.errors import PsgdsimError
     from psgdsim.real.launchers import devices
+    from psgdsim.scenario.families import import_plugin
 
     try:
+        for module in request.modules:
+            import_plugin(module, has_objects=True)
         resolved = scenario.loads(request.text, request.out)
         if request.mode == "sim":  # the sweep cannot know the GPUs of a cluster's machines
             devices.prepare(resolved, is_real=False)

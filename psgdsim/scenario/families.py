@@ -12,8 +12,9 @@ from pathlib import Path
 from types import ModuleType
 from typing import Final
 
+from psgdsim.base import edits
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.registry import Family
+from psgdsim.base.registry import Family, Part
 from psgdsim.codecs.base import codecs
 from psgdsim.core.compute_times import compute_times
 from psgdsim.core.metrics.base import metrics
@@ -53,6 +54,9 @@ FAMILIES: Final[dict[str, Family]] = {
 BY_PRODUCT: Final[dict[type, Family]] = {family.product: family for family in FAMILIES.values()}
 """The family for each product class; a parameter annotated with such a class is a nested spec."""
 
+BY_NAME: Final[dict[str, Family]] = {family.name: family for family in FAMILIES.values()}
+"""Every family, under the name that its parts have as `family`."""
+
 ENTRY_POINT_GROUP: Final = "psgdsim.plugins"
 
 _importing: Final = ContextVar("importing", default="")
@@ -74,13 +78,31 @@ def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool 
     try:
         if not (has_objects and module == script_name()):
             _find(module, (folder, Path()))
-            with _as_library(module) if has_objects else nullcontext():
+            with _undone_on_error(), edits.importing(module), _as_library(module) if has_objects else nullcontext():
                 importlib.import_module(module)
     except PsgdsimError:
         raise
     except (Exception, SystemExit) as error:
         advice = "; is it installed, or beside the scenario?" if isinstance(error, ModuleNotFoundError) else ""
         raise PsgdsimError(f"cannot import {module!r}: {type(error).__name__}: {error}{advice}") from error
+
+
+def registered_parts() -> list[Part]:
+    """Return the parts of all families that are not built in."""
+    return [part for family in FAMILIES.values() for part in family if not part.is_built_in]
+
+
+@contextmanager
+def _undone_on_error() -> Iterator[None]:
+    """Remove the parts that a module has registered before its import fails."""
+    before = set(registered_parts())
+    try:
+        yield
+    except BaseException:
+        for part in set(registered_parts()) - before:
+            if part.home not in sys.modules:
+                BY_NAME[part.family].forget(part.name)
+        raise
 
 
 @contextmanager
@@ -115,6 +137,8 @@ def plugin_module(module: str) -> ModuleType | None:
 def _find(module: str, folders: Iterable[Path | None]) -> None:
     """Append the module's folder to `sys.path`, so that the processes of a real run can import it too."""
     top = module.partition(".")[0]
+    if module not in sys.modules:
+        importlib.invalidate_caches()  # its file may be newer than Python's listing of the folder
     if top in sys.modules or importlib.util.find_spec(top) is not None:
         return
     for folder in folders:

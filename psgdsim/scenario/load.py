@@ -9,6 +9,7 @@ import json
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,8 +20,10 @@ from psgdsim.scenario.checks import broken_rules
 from psgdsim.scenario.diagnostics import Problem, problems_of, scenario_error
 from psgdsim.scenario.examples import examples
 from psgdsim.scenario.families import import_installed_plugins, import_plugin
-from psgdsim.scenario.objects import WithObjects, homes, known
+from psgdsim.scenario.objects import ANONYMOUS, WithObjects, homes, known, objects_of
 from psgdsim.scenario.overrides import apply_overrides
+from psgdsim.scenario.own_parts import is_current
+from psgdsim.scenario.reloading import drop_edited, import_dropped
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.yaml.document import Document
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse
@@ -101,7 +104,7 @@ def read(source: Source | WithObjects, overrides: Sequence[str] = ()) -> Scenari
     if isinstance(source, WithObjects):
         return read_as_written(source, overrides)[0]
     if isinstance(source, Scenario):
-        return read_as_written(source, overrides)[0] if overrides else source
+        return _read_again(source, overrides, WithObjects(source, {}))
     if isinstance(source, Mapping):
         return from_dict(source, overrides=overrides)
     return load(Path(source), overrides=overrides)
@@ -115,8 +118,7 @@ def read_as_written(source: Source | WithObjects, overrides: Sequence[str] = ())
     given = source if isinstance(source, WithObjects) else WithObjects(source, {})
     source = given.source
     if isinstance(source, Scenario):
-        is_same = not (overrides or given.objects)
-        found = source if is_same else _resolve(parse(dump(source), "<string>"), overrides, given=given)
+        found = _read_again(source, overrides, given)
         return found, dump(found)
     if isinstance(source, Mapping):
         document, folder = _document_of(source), None
@@ -126,6 +128,14 @@ def read_as_written(source: Source | WithObjects, overrides: Sequence[str] = ())
     is_whole = folder is not None and not overrides and not given.objects and INCLUDE not in document.data
     found = _resolve(document, overrides, folder, given)
     return found, document.text if is_whole else _text_of(document.data, found)
+
+
+def _read_again(source: Scenario, overrides: Sequence[str], given: WithObjects) -> Scenario:
+    """Return a scenario with some changes, and with the present code of its parts."""
+    if not (overrides or given.objects) and is_current(source):
+        return source
+    held = {key: each for key, each in objects_of(source).items() if each.kind == ANONYMOUS}
+    return _resolve(parse(dump(source), "<string>"), overrides, given=replace(given, objects={**held, **given.objects}))
 
 
 def _text_of(data: Mapping[str, Any], scenario: Scenario) -> str:
@@ -202,27 +212,24 @@ def _resolve(
     apply_overrides(document, of_plugins)
     given = given or WithObjects(None, {})
     given.put_into(document.data)
-    problems = _import_plugins(document.data, folder)
-    if problems and homes(document.data):  # that its kinds are unknown would only distract
+    if problems := _import_plugins(document.data, folder, changes):  # that their kinds are unknown would only distract
         raise scenario_error(problems, document)
     with known(document.data, given.objects):
         apply_overrides(document, [change for change in changes if change not in of_plugins])
     given.complete(document.data)
     with known(document.data, given.objects):  # an override may have named another object
-        return _validated(document, problems)
+        return _validated(document)
 
 
-def _validated(document: Document, problems: list[Problem]) -> Scenario:
+def _validated(document: Document) -> Scenario:
     _keep_labels(document)
     try:
-        scenario = Scenario.model_validate(document.data)
+        return Scenario.model_validate(document.data)
     except ValidationError as error:
-        problems += problems_of(error.errors(include_url=False), document.data)
+        problems = problems_of(error.errors(include_url=False), document.data)
         # pydantic looks at the rules between fields only when every field is valid.
         problems += [Problem(path, message) for path, message in broken_rules(document.data)]
-    if problems:
-        raise scenario_error(problems, document)
-    return scenario
+    raise scenario_error(problems, document)
 
 
 def _keep_labels(document: Document) -> None:
@@ -264,14 +271,21 @@ def _read_included(name: object, folder: Path, number: int) -> str:
     return read_text(folder / name)
 
 
-def _import_plugins(data: Mapping[str, Any], folder: Path | None) -> list[Problem]:
-    """Import the plugins that a raw scenario names, before its specs are looked at."""
-    named = data.get("plugins")
+def _import_plugins(data: Mapping[str, Any], folder: Path | None, overrides: Sequence[str]) -> list[Problem]:
+    """Import the plugins that a raw scenario names and reload edited modules, before its specs are looked at."""
+    plugins = _plugins(data)
+    dropped = drop_edited(plugins.values())
     problems = []
-    for index, module in enumerate(named if isinstance(named, list | tuple) else ()):
-        if isinstance(module, str) and all(part.isidentifier() for part in module.split(".")):
-            try:
-                import_plugin(module, folder, has_objects=module in homes(data))
-            except PsgdsimError as error:
-                problems.append(Problem(("plugins", index), str(error)))
-    return problems
+    for index, module in plugins.items():
+        try:
+            import_plugin(module, folder, has_objects=module in homes(data))
+        except PsgdsimError as error:
+            problems.append(Problem(("plugins", index), str(error)))
+    return problems or [Problem((), error) for error in import_dropped(dropped, [data, overrides])]
+
+
+def _plugins(data: Mapping[str, Any]) -> dict[int, str]:
+    """Return the valid module names among the plugins of a raw scenario, by their positions."""
+    named = data.get("plugins")
+    entries = enumerate(named if isinstance(named, list | tuple) else ())
+    return {i: name for i, name in entries if isinstance(name, str) and all(map(str.isidentifier, name.split(".")))}

@@ -17,8 +17,11 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from psgdsim.base import edits
 from psgdsim.base.content import content_digest
 from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.base.log import logger
+from psgdsim.base.sources import top_of
 from psgdsim.data.base import Dataset, DatasetPart, datasets
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning
@@ -123,7 +126,20 @@ def given_objects(model: object, data: object) -> dict[str, Given]:
     for key, value in values.items():
         if not isinstance(value, _TYPES[key]):
             raise ScenarioError(_wrong_type(key, value))
-    return {key: Given(value, _importable_name(value) or ANONYMOUS) for key, value in values.items()}
+    return {key: Given(value, _kind_of(key, value)) for key, value in values.items()}
+
+
+def _kind_of(key: str, value: object) -> str:
+    """Return the kind of an object; after an edit of its module, an import would give another object."""
+    kind = _importable_name(value) or ANONYMOUS
+    module = kind.rpartition(".")[0]
+    if not edits.edited(top_of(module)):
+        return kind
+    logger.warning(
+        f"{key}: {module} has been edited since it created this object, which is used as it is; "
+        f"for the edited one, reload {module} and pass its new object"
+    )
+    return ANONYMOUS
 
 
 def _wrong_type(key: str, value: object) -> str:

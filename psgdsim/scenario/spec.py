@@ -31,8 +31,9 @@ from psgdsim.base.registry import REQUIRED, Family, Parameter, Part
 from psgdsim.base.settings import Settings
 from psgdsim.base.xla.jit import keep_jitted
 from psgdsim.data.base import Dataset, DatasetPart, datasets, partitions
-from psgdsim.scenario.families import BY_PRODUCT
+from psgdsim.scenario.families import BY_NAME, BY_PRODUCT
 from psgdsim.scenario.limits import bounded, refuse_beyond_float32
+from psgdsim.scenario.local_code import hold
 from psgdsim.scenario.yaml.document import Path
 
 PARTITION: Final = "partition"
@@ -91,7 +92,7 @@ class PartSpec:
         if not _is_shared(self):
             with self._seeded(seed):
                 return self.build_anew()
-        return _shared(_Recipe(repr(self), tuple(_parts(self)), self))
+        return _shared(_Recipe(repr(self), tuple(spec.part for spec in specs_in(self)), self))
 
     def _seeded(self, seed: int) -> AbstractContextManager[None]:
         is_users = self.part.family in SEEDED and not _is_built_in(self.part)
@@ -155,14 +156,22 @@ def _shared(recipe: _Recipe) -> Any:
     return built
 
 
-def _parts(value: Any) -> Iterator[Part]:
-    """Yield the part of a spec and those of its nested specs."""
+def specs_in(value: Any) -> Iterator[PartSpec]:
+    """Yield the specs in a value, including nested ones."""
     if isinstance(value, PartSpec):
-        yield value.part
-        value = value.parameters
+        yield value
+        value = [*value.parameters.values(), value.partition if isinstance(value, DataSpec) else None]
     if isinstance(value, list | tuple | Mapping):
         for each in value.values() if isinstance(value, Mapping) else value:
-            yield from _parts(each)
+            yield from specs_in(each)
+
+
+def is_outdated(part: Part) -> bool:
+    """Whether a registered part has been defined again or removed since a spec was read."""
+    family = BY_NAME.get(part.family)
+    if family is None or part.is_built_in or not part.name.isidentifier():  # an object is not registered
+        return False
+    return family.get(part.name) != part
 
 
 def _is_built_in(part: Part) -> bool:
@@ -205,7 +214,8 @@ def read_spec(family: Family, value: object) -> PartSpec:
         PydanticCustomError: the value is not a spec at all.
     """
     if isinstance(value, PartSpec):
-        return value
+        is_current = not any(is_outdated(spec.part) for spec in specs_in(value))
+        return value if is_current else read_spec(family, value.document())
     kind, parameters = _split(family, value)
     if kind not in family:
         raise _at(
@@ -215,6 +225,7 @@ def read_spec(family: Family, value: object) -> PartSpec:
             f"no {family.name} is called {kind!r}; {nearest(kind, _names(family))}",
         )
     part = family[kind]
+    hold(part)
     fields = dict(parameters_model(part).model_validate(parameters))
     refuse_beyond_float32(parameters)
     if family is datasets:

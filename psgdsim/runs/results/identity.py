@@ -9,6 +9,7 @@ import hashlib
 import json
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
@@ -16,11 +17,16 @@ from typing import Any, Final
 from pydantic import BaseModel
 
 from psgdsim._version import __version__
+from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.log import logger
+from psgdsim.base.registry import Part
 from psgdsim.runs.results.inputs import content_hash, input_files, plugin_folders
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.families import import_plugin
+from psgdsim.scenario.families import BY_NAME, import_plugin
+from psgdsim.scenario.local_code import code_digest, is_local
 from psgdsim.scenario.objects import homes, objects_of
+from psgdsim.scenario.own_parts import local_parts
 from psgdsim.scenario.schema import NO_EFFECT
 from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
 
@@ -32,6 +38,12 @@ AS_WRITTEN: Final = "as_written.yaml"
 OBJECT: Final = "the object given as "
 """With `model` or `data`, the name of such an object among the inputs."""
 
+LOCAL_PART: Final = "the code of "
+"""With its family and name, the name among the inputs of a part that a notebook cell or a script has defined."""
+
+CODE: Final = ("plugin ", OBJECT, LOCAL_PART)
+"""How the names of the inputs begin that are code, and not data."""
+
 FIRST_VERSION: Final = "0.1.0"
 """The version of all run folders that do not record the version that began them."""
 
@@ -42,11 +54,11 @@ class Identity:
 
     Attributes:
         settings: the scenario without its defaults.
-        inputs: a hash of each file, folder, plugin and object, by its name in the scenario.
+        inputs: a hash of each file, folder, plugin, object and local part, by its name in the scenario.
         mode: `sim` or `real`.
         device: the kinds of device that computed; empty while unknown.
         derived: settings that were replaced when the run began, such as a measured `compute`; not in the fingerprint.
-        plugin_folders: where each plugin was found; not in the fingerprint.
+        plugin_folders: where each plugin or other module with a part was found; not in the fingerprint.
         version: the version of psgdsim that began the run, which resuming keeps; not in the fingerprint.
     """
 
@@ -74,15 +86,57 @@ class Identity:
         write_whole(folder / FILE, lambda file: file.write(text.encode("utf-8")))
 
     def import_plugins(self) -> None:
-        """Import the run's plugins, including those that were next to its scenario file."""
-        for module in self.settings.get("plugins", ()):
+        """Import the run's plugins, including those next to its scenario file; warn if a local part differs."""
+        self._import_modules()
+        for line in (*self._missing_parts(), *self.changed_parts()):
+            logger.warning(line)
+
+    def require_parts(self) -> None:
+        """Import the run's plugins, and raise `ScenarioError` if one of its local parts is not defined."""
+        self._import_modules()
+        if missing := self._missing_parts():
+            raise ScenarioError("\n".join(missing))
+
+    def changed_parts(self) -> list[str]:
+        """Return a line for each local part that now has other code than at the end of the run."""
+        return [
+            f"{name} has changed since the run began"
+            for name, part in self._local_parts().items()
+            if part is not None and is_local(part) and not self.inputs[name].endswith(code_digest(part))
+        ]
+
+    def _missing_parts(self) -> list[str]:
+        return [
+            f"the run's {name.removeprefix(LOCAL_PART)} was defined in a notebook cell or a script; "
+            "expected that code to have run in this process"
+            for name, part in self._local_parts().items()
+            if part is None
+        ]
+
+    def _local_parts(self) -> dict[str, Part | None]:
+        """Return the parts that have the names of the run's local ones, by their names among the inputs."""
+        found = {}
+        for name in self.inputs:
+            family, _, quoted = name.removeprefix(LOCAL_PART).rpartition(" ")
+            if name.startswith(LOCAL_PART) and family in BY_NAME:
+                found[name] = BY_NAME[family].get(quoted.strip("'"))
+        return found
+
+    def _import_modules(self) -> None:
+        listed = self.settings.get("plugins", ())
+        for module in listed:
             import_plugin(module, Path(self.plugin_folders.get(module, "")), has_objects=module in homes(self.settings))
+        for module, folder in self.plugin_folders.items():
+            if module not in listed:
+                with suppress(PsgdsimError):  # the user may have registered its parts in another way
+                    import_plugin(module, Path(folder), has_objects=True)
 
 
 def identify(scenario: Scenario, mode: str) -> Identity:
     """Return the identity of a run that is about to start; this reads all its inputs."""
     inputs = {name: content_hash(files) for name, files in input_files(scenario).items()}
     inputs |= {f"{OBJECT}{key}": given.digest for key, given in objects_of(scenario).items()}
+    inputs |= {f"{LOCAL_PART}{part.family} {part.name!r}": code_digest(part) for part in local_parts(scenario)}
     return Identity(settings_of(scenario), inputs, mode, plugin_folders=plugin_folders(scenario))
 
 

@@ -2,41 +2,49 @@
 
 from __future__ import annotations
 
-import ast
 import glob
-import importlib.util
 import os
 import re
 import time
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
+from psgdsim.base.edits import is_users
 from psgdsim.base.io.hashes import Files, hash_of, named, sha256
+from psgdsim.base.sources import place_of, source_files, top_of
 from psgdsim.data.files import is_visible
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.model_building import model_files
+from psgdsim.scenario.own_parts import specs_of, unlisted_modules
 from psgdsim.scenario.spec import DataSpec, PartSpec
 
 SETTLED: Final = 2.0
 """Seconds after which another change to a file is sure to change its time stamps, on any file system."""
 
 _PATH_KEY: Final = re.compile(r"(.*_)?(path|file|folder|dir|directory|tokenizer)s?")
-_IMPORTED: Final = re.compile(rb"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+\S+|import[ \t](?:.*\\\r?\n)*.*)")
 _RESULTS: Final = frozenset({"fingerprint.json", "link_series.csv", "sweep.csv"})
 """Files that mark a folder as results rather than input, even inside the data folder."""
 
 
 def input_files(scenario: Scenario) -> dict[str, Files]:
     """Return the files of each input, keyed by its path as written in the scenario or by `plugin NAME`."""
-    specs = list(_specs([*dict(scenario).values(), scenario.evaluate.metrics]))
+    specs = specs_of(scenario)
     paths = {path: _files(path) for spec in specs for path in _paths(spec)}
     paths |= {name: named(name, files) for name, files in model_files(scenario).items()}
-    modules = {module.partition(".")[0] for module in (*scenario.plugins, *(spec.part.module for spec in specs))}
-    plugins = {f"plugin {module}": _sources(module) for module in sorted(modules - {"psgdsim", "__main__"})}
-    return {**dict(sorted(paths.items())), **plugins}
+    return {**dict(sorted(paths.items())), **_plugin_files(scenario, specs)}
+
+
+def _plugin_files(scenario: Scenario, specs: list[PartSpec]) -> dict[str, Files]:
+    modules = set(map(top_of, (*scenario.plugins, *(spec.part.module for spec in specs))))
+    found = {module: source_files(module) for module in modules - {"psgdsim", "__main__"}}
+    covered = {file for files in found.values() for file in files.values()}
+    for module in set(map(top_of, unlisted_modules(scenario))) - modules:  # it has registered another's factory
+        files = source_files(module) if is_users(module) else {}
+        if not covered.issuperset(files.values()):
+            found[module] = files
+    return {f"plugin {module}": found[module] for module in sorted(found)}
 
 
 def content_hash(files: Files) -> str:
@@ -61,18 +69,9 @@ def _file_hash(file: Path, _stamp: tuple[int, ...]) -> str:
 
 
 def plugin_folders(scenario: Scenario) -> dict[str, str]:
-    """Return the folder from which each plugin was imported."""
-    places = {module: _place(module.partition(".")[0]) for module in scenario.plugins}
+    """Return the folder from which each plugin was imported, and each other module that has registered a part."""
+    places = {module: place_of(top_of(module)) for module in (*scenario.plugins, *unlisted_modules(scenario))}
     return {module: str(place.parent) for module, place in places.items() if place is not None}
-
-
-def _specs(value: Any) -> Iterator[PartSpec]:
-    if isinstance(value, PartSpec):
-        yield value
-        value = [*value.parameters.values(), value.partition if isinstance(value, DataSpec) else None]
-    if isinstance(value, list | tuple | Mapping):
-        for each in value.values() if isinstance(value, Mapping) else value:
-            yield from _specs(each)
 
 
 def _paths(spec: PartSpec) -> Iterator[str]:
@@ -110,45 +109,3 @@ def _walk(top: Path) -> Iterator[Path]:
         seen.add(place)
         below[:] = sorted(name for name in below if is_visible(name) and name != "__pycache__")
         yield from filter(Path.is_file, (Path(folder, name) for name in names if is_visible(name)))
-
-
-def _place(module: str) -> Path | None:
-    """Return the file of a top-level module, or the folder of a package."""
-    with suppress(ImportError, ValueError):
-        found = importlib.util.find_spec(module)
-        if found is not None and found.submodule_search_locations:
-            return Path(next(iter(found.submodule_search_locations)))
-        if found is not None and found.origin is not None:
-            return Path(found.origin)
-    return None
-
-
-def _sources(module: str) -> Files:
-    """Return the source files of a plugin and of the sibling modules that it imports."""
-    place = _place(module)
-    if place is None:
-        return {}
-    home, todo, found = place.parent, [place], dict[str, Path]()
-    while todo:
-        place = todo.pop()
-        for file in place.rglob("*.py") if place.is_dir() else [place]:
-            name = file.relative_to(home).as_posix()
-            if name not in found and file.is_file():
-                found[name] = file
-                todo += [] if home.name.endswith("-packages") else _imported_from(home, file)
-    return found
-
-
-def _imported_from(home: Path, file: Path) -> list[Path]:
-    def siblings(names: Iterable[str]) -> list[Path]:
-        tops = {name.partition(".")[0] for name in names} - {"psgdsim"}
-        return [place for top in tops for place in (home / f"{top}.py", home / top) if place.exists()]
-
-    try:
-        source = file.read_bytes()
-        words = re.findall(r"\w[\w.]*", b" ".join(_IMPORTED.findall(source)).decode(errors="replace"))
-        nodes = list(ast.walk(ast.parse(source))) if siblings(words) else []  # parsing a large package takes seconds
-    except (OSError, SyntaxError, ValueError):
-        return []
-    names = [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
-    return siblings(names + [n.module for n in nodes if isinstance(n, ast.ImportFrom) and n.module and not n.level])

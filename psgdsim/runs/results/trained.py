@@ -27,7 +27,9 @@ def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task
     """
     began = read_identity(folder)
     if began is not None:
-        began.import_plugins()
+        began.require_parts()
+        for line in began.changed_parts():
+            logger.warning(f"{folder}: {line}")
     resolved = scenario.read(WithObjects(folder / "scenario.yaml", objects), old_overrides(folder))
     if began is not None:
         _check_inputs(folder, began, resolved, needs_data=needs_data)

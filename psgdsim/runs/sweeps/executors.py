@@ -18,6 +18,7 @@ from psgdsim.runs.importing import require_importable, why_not_importable
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.sweeps.tasks import TaskWorker, connect
 from psgdsim.runs.sweeps.workers import InlineWorker, ProcessWorker, Worker
+from psgdsim.scenario import Scenario
 from psgdsim.scenario.objects import Objects
 
 DASK: Final = "dask"
@@ -91,11 +92,11 @@ def use_executor(name: str) -> Iterator[Executor]:
         raise PsgdsimError(f"no executor is called {name!r}; {nearest(name, [*PREFIXES, DASK])}")
 
 
-def fitting(place: Executor, objects: Objects, mode: str, jobs: int | None) -> Executor:
-    """Return an executor, or else one for this process if no other can import the objects and none was asked for.
+def fitting(place: Executor, objects: Objects, scenarios: Sequence[Scenario], mode: str, jobs: int | None) -> Executor:
+    """Return an executor, or else one for this process if no other can import the code and none was asked for.
 
     Raises:
-        ScenarioError: other processes are needed, and cannot import the objects.
+        ScenarioError: other processes are needed, and cannot import the objects or the scenarios' parts.
     """
     needs = {
         "real mode": mode == "real",
@@ -104,8 +105,8 @@ def fitting(place: Executor, objects: Objects, mode: str, jobs: int | None) -> E
         "a sweep in a fork that has used jax": fork_guard.is_needed(),
     }
     if need := next((name for name, is_needed in needs.items() if is_needed), None):
-        require_importable(objects, need)
-    elif problem := why_not_importable(objects):
+        require_importable(objects, scenarios, need)
+    elif problem := why_not_importable(objects, scenarios):
         logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
         return Executor(1, lambda _: InlineWorker(), is_here=True)
     return place

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.runs.results.identity import OBJECT, Identity, identify, settings_of
+from psgdsim.runs.results.identity import CODE, Identity, identify, settings_of
 from psgdsim.runs.retiming import is_time_free, untimed_settings
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.hosts import Hosts
@@ -147,7 +147,7 @@ def _jobs(found: Scenario, written: str, setting: Setting, seeds: Iterable[int],
 def _values_key(identity: Identity, untimed: Mapping[str, Any]) -> str:
     """Return the key of a run without its clock, and without the files that only the clock reads."""
     text = json.dumps(untimed)
-    is_read = {name: name.startswith(("plugin ", OBJECT)) or json.dumps(name) in text for name in identity.inputs}
+    is_read = {name: name.startswith(CODE) or json.dumps(name) in text for name in identity.inputs}
     inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}
     return replace(identity, settings=untimed, inputs=inputs).key
 

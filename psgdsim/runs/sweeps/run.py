@@ -38,6 +38,7 @@ from psgdsim.runs.sweeps.table import PLAN, TABLE, Record, Table, read_columns, 
 from psgdsim.runs.sweeps.tasks import RUNNING
 from psgdsim.runs.sweeps.workers import Worker, run_all
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.local_code import holding_code
 from psgdsim.scenario.objects import Data, Objects, WithObjects, given_objects
 from psgdsim.scenario.sweep import as_yaml, split_values
 from psgdsim.scenario.yaml.writer import without_numpy
@@ -96,6 +97,7 @@ def load_sweep(folder: str | os.PathLike[str]) -> SweepResult:
     return SweepResult(Path(folder))
 
 
+@holding_code
 def sweep(
     source: Source,
     settings: Mapping[str, str | Sequence[Any]] | None = None,
@@ -150,7 +152,7 @@ def sweep(
             logger.info(f"left out: {', '.join(f'{key}={value}' for key, value in setting.items())}: {why}")
         for note in whole.notes:
             logger.info(note)
-        chosen = fitting(place, whole.objects, mode, jobs)
+        chosen = fitting(place, whole.objects, [job.resolved for job in planned], mode, jobs)
         with session(folder, mode, chosen, jobs, machines, recompute_old=recompute_old) as run:
             run(planned)
     return SweepResult(folder, tuple(refused), whole.objects)

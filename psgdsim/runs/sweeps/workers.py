@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
-from contextvars import Context
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import IO, Final, Protocol
@@ -20,6 +19,8 @@ from psgdsim.base.processes import start_module
 from psgdsim.runs.retiming import TaskCache
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.worker import MODULE, Reply, Request, carry_out
+from psgdsim.scenario.local_code import context_with_code
+from psgdsim.scenario.own_parts import unlisted_modules
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
 
@@ -92,15 +93,15 @@ class ProcessWorker:
 
 
 class InlineWorker:
-    """Runs jobs in this process, for a model or data that no other process can import."""
+    """Runs jobs in this process, for objects or parts that no other process can import."""
 
     def __init__(self) -> None:
         self._cache = TaskCache()
 
     def run(self, job: Job, mode: str, out: Path) -> str | None:
         """Run a job and return its error, or None."""
-        try:  # in an empty context, the run's messages go only to its own log
-            error = Context().run(carry_out, _request(job, mode, out), job.resolved, cache=self._cache).error
+        try:  # in a context of its own, the run's messages go only to its own log
+            error = context_with_code().run(carry_out, _request(job, mode, out), job.resolved, cache=self._cache).error
         except PsgdsimError as refusal:
             error = refusal
         if isinstance(error, Interrupted):  # the run has taken a signal that is meant for the whole sweep
@@ -120,7 +121,8 @@ def _request(job: Job, mode: str, out: Path) -> Request:
     hosts = None if job.hosts is None else job.hosts.document()
     written = write({**parse(job.written, "").data, "seed": job.resolved.seed})
     source = None if job.source is None else str(job.source.resolve())
-    return Request(job.text, written, mode, str(out.resolve()), hosts, source, may_skip=job.may_skip)
+    modules = unlisted_modules(job.resolved)
+    return Request(job.text, written, mode, str(out.resolve()), hosts, source, may_skip=job.may_skip, modules=modules)
 
 
 def run_all(
