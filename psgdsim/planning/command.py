@@ -34,6 +34,7 @@ from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.diagnostics import override_label
+from psgdsim.scenario.local_code import holding_code
 from psgdsim.scenario.objects import Data, WithObjects, given_objects
 from psgdsim.scenario.overrides import Overrides, assignments_of
 from psgdsim.scenario.sweep import read_assignments
@@ -47,6 +48,7 @@ NEAR_THE_END: Final = 0.85
 """With `timed_as`, the default target is what the tuned baseline has reached after this share of its run."""
 
 
+@holding_code
 def plan(
     source: Source,
     over: Mapping[str, str | Sequence[Any]] | None = None,
@@ -108,9 +110,10 @@ def plan(
     """
     started, limit, axis = time.monotonic(), arguments.read_budget(budget), arguments.read_over(over or {})
     arguments.check_arguments(target_loss, target, metric, minimise, seeds)
-    source = WithObjects(source, given_objects(model, data))
     overrides = assignments_of(overrides)
-    base, notes = scenario.read(source, overrides), list(source.notes)
+    with console(quiet=quiet, announce=announce, progress=False):  # reading may reload a plugin, and says so
+        source = WithObjects(source, given_objects(model, data))
+        base, notes = scenario.read(source, overrides), list(source.notes)
     metric, target = (
         ("test_loss", target_loss) if target_loss is not None else arguments.target_of(base, metric, target)
     )
@@ -125,7 +128,12 @@ def plan(
         console(quiet=quiet, announce=announce, progress=progress) as shown,
         use_executor(executor) as place,
         session(
-            folder, "sim", fitting(place, source.objects, "sim", jobs), jobs, is_quiet=True, recompute_old=recompute_old
+            folder,
+            "sim",
+            fitting(place, source.objects, candidates.scenarios(), "sim", jobs),
+            jobs,
+            is_quiet=True,
+            recompute_old=recompute_old,
         ) as run,
     ):
         if not is_plan(folder):

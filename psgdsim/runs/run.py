@@ -26,10 +26,12 @@ from psgdsim.runs.tracking.beside import tracked
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.local_code import holding_code
 from psgdsim.scenario.objects import Data, WithObjects, given_objects, objects_of
 from psgdsim.scenario.overrides import Overrides, assignments_of
 
 
+@holding_code
 def run(
     source: Scenario | Mapping[str, Any] | str | os.PathLike[str],
     *,
@@ -89,8 +91,8 @@ def run(
     if mode not in ("sim", "real"):
         raise PsgdsimError(f"mode: expected 'sim' or 'real'; got {mode!r}")
     changes = [*assignments_of(overrides), *([] if seed is None else [f"seed={seed}"])]
-    whole = WithObjects(source, given_objects(model, data))
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown:
+        whole = WithObjects(source, given_objects(model, data))
         resolved, written = scenario.read_as_written(whole, changes)
         result = None
         if reuse and out is not None and mode == "sim" and hosts is None:
@@ -115,7 +117,8 @@ def _run_new(
     trackers = check_trackers(track)
     occupy_standard_streams()
     if mode == "real" or fork_guard.is_needed():
-        require_importable(objects_of(resolved), "real mode" if mode == "real" else "a run in a fork that has used jax")
+        need = "real mode" if mode == "real" else "a run in a fork that has used jax"
+        require_importable(objects_of(resolved), [resolved], need)
     with tracked(folder, trackers):
         if mode == "sim" and fork_guard.is_needed():
             return fork_guard.simulate(resolved, start, folder, shown.progress, shown.stage)

@@ -23,7 +23,7 @@ from psgdsim.scenario.objects import Objects, WithObjects, objects_of
 def scenario_of(folder: Path, objects: Objects) -> scenario.Scenario:
     """Read the scenario of a run, with its plugins and the objects that it was given."""
     if (began := read_identity(folder)) is not None:
-        began.import_plugins()
+        began.require_parts()
     return scenario.read(WithObjects(folder / "scenario.yaml", objects), old_overrides(folder))
 
 
@@ -34,6 +34,8 @@ def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task
     """
     began, resolved = read_identity(folder), scenario_of(folder, objects)
     if began is not None:
+        for line in began.changed_parts():
+            logger.warning(f"{folder}: {line}")
         _check_inputs(folder, began, resolved, needs_data=needs_data)
     for key, given in objects_of(resolved).items():
         if began is not None and not began.inputs.get(f"{OBJECT}{key}", given.digest).endswith(given.digest):

@@ -40,6 +40,7 @@ from psgdsim.runs.sweeps.table import TABLE, Record, Table, read_records, write_
 from psgdsim.runs.sweeps.tasks import RUNNING
 from psgdsim.runs.sweeps.workers import Worker, run_all
 from psgdsim.scenario.hosts import Hosts
+from psgdsim.scenario.local_code import holding_code
 from psgdsim.scenario.objects import Data, WithObjects, given_objects
 from psgdsim.scenario.overrides import Overrides, assignments_of
 from psgdsim.scenario.sweep import read_assignments, split_values
@@ -51,6 +52,7 @@ LOCK_TIMEOUT: Final = 10.0
 """How long to wait for the workers of a killed sweep to exit [s]."""
 
 
+@holding_code
 def sweep(
     source: Source,
     settings: Mapping[str, str | Sequence[Any]] | None = None,
@@ -108,9 +110,9 @@ def sweep(
         >>> done = psgdsim.sweep("ring_8nodes", {"world_size": [1, 2, 4]}, seeds=3)  # doctest: +SKIP
         >>> done.table["test_accuracy"]  # doctest: +SKIP
     """
-    whole = WithObjects(source, given_objects(model, data))
     machines = None if hosts is None else _read_hosts(hosts, mode, executor)
     with console(quiet=quiet, announce=announce, progress=progress) as shown, use_executor(executor) as place:
+        whole = WithObjects(source, given_objects(model, data))
         axes = _axes(settings, overrides)
         planned, refused = plan(whole, axes, seeds, mode, machines)
         folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
@@ -118,7 +120,7 @@ def sweep(
             log_progress(f"left out: {outcome.as_words(setting)}: {why}")
         for note in whole.notes:
             logger.info(note)
-        chosen = fitting(place, whole.objects, mode, jobs)
+        chosen = fitting(place, whole.objects, [job.resolved for job in planned], mode, jobs)
         with session(folder, mode, chosen, jobs, machines, recompute_old=recompute_old) as run:
             how = mode_in_key(mode, machines)
             ended = run(_with_earlier(planned, earlier_jobs(whole, axes, how, folder)))
