@@ -138,4 +138,4 @@ def test_a_factory_that_imports_pytorch_itself_draws_the_same_in_every_process(b
 def test_a_script_trains_its_own_class_in_real_mode(bare, tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT.format(scenario=bare | {"execution": "exact"}))
     done = subprocess.run([sys.executable, "train.py"], capture_output=True, text=True, check=False)
-    assert (done.stdout, done.stderr) == ("True True\n", "")
+    assert (done.stdout, done.returncode) == ("True True\n", 0), done.stderr

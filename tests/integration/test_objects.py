@@ -99,7 +99,7 @@ def test_an_object_replaces_another_kind_whose_common_keys_stay(tiny, bare, read
         ({"model": "mlp"}, "model: expected a psgdsim.models.Model; got a str; a kind belongs into the scenario"),
         ({"data": [1, 2]}, r"got a list; .* data=psgdsim.data.from_torch\(train, test\)"),
         ({"overrides": "model.kind=mlp"}, "model.kind: expected no change of it together with model=; got 'mlp'"),
-        ({"overrides": "model.hidden=[3]"}, "--set model.hidden: unknown key"),
+        ({"overrides": "model.hidden=[3]"}, "override model.hidden: unknown key"),
         ({"mode": "real"}, "real mode needs other processes, but .* model= and data=; .* psgdsim.register_model"),
     ],
 )

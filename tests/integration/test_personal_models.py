@@ -72,7 +72,7 @@ def test_a_personal_model_is_exported(whole, tmp_path):
     psgdsim.save_model(whole.folder, tmp_path / "shared", announce=said.append)
     np.testing.assert_equal(load_file(tmp_path / "own"), whole.client_params(1))
     np.testing.assert_equal(load_file(tmp_path / "shared"), whole.params)
-    assert ["--client saves a personal one" in line for line in said] == [True]
+    assert ["client= saves a personal one" in line for line in said] == [True]
     with pytest.raises(PsgdsimError, match="either the best model or a client's"):
         psgdsim.save_model(whole.folder, tmp_path / "best", client=1, best=True)
 

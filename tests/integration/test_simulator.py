@@ -215,7 +215,7 @@ def test_another_seed_gives_another_run(tmp_path):
 def test_a_run_never_overwrites(tmp_path):
     psgdsim.run(QUADRATIC, out=tmp_path)
     with pytest.raises(PsgdsimError, match="never overwrites"):
-        psgdsim.run(QUADRATIC, out=tmp_path)
+        psgdsim.run(QUADRATIC, out=tmp_path, seed=99)
 
 
 def test_codec_time_is_charged_apart_from_gradients_and_transfers():

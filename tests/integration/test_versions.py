@@ -101,7 +101,7 @@ def _mixed(old):
 def test_a_sweep_reuses_an_outdated_run_and_says_so_once(capsys):
     done, said = sweep({"seed": [0, 1]})
     assert done.table["time_s"].tolist() == [WRONG, RIGHT]
-    assert said.count("0.1.0 (1 run)") == said.count("--recompute-old") == 1
+    assert said.count("0.1.0 (1 run)") == said.count("recompute_old=True") == 1
     assert not capsys.readouterr().err
 
 
@@ -152,9 +152,9 @@ def test_a_plan_warns_and_recomputes_and_continues_no_outdated_run(monkeypatch):
     assert later
     backdate(Path("plan", psgdsim.load_run(later[0]).summary["continued_from"]))
     shutil.rmtree(later[0])
-    assert "--recompute-old" in str(plan())
+    assert "recompute_old=True" in str(plan())
     assert "continued_from" not in psgdsim.load_run(later[0]).summary
-    assert "--recompute-old" not in str(plan(recompute_old=True))
+    assert "recompute_old=True" not in str(plan(recompute_old=True))
 
 
 @pytest.mark.usefixtures("_mixed")
