@@ -104,8 +104,11 @@ def perform(block: Block, place: Path, bin_folder: Path) -> None:
 def assert_runs_completed(place: Path) -> None:
     """Find no run that failed or left nothing: what a shell starts in the background fails silently."""
     folders = list(place.glob("runs/*/"))
-    sweeps = [folder for folder in folders if (folder / "sweep.csv").exists()]
-    for folder in [*(set(folders) - set(sweeps)), *(run for sweep in sweeps for run in sweep.glob("*/"))]:
+    while folders:
+        folder = folders.pop()
+        if (folder / "sweep.csv").exists():  # its baseline is a sweep, too
+            folders += folder.glob("*/")
+            continue
         summary = json.loads((folder / "summary.json").read_text(encoding="utf-8"))
         assert summary["status"] == "completed", f"{folder}: {summary.get('error')}"
 
