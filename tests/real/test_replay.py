@@ -110,7 +110,7 @@ def test_what_is_not_recorded_is_refused(copy):
     with pytest.raises(ScenarioError, match="until: expected a step from 1 to 20; got 21"):
         psgdsim.replay(copy, until=21)
     shutil.rmtree(copy / "record")
-    with pytest.raises(ScenarioError, match="no record; expected a run of"):
+    with pytest.raises(ScenarioError, match="no record; expected a run with mode="):
         psgdsim.replay(copy)
 
 
