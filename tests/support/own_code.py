@@ -45,7 +45,8 @@ SCENARIO = {
 
 @contextmanager
 def workspace(folder: Path) -> Iterator[None]:
-    """Work in a folder, with cached bytecode; afterwards forget its modules and all parts named `own_...`."""
+    """Work in a folder, with cached bytecode; afterwards forget its modules and new parts named `own_...`."""
+    before = set(registered_parts())
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
         patch.syspath_prepend(folder)
@@ -54,7 +55,7 @@ def workspace(folder: Path) -> Iterator[None]:
         yield
     for name in [name for name in sys.modules if name.startswith("own_") and name != __name__]:
         del sys.modules[name]
-    for part in registered_parts():
+    for part in set(registered_parts()) - before:
         if part.name.startswith("own_"):
             BY_NAME[part.family].forget(part.name)
 
