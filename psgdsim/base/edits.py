@@ -14,6 +14,7 @@ import sysconfig
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
 from importlib.machinery import ModuleSpec, NamespaceLoader, SourceFileLoader
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
@@ -53,15 +54,19 @@ def is_users(top: str) -> bool:
     if spec is None or not (spec.loader is None or type(spec.loader) in (SourceFileLoader, NamespaceLoader)):
         return False
     place = place_of(top)
-    if place is None or place.parent == Path(sysconfig.get_path("stdlib")):
-        return False
-    return not any(folder.name.endswith("-packages") for folder in place.parents)
+    return place is not None and not _is_installed(place)
+
+
+@cache  # each reading of a scenario asks about all modules with parts
+def _is_installed(place: Path) -> bool:
+    is_standard = place.parent == Path(sysconfig.get_path("stdlib"))
+    return is_standard or any(folder.name.endswith("-packages") for folder in place.parents)
 
 
 def is_gone(module: str) -> bool:
     """Whether the file of a user's imported module has been deleted or moved."""
     place = place_of(top_of(module))
-    return is_users(top_of(module)) and place is not None and not place.exists()
+    return place is not None and not place.exists() and is_users(top_of(module))
 
 
 def watch(top: str, uses: str = "") -> None:
@@ -92,6 +97,15 @@ def edited(top: str) -> set[str]:
     for unit in units:
         watch(unit)
     return set(filter(_is_edited, units))
+
+
+def is_file_edited(module: str) -> bool:
+    """Whether a watched module's own file has changed; unlike `edited`, this reads no other file."""
+    record, spec = _record(top_of(module)), spec_of(module)
+    if record is None or spec is None or spec.origin is None:
+        return False
+    file = Path(spec.origin)
+    return record.hashes.get(file) != _hash(file)
 
 
 @contextmanager
@@ -156,11 +170,13 @@ def _files(top: str) -> list[Path]:
 
 
 def _hashes(top: str) -> dict[Path, str]:
-    hashes = {}
-    for file in _files(top):
-        with suppress(OSError):
-            hashes[file] = hashlib.sha256(file.read_bytes()).hexdigest()
-    return hashes
+    return {file: digest for file in _files(top) if (digest := _hash(file))}
+
+
+def _hash(file: Path) -> str | None:
+    with suppress(OSError):
+        return hashlib.sha256(file.read_bytes()).hexdigest()
+    return None
 
 
 def _units(top: str) -> set[str]:
@@ -191,6 +207,8 @@ def _modules_of(tops: Iterable[str]) -> list[ModuleType]:
 
 def _seems_edited(module: ModuleType, file: Path) -> bool:
     """Whether a module that was imported unobserved shows an edit: by its cached bytecode, or by its functions."""
+    if type(vars(module).get("__loader__")) is not SourceFileLoader:  # pytest and type checkers rewrite the code
+        return False
     with suppress(OSError):
         if _bytecode(file).stat().st_mtime_ns < file.stat().st_mtime_ns:
             return True

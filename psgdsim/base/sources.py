@@ -35,28 +35,47 @@ def source_files(top: str) -> dict[str, Path]:
     place = place_of(top)
     if place is None:
         return {}
-    home, todo, found = place.parent, [place], dict[str, Path]()
+    home = place.parent
+    siblings = _siblings(home)
+    todo, found = [place], dict[str, Path]()
+    seen = {place}
     while todo:
         place = todo.pop()
-        for file in place.rglob("*.py") if place.is_dir() else [place]:
-            name = file.relative_to(home).as_posix()
-            if name not in found and file.is_file():
-                found[name] = file
-                todo += [] if home.name.endswith("-packages") else _imported_from(home, file)
+        for file in filter(Path.is_file, place.rglob("*.py") if place.is_dir() else [place]):
+            found[file.relative_to(home).as_posix()] = file
+            imported = {home / name for name in _imported_among(siblings, file)}
+            todo += imported - seen
+            seen |= imported
     return found
 
 
-def _imported_from(home: Path, file: Path) -> list[Path]:
-    def siblings(names: Iterable[str]) -> list[Path]:
-        tops = set(map(top_of, names)) - {"psgdsim"}
-        return [place for top in tops for place in (home / f"{top}.py", home / top) if place.exists()]
+def _siblings(home: Path) -> set[str]:
+    """Return the names of the files and folders that count as siblings; installed libraries have none."""
+    with suppress(OSError):
+        if not home.name.endswith("-packages"):
+            return {each.name for each in home.iterdir()} - _file_names(["psgdsim"])
+    return set()
 
-    try:
+
+def _imported_among(siblings: set[str], file: Path) -> set[str]:
+    if not siblings:
+        return set()
+    with suppress(OSError, SyntaxError, ValueError):
         source = file.read_bytes()
-        words = re.findall(r"\w[\w.]*", b" ".join(_IMPORTED.findall(source)).decode(errors="replace"))
-        return siblings(_imports(source)) if siblings(words) else []  # parsing a large package takes seconds
-    except (OSError, SyntaxError, ValueError):
-        return []
+        if siblings & _maybe_imported(source):  # parsing a large package takes seconds
+            return siblings & _file_names(_imports(source))
+    return set()
+
+
+def _file_names(modules: Iterable[str]) -> set[str]:
+    return {top_of(module) + suffix for module in modules for suffix in ("", ".py")}
+
+
+@lru_cache(maxsize=1024)
+def _maybe_imported(source: bytes) -> set[str]:
+    """Return the file names of all words in lines that look like imports."""
+    lines = b" ".join(_IMPORTED.findall(source)).decode(errors="replace")
+    return _file_names(re.findall(r"\w[\w.]*", lines))
 
 
 @lru_cache(maxsize=1024)

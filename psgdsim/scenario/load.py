@@ -280,7 +280,7 @@ def _read_included(name: object, folder: Path, number: int) -> str:
 def _import_plugins(data: Mapping[str, Any], folder: Path | None, overrides: Sequence[str]) -> list[Problem]:
     """Import the plugins that a raw scenario names and reload edited modules, before its specs are looked at."""
     plugins = _plugins(data)
-    dropped = drop_edited(plugins.values())
+    dropped = drop_edited(plugins.values(), [data, overrides])
     problems = []
     for index, module in plugins.items():
         try:

@@ -31,13 +31,13 @@ class _Dropped(NamedTuple):
 _dropped: Final[dict[str, _Dropped]] = {}
 
 
-def drop_edited(plugins: Iterable[str]) -> set[str]:
-    """Forget the edited modules among some plugins and those that have registered parts; return their names.
+def drop_edited(plugins: Iterable[str], settings: object) -> set[str]:
+    """Forget the edited modules among some plugins and those that a raw scenario may need; return their names.
 
     All are dropped before any is imported, because an edit may have moved a part from one to another.
     """
     parts = [part for part in registered_parts() if part.home]
-    homes = {top_of(part.home) for part in parts}
+    homes = set(map(top_of, _homes_to_check(parts, settings)))
     tops = set(map(top_of, plugins)) | {home for home in homes if not edits.is_gone(home)}
     edited = {unit for top in tops for unit in edits.edited(top)}
     for top in edited:
@@ -50,6 +50,21 @@ def drop_edited(plugins: Iterable[str]) -> set[str]:
         if part.home in names or _is_of_earlier_import(part):
             BY_NAME[part.family].forget(part.name)
     return names
+
+
+def _homes_to_check(parts: Collection[Part], settings: object) -> set[str]:
+    """Return the modules whose parts a scenario names, and those that may have got a new part.
+
+    The others are left alone, because checking a module reads all files of its package.
+    """
+    words = _words(settings) if parts else set()
+    named = {part.home for part in parts if part.name in words}
+    others = {part.home for part in parts} - named
+    return named | set(filter(edits.is_file_edited, others))
+
+
+def _words(settings: object) -> set[str]:
+    return set(re.findall(r"\w+", repr(settings)))
 
 
 def _is_of_earlier_import(part: Part) -> bool:
@@ -91,7 +106,7 @@ def import_dropped(fresh: Collection[str], settings: object) -> list[str]:
 def _is_needed(dropped: _Dropped, settings: object) -> bool:
     """Whether a scenario names a part of a dropped module that no other code has registered since."""
     missing = {part.name for part in dropped.parts if part.name not in BY_NAME[part.family]}
-    return bool(missing) and not missing.isdisjoint(re.findall(r"\w+", repr(settings)))
+    return bool(missing) and not missing.isdisjoint(_words(settings))
 
 
 def _announce(fresh: Collection[str]) -> None:

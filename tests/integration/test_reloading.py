@@ -107,6 +107,29 @@ def test_a_submodule_of_a_package_counts():
     assert factor(LISTED) == 0.5
 
 
+def test_a_new_part_of_an_unlisted_module_is_found():
+    write(own_part=CODEC)
+    importlib.import_module("own_part")
+    write(own_part=HALVED.replace("own_scaled", "own_new"))
+    assert factor({**SCENARIO, "codec": {"kind": "own_new"}}) == 0.5
+
+
+def test_a_package_is_checked_only_for_a_scenario_that_uses_it():
+    write(own_part=BORROWING, own_helper="FACTOR = 1.0")
+    importlib.import_module("own_part")
+    write(own_helper="FACTOR = 0.5")
+    assert said({**SCENARIO, "codec": {"kind": "identity"}}) == []
+    assert factor(SCENARIO) == 0.5
+
+
+def test_code_that_an_import_hook_has_rewritten_is_no_edit():
+    write(own_part____init__="", own_part__codec=CODEC, own_part__checks="def check(x):\n    assert x == 1")
+    pytest.register_assert_rewrite("own_part.checks")
+    importlib.import_module("own_part.checks")
+    importlib.import_module("own_part.codec")
+    assert said(SCENARIO) == []
+
+
 def test_a_part_may_be_renamed_or_moved_and_its_old_name_is_gone():
     both = {**SCENARIO, "plugins": ["own_other", "own_part"]}
     write(own_part=CODEC, own_other="")
