@@ -40,7 +40,9 @@ __all__ = [
     "resume",
     "run",
     "save_model",
+    "save_report",
     "sweep",
+    "what_if",
 ]
 
 if _typing.TYPE_CHECKING:
@@ -53,8 +55,10 @@ if _typing.TYPE_CHECKING:
     from psgdsim.data.base import register_dataset as register_dataset
     from psgdsim.data.base import register_partition as register_partition
     from psgdsim.explanations import explain as explain
+    from psgdsim.explanations import what_if as what_if
     from psgdsim.models.base import register_model as register_model
     from psgdsim.planning import plan as plan
+    from psgdsim.report.html import save_report as save_report
     from psgdsim.runs.export import save_model as save_model
     from psgdsim.runs.replay import replay as replay
     from psgdsim.runs.results import RunResult as RunResult
@@ -96,7 +100,9 @@ else:
         "resume": "runs.resume",
         "run": "runs.run",
         "save_model": "runs.export",
+        "save_report": "report.html",
         "sweep": "sweeps",
+        "what_if": "explanations",
     }
     _MODULES = (
         "checkpoint",

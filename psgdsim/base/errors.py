@@ -34,6 +34,13 @@ class PsgdsimError(Exception):
 
     exit_code = 1
 
+    def _render_traceback_(self) -> list[str]:
+        """Return what IPython shows: the message, below the user's own lines that led to it."""
+        frames = _own_frames(self)
+        if self.__cause__ is not None:
+            frames += _own_frames(self.__cause__)
+        return [*map(str.rstrip, traceback.format_list(frames)), f"{type(self).__name__}: {self}"]
+
 
 class ScenarioError(PsgdsimError):
     """A scenario is invalid; the message lists every problem found, each with its location."""

@@ -26,7 +26,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from importlib.machinery import ModuleSpec
 from types import FrameType
@@ -61,6 +61,7 @@ class Part:
         finish: post-processes the factory's product.
         origin: the spec of the module whose import has registered it; None if no import has.
         is_of_main: whether a notebook cell or the running script has defined or registered it.
+        hidden: the part of a module whose name such a part has taken.
     """
 
     family: str
@@ -70,6 +71,7 @@ class Part:
     finish: Callable[..., Any] | None = None
     origin: ModuleSpec | None = field(default=None, compare=False)
     is_of_main: bool = field(default=False, compare=False)
+    hidden: Part | None = field(default=None, compare=False, repr=False)
 
     @property
     def home(self) -> str:
@@ -230,7 +232,10 @@ class Family:
             is_of_main = "__main__" in (factory.__module__, caller.f_globals.get("__name__"))
             part = Part(self.name, name, factory, self.product, self._finish, _origin(caller), is_of_main)
             if name in self._parts and name not in self._giving_way:
-                _check_replacement(self._parts[name], part)
+                old = self._parts[name]
+                _check_replacement(old, part)
+                if is_of_main:
+                    part = replace(part, hidden=old.hidden if old.is_of_main else old)
             edits.watch(top_of(part.home), uses=top_of(part.module))
             self._parts[name] = part
             self._giving_way = self._giving_way | {name} if gives_way else self._giving_way - {name}
@@ -241,6 +246,11 @@ class Family:
     def get(self, name: str) -> Part | None:
         """Return the registered part of a name, or None."""
         return self._parts.get(name)
+
+    def restore(self, part: Part) -> None:
+        """Give a hidden part its name back."""
+        _check_replacement(self._parts[part.name], part)
+        self._parts[part.name] = part
 
     def forget(self, name: str) -> None:
         """Remove a part."""

@@ -30,9 +30,9 @@ def report(
     """
     from psgdsim.base.log import messages_to
     from psgdsim.cli.output import check_target, print_message
-    from psgdsim.report.html import report as write_report
+    from psgdsim.report.html import save_report
 
     check_target(target, metric, "--metric")
     with messages_to(lambda line: print_message(f"note: {line}")):
-        page = write_report(*folders, out=out, target=target, title=title, metric=metric, best_of=best_of, by=by)
+        page = save_report(*folders, out=out, target=target, title=title, metric=metric, best_of=best_of, by=by)
     typer.echo(page)

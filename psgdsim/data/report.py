@@ -39,7 +39,7 @@ def lines(dataset: Dataset) -> list[str]:
     train, test = (listed(source.files.get(split, ()), 3) for split in ("train", "test"))
     columns = f" from {listed(source.inputs)}" if source.inputs else ""
     classes = f"; {len(source.classes)} classes: {listed(source.classes)}" if source.classes else ""
-    streamed = "; streamed from disk" if isinstance(dataset.train_inputs, Streamed) else ""
+    streamed = "; read batch by batch" if isinstance(dataset.train_inputs, Streamed) else ""
     arrays = (
         f"inputs: {' x '.join(map(str, dataset.input_shape))}{columns}{streamed}",
         f"target: {source.target}{classes}",

@@ -70,7 +70,7 @@ class _Pairs:
         if all(each is not None and each[0].size == self._target.size for each in listed):
             joined = np.concatenate([np.reshape(each, (-1, *self._known.shape[1:])) for each in listed])
             if np.array_equal(joined[probed], self.targets(probed)):
-                self._samples.source.guesses.append(f"{joined.max() + 1} classes, as the Dataset lists them")
+                self._samples.source.guesses.append(f"{joined.max() + 1} classes, by the Dataset's largest target")
                 return int(joined.max()) + 1
         return max(1, int(self.targets(np.arange(len(self._samples))).max()) + 1)
 

@@ -6,7 +6,7 @@ import itertools
 import math
 import os
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import fmean
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
@@ -96,6 +96,12 @@ class Plan(Displayed):
     candidates: tuple[Mapping[str, Point], ...] = ()
     is_timed: bool = False
     own: int = 0
+    _runs: os.PathLike[str] | None = field(default=None, compare=False)
+
+    @property
+    def sources(self) -> tuple[os.PathLike[str]]:
+        """Its runs, for `compare` and `plot`, even if a later plan has used its folder."""
+        return (self.folder if self._runs is None else self._runs,)
 
     @property
     def ranges(self) -> list[Range]:

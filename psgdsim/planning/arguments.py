@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, SupportsFloat
 
 from psgdsim import scenario
 from psgdsim.base import units
@@ -14,7 +14,7 @@ from psgdsim.core.metrics.base import GOALS, Criterion, metrics
 from psgdsim.planning.axis import Axis, read_axis
 from psgdsim.planning.methods import merged
 from psgdsim.report.compare.ranking import RATE
-from psgdsim.runs.sweeps.plan import Source, as_assignments
+from psgdsim.runs.sweeps.plan import Source, as_assignments, check_seeds
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.diagnostics import override_label
 from psgdsim.scenario.experiment import Experiment, build
@@ -41,6 +41,9 @@ def read_budget(budget: str | float | None) -> float:
 
 def read_over(over: Mapping[str, str | Sequence[Any]]) -> Axis:
     """Return the axis of `over`."""
+    if not isinstance(over, Mapping):
+        example = {"topology.bandwidth": "1 Mbit/s..1 Gbit/s"}
+        raise ScenarioError(f"over: expected a key with its values, such as {example}; got {over!r}")
     if len(over) > 1:
         raise ScenarioError(f"over: expected one key; got {', '.join(over)}")
     for key, values in over.items():
@@ -66,12 +69,14 @@ def check_arguments(
     """Raise `ScenarioError` unless the arguments of `plan` fit together."""
     if target_loss is not None and (target is not None or metric is not None):
         raise ScenarioError("expected either a target loss, or a target with its metric; got both")
-    if not math.isfinite(value := target_loss or target or 0):
+    value = target_loss or target or 0
+    if not (isinstance(value, SupportsFloat) and math.isfinite(value)):
         raise ScenarioError(f"target: expected a finite number; got {value}")
     if target is not None and metric is None and not 0 < target <= 1:
         raise ScenarioError(f"target: expected a test accuracy above 0 and up to 1, or a metric; got {target:g}")
     if minimise not in ("time", "bytes"):
         raise ScenarioError(f"minimise: expected time or bytes; got {minimise!r}")
+    check_seeds(seeds)
     if seeds < 1:
         raise ScenarioError(f"seeds: expected at least 1; got {seeds}")
 

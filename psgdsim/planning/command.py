@@ -24,7 +24,7 @@ from psgdsim.planning.methods import Variant, merged, value_at
 from psgdsim.planning.search import Objective, Search
 from psgdsim.planning.trials import Arm, Runs, Trial, Trials
 from psgdsim.planning.widths import wider_steps
-from psgdsim.report.compare.plans import ANSWER, LISTING, Listing, is_plan
+from psgdsim.report.compare.plans import ANSWER, LISTING, Listing, PlanRuns, is_plan
 from psgdsim.report.units import time_text
 from psgdsim.runs.console import console
 from psgdsim.runs.results import write_text
@@ -158,10 +158,11 @@ def plan(
     if search.was_late:
         notes[-1] += "; the budget cut the search short: repeat the command to continue it"
     found = replace(found, notes=tuple(notes), samples=trials.runs.samples)
-    _write(found, source, _listing(found, trials))
+    listing = _listing(found, trials)
+    _write(found, source, listing)
     for warning in (note for note in notes if note.startswith("warning")):
         shown.say(warning)
-    return found
+    return replace(found, _runs=PlanRuns(folder, listing=listing))
 
 
 def _explore(search: Search, candidates: Candidates, seeds: int) -> None:

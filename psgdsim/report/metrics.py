@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any, Literal, SupportsFloat
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.lazy import np
@@ -140,6 +140,16 @@ def first_metric(results: Collection[RunResult], among: Iterable[str] = METRICS)
         return result.summary["final"].get(metric) is not None or any(map(math.isfinite, result.evals.get(metric, ())))
 
     return next((metric for metric in among if any(has(result, metric) for result in results)), None)
+
+
+def check_target(target: object, metric: str | None) -> None:
+    """Raise `PsgdsimError` unless a target is a number, and warn of a test accuracy that looks like a percentage."""
+    if target is None:
+        return
+    if not isinstance(target, SupportsFloat):
+        raise PsgdsimError(f"target: expected a number, such as 0.9; got {target!r}")
+    if metric in (None, "test_accuracy") and float(target) > 1:
+        logger.warning(f"target: no run reaches {float(target):g}, because a test accuracy is from 0 to 1")
 
 
 def require_metric(results: Collection[RunResult], metric: str, instead: str) -> None:

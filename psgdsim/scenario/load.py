@@ -24,7 +24,7 @@ from psgdsim.scenario.families import import_installed_plugins, import_plugin
 from psgdsim.scenario.objects import ANONYMOUS, WithObjects, homes, known, objects_of
 from psgdsim.scenario.overrides import apply_overrides
 from psgdsim.scenario.own_parts import is_current
-from psgdsim.scenario.reloading import drop_edited, import_dropped
+from psgdsim.scenario.reloading import drop_edited, import_dropped, prefer_plugins
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.yaml.document import Document
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse
@@ -280,6 +280,7 @@ def _read_included(name: object, folder: Path, number: int) -> str:
 def _import_plugins(data: Mapping[str, Any], folder: Path | None, overrides: Sequence[str]) -> list[Problem]:
     """Import the plugins that a raw scenario names and reload edited modules, before its specs are looked at."""
     plugins = _plugins(data)
+    prefer_plugins(plugins.values())
     dropped = drop_edited(plugins.values(), [data, overrides])
     problems = []
     for index, module in plugins.items():

@@ -31,6 +31,14 @@ class _Dropped(NamedTuple):
 _dropped: Final[dict[str, _Dropped]] = {}
 
 
+def prefer_plugins(plugins: Iterable[str]) -> None:
+    """Let plugins take their names back from notebook cells, as their first import does."""
+    tops = set(map(top_of, plugins))
+    for part in registered_parts() if tops else ():
+        if part.hidden is not None and top_of(part.hidden.home) in tops:
+            BY_NAME[part.family].restore(part.hidden)
+
+
 def drop_edited(plugins: Iterable[str], settings: object) -> set[str]:
     """Forget the edited modules among some plugins and those that a raw scenario may need; return their names.
 

@@ -75,7 +75,7 @@ def test_a_federated_run_gets_its_advice_in_explain_and_in_the_report(tiny, tmp_
     tiny["topology"]["bandwidth"] = "100 kbit/s"
     psgdsim.run(tiny, out=tmp_path / "run")
     advice = explain(tmp_path / "run").limit.advice
-    assert remedies(advice) == [["codec={kind: qsgd}"], ["strategy.local_steps=4"], ["strategy.client_fraction=0.5"]]
+    assert remedies(advice) == [["strategy.local_steps=4"], ["strategy.client_fraction=0.5"], ["codec={kind: qsgd}"]]
     page = html.unescape(page_text([tmp_path / "run"]).partition("</head>")[2])
     assert advice in page
     assert "Train longer: raise max_steps." in page

@@ -104,9 +104,12 @@ def test_a_plan_takes_a_part_that_only_one_of_its_methods_has():
     settings = [{"name": "plain"}, {"name": "mine", "codec": {"kind": "own_scaled"}}]
     source = {**SCENARIO, "max_steps": 6, "codec": {"kind": "identity"}, "sweep": {"settings": settings}}
     lines: list[str] = []
-    psgdsim.plan(source, target_loss=2.25, seeds=1, out="plan", announce=lines.append)
+    plan = psgdsim.plan(source, target_loss=2.25, seeds=1, out="plan", announce=lines.append)
     assert "one by one in this process" in lines[0]
     assert any(ENTRY in file.read_text() for file in Path("plan").rglob("fingerprint.json"))
+    table = str(psgdsim.compare(plan))
+    psgdsim.plan(source, target_loss=9, seeds=1, out="plan", quiet=True)
+    assert str(psgdsim.compare(plan)) == table != str(psgdsim.compare("plan"))
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import psgdsim
-from psgdsim.report.html.page import report
+from psgdsim.report.html import report
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.sweeps import load_sweep
 

@@ -1,29 +1,13 @@
-"""psgdsim from Python: messages, results that show themselves, repeated calls, and speed-ups."""
+"""psgdsim from Python: messages, results that show themselves, and repeated calls."""
 
 from __future__ import annotations
 
 import pytest
+from finished_run import write_run
+from sized_scenario import SIZED
 
 import psgdsim
 from psgdsim.errors import PsgdsimError
-from psgdsim.report import speedups
-
-SIZED = {
-    "name": "sized", "world_size": 3, "batch_size": 16, "max_steps": 4, "model": {"kind": "sized", "parameters": 12},
-    "data": {"kind": "none"}, "optimizer": {"kind": "sgd", "learning_rate": 0.1}, "strategy": {"kind": "all_reduce"},
-    "topology": {"kind": "star", "bandwidth": "1 Tbit/s", "latency": "0 s", "multicast": "native"},
-    "compute": {"kind": "constant", "time": "20 ms", "rows": 16},
-}  # fmt: skip
-
-
-@pytest.mark.parametrize(("redundancy", "num_models"), [(1, 3), (2, 1), (3, 1)])
-def test_a_sample_counts_once_and_a_speed_up_is_that_of_one_model(tmp_path, redundancy, num_models):
-    alone = psgdsim.run(SIZED, overrides={"world_size": 1}, out=tmp_path / "alone")
-    coded = {"strategy": {"kind": "coded_shuffle", "redundancy": redundancy}}
-    run = psgdsim.run(SIZED, overrides=coded, out=tmp_path / "coded")
-    assert run.summary["samples"] == 4 * 3 * 16 * num_models
-    assert speedups([run], alone)[3] == pytest.approx(3 / redundancy / num_models, rel=1e-4)
-    assert speedups([run], alone, all_models=True)[3] == pytest.approx(3 / redundancy, rel=1e-4)
 
 
 def test_an_equal_simulation_is_reused_and_another_is_refused(tmp_path, capsys):
@@ -38,13 +22,60 @@ def test_an_equal_simulation_is_reused_and_another_is_refused(tmp_path, capsys):
     assert str(first.explain()).startswith("sized, simulated: 4 steps")
 
 
-def test_a_sweep_adds_its_baseline_and_keeps_its_runs_when_one_is_added(tmp_path, capsys):
-    named = SIZED | {"sweep": {"settings": [{"name": "<b>$x$</b>"}, {"name": "b", "strategy.redundancy": 3}]}}
-    runs = psgdsim.sweep(named, {"world_size": [2, 3]}, out=tmp_path, jobs=1)
-    assert "skipped name=b, world_size=2: strategy.redundancy" in capsys.readouterr().err
+def test_the_scenario_of_a_run_keeps_a_compute_time_that_follows_the_model(tmp_path):
+    compute = {"kind": "flops", "device": "t4", "tokens": 1000}
+    run = psgdsim.run(SIZED, overrides={"compute": compute, "model.parameters": 10**6}, out=tmp_path / "small")
+    larger = psgdsim.run(run.scenario, overrides={"model.parameters": 3 * 10**6}, out=tmp_path / "large")
+    assert larger.summary["seconds"]["compute"] == pytest.approx(3 * run.summary["seconds"]["compute"], rel=1e-3)
+
+
+def test_an_extended_run_is_reused_for_its_new_length(tiny, tmp_path):
+    saved = tiny | {"checkpoint": {"every": "2 steps"}}
+    longer = psgdsim.resume(psgdsim.run(saved, out=tmp_path), overrides={"max_steps": 6})
+    assert psgdsim.run(saved | {"max_steps": 6}, out=tmp_path).summary == longer.summary
+    with pytest.raises(PsgdsimError, match="differs in max_steps"):
+        psgdsim.run(saved, out=tmp_path)
+
+
+def test_a_sweep_takes_named_settings_and_says_what_it_skipped(tmp_path, capsys):
+    settings = [{"name": "<b>$x$</b>"}, {"name": "b", "world_size": 2}, {"name": "c", "strategy.redundancy": 4}]
+    runs = psgdsim.sweep(SIZED, settings, out=tmp_path, jobs=1)
+    assert "skipped name=c: strategy.redundancy" in capsys.readouterr().err
     assert "&lt;b&gt;$x$&lt;/b&gt;" in runs._repr_html_()
-    found = sorted(row.measures["speed-up"].mean for row in psgdsim.compare(runs).rows)
-    assert found == pytest.approx([1, 2, 3], rel=1e-4)
-    assert "baseline: plain SGD" in runs.plot("speedup").get_ylabel()
-    more = psgdsim.sweep(named, {"world_size": [1]}, out=tmp_path, jobs=1)
-    assert (len(runs), len(more)) == (3, 4)
+    selected = psgdsim.sweep(SIZED | {"sweep": {"settings": settings}}, {"name": ["b"]}, out=tmp_path)
+    assert [run.folder for run in selected] == [runs[1].folder]
+
+
+def test_a_sweep_whose_runs_all_fail_says_so(tmp_path, capsys):
+    crashing = SIZED | {"faults": [{"kind": "crash", "rank": 1, "at_step": 2}]}
+    runs = psgdsim.sweep(crashing, {"world_size": [2, 3]}, out=tmp_path, jobs=1)
+    line = f"all 2 runs failed; the first, world_size=2: {runs.table['error'][0].splitlines()[0]}"
+    assert line in capsys.readouterr().err
+    assert line in str(runs)
+
+
+def test_a_run_with_one_evaluation_plots_the_loss_of_each_step(tiny, tmp_path):
+    axes = psgdsim.run(tiny, out=tmp_path / "run").plot(until="2 s", out=tmp_path / "plot.png")
+    assert len(axes.lines[0].get_xdata()) == tiny["max_steps"]
+    assert axes.get_legend() is None
+    assert (tmp_path / "plot.png").read_bytes().startswith(b"\x89PNG")
+
+
+@pytest.mark.parametrize(
+    ("call", "message"),
+    [
+        (lambda _: psgdsim.sweep(SIZED, seeds=[0, 1]), "seeds: expected their number"),
+        (lambda _: psgdsim.plan(SIZED, seeds=[0, 1]), "seeds: expected their number"),
+        (lambda _: psgdsim.plan(SIZED, "topology.bandwidth"), "over: expected a key with its values"),
+        (lambda _: psgdsim.run(SIZED, overrides={"codec": psgdsim.codecs.identity()}), "got a Codec. Name a"),
+        (lambda run: psgdsim.compare(run, target="70%"), "target: expected a number"),
+        (lambda run: psgdsim.plot(run, until="soon"), "until: expected a time"),
+    ],
+    ids=["sweep seeds", "plan seeds", "over", "object", "target", "until"],
+)
+def test_a_wrong_argument_is_one_error(tmp_path, call, message):
+    with pytest.raises(PsgdsimError, match=message) as raised:
+        call(write_run(tmp_path / "run"))
+    *frames, last = raised.value._render_traceback_()
+    assert all("psgdsim/runs" not in frame for frame in frames)
+    assert last.endswith(str(raised.value))

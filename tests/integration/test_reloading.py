@@ -217,4 +217,7 @@ def test_a_cell_can_move_to_a_file_and_be_run_again():
     assert factor(LISTED) == 0.5
     with messages_to(lambda _: None):
         cell(CODEC)
+        cell(CODEC)
     assert factor(SCENARIO) == 1
+    assert said(LISTED) == ["codec 'own_scaled': own_part.scaled replaces __main__.scaled"]
+    assert factor(LISTED) == 0.5

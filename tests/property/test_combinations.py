@@ -23,8 +23,11 @@ import psgdsim
 from psgdsim.cli import main
 from psgdsim.report.explain import what_if
 from psgdsim.runs.retiming import is_time_free
+from psgdsim.runs.sweeps import baseline
+from psgdsim.runs.sweeps.plan import job_with
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.objects import WithObjects
 from psgdsim.sim import run as engines
 from psgdsim.strategies import Postprocessor, postprocessed
 
@@ -188,6 +191,19 @@ def _check_tools(case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     assert psgdsim.load_run(run.folder).summary == run.summary
 
 
+def _check_python(case: Case) -> None:
+    """A run shows itself, is reused when its cell runs again, and has a valid baseline for speed-ups."""
+    run = case.plain
+    assert case.run("plain").summary == run.summary
+    assert psgdsim.run(run.scenario, out=run).summary == run.summary
+    assert f">{run.summary['bytes']['total']:,}</td>" in run._repr_html_()
+    assert run.plot().has_data()
+    source = WithObjects(case.scenario, {})
+    [alone] = baseline._plan(source, [job_with(source, {}, "sim")], "sim", 2).values()
+    one = psgdsim.run(alone.resolved, out=case.folder / "alone")
+    assert (one.summary["samples"], one.summary["bytes"]["total"]) == (2 * case.scenario["batch_size"], 0)
+
+
 def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     case = Case(combination, tmp_path)
@@ -202,6 +218,7 @@ def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsy
     _check_hook(case)
     _check_keys(case)
     _check_tools(case, capsys)
+    _check_python(case)
 
 
 @pytest.mark.parametrize(

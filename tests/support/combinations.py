@@ -125,6 +125,9 @@ class Drawer:
             flags = {key: self.random.random() < 0.5 for key in ("per_worker", "at_start")}
             yield {"evaluate": evaluate | flags | {"metrics": [self.kind("metric")], "keep_best": "train_loss"}}
 
+    def timed_evaluations(self, evaluate: dict[str, Any]) -> Iterator[dict[str, Any]]:
+        yield {"evaluate": evaluate | {"every": self.random.choice(QUANTITIES["time"])}}
+
     def churn(self, scenario: dict[str, Any]) -> Iterator[dict[str, Any]]:
         late = {"kind": "join", "rank": scenario["world_size"] - 1, "at_step": 3}
         for policy, faults in self.random.sample([("drop", [late]), ("wait", [])], 2):
@@ -218,6 +221,7 @@ def draw(seed: int) -> dict[str, Any]:
         (0.3, lambda: drawer.restarts(scenario)),
         (0.4, lambda: drawer.coded_parts(scenario["strategy"])),
         (0.5, lambda: drawer.shards(scenario)),
+        (0.3, lambda: drawer.timed_evaluations(scenario.get("evaluate", {}))),
     ]
     for share, changes in last:
         if chance() < share:

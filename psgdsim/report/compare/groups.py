@@ -144,7 +144,7 @@ def read(folders: Iterable[Source]) -> Reading:
             result = load_run(folder)
             found.setdefault(folder.resolve(), (result, _why_unfinished(result)))
             named.add(result.folder)
-    plan = plan_among(places)
+    plan = plan_among(given)
     settings = _settings([result for result, _ in found.values()], places, plan, swept)
     every = [(Run(result, each), why) for (result, why), each in zip(found.values(), settings, strict=True)]
     runs = [run for run, why in every if not why] or [run for run, _ in every if run.result.folder in named]
@@ -181,8 +181,8 @@ def _of_sweep(sweep: SweepResult, warnings: list[str]) -> Iterator[tuple[RunResu
     missing = Counter[str]()
     errors = table.get("error", table["status"]).tolist()
     paths = [folder / name for name in table["folder"].tolist()]
-    counted = set(counted_runs(folder, paths) if is_plan(folder) else paths)
-    warnings += plan_warnings(folder, counted) if is_plan(folder) else ()
+    counted = set(counted_runs(sweep, paths) if is_plan(folder) else paths)
+    warnings += plan_warnings(sweep, counted) if is_plan(folder) else ()
     for path, status, error in zip(paths, table["status"].tolist(), errors, strict=True):
         if path not in counted:
             continue

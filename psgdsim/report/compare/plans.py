@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from psgdsim.report.compare.differences import swept_settings
 from psgdsim.runs.results import write_text
+from psgdsim.runs.sweeps import SweepResult
 
 ANSWER: Final = "plan.txt"
 """The file that tells the folder of a plan from that of another sweep."""
@@ -48,10 +50,19 @@ class Listing(NamedTuple):
         write_text(folder / LISTING, json.dumps(self._asdict(), indent=2) + "\n")
 
 
-def read_listing(folder: Path) -> Listing | None:
+@dataclass(frozen=True, repr=False)
+class PlanRuns(SweepResult):
+    """The runs and the answer of one plan, whatever later plans write to its folder."""
+
+    listing: Listing | None = None
+
+
+def read_listing(folder: str | os.PathLike[str]) -> Listing | None:
     """Return the listing in a folder; None unless it is that of a plan that has ended, since version 0.8."""
+    if isinstance(folder, PlanRuns):
+        return folder.listing
     try:
-        found = json.loads((folder / LISTING).read_text(encoding="utf-8"))
+        found = json.loads(Path(folder, LISTING).read_text(encoding="utf-8"))
         return Listing(*(found[name] for name in Listing._fields))
     except (OSError, ValueError, LookupError, TypeError):
         return None
@@ -59,7 +70,7 @@ def read_listing(folder: Path) -> Listing | None:
 
 def plan_among(folders: Sequence[str | os.PathLike[str]]) -> Listing | None:
     """Return the listing of a plan, if its folder is the only one."""
-    return read_listing(Path(folders[0])) if len(folders) == 1 else None
+    return read_listing(folders[0]) if len(folders) == 1 else None
 
 
 def is_plan(folder: Path) -> bool:
@@ -67,7 +78,7 @@ def is_plan(folder: Path) -> bool:
     return (folder / ANSWER).exists()
 
 
-def counted_runs(plan: Path, runs: Iterable[Path]) -> list[Path]:
+def counted_runs(plan: SweepResult, runs: Iterable[Path]) -> list[Path]:
     """Return those of a plan's runs that it lists, or else the last of each candidate and seed in its table."""
     if listing := read_listing(plan):
         return [folder for folder in runs if folder.name in listing.runs]
@@ -78,9 +89,10 @@ def counted_runs(plan: Path, runs: Iterable[Path]) -> list[Path]:
     return list(found.values())
 
 
-def plan_warnings(folder: Path, runs: Iterable[Path]) -> Iterator[str]:
+def plan_warnings(plan: SweepResult, runs: Iterable[Path]) -> Iterator[str]:
     """Yield a plan's answer, or else the reasons why its runs do not show it."""
-    if listing := read_listing(folder):
+    folder = plan.folder
+    if listing := read_listing(plan):
         yield f"{folder} is a plan: each method is shown with its best candidate, which {folder / 'plan.csv'} names"
         yield from (f"the plan's answer: {line}" for line in listing.winners)
         return

@@ -26,13 +26,15 @@ ENOUGH: Final = 20
 class _Arrival(NamedTuple):
     """The step and the time [s] of the evaluation that reached the target, and those of the one before it.
 
-    A run that missed the target has its end as both: it would have needed at least that long.
+    A run that missed the target has its end as both: it would have needed at least that long. `number` counts the
+    earlier evaluations.
     """
 
     step: int
     time: float
     step_before: int
     time_before: float
+    number: int = 0
 
     @property
     def is_coarse(self) -> bool:
@@ -60,13 +62,17 @@ def rarity_warnings(ranking: Ranking, pairs: Sequence[tuple[Group, Group]]) -> I
         yield f"evaluations are too rare to rank {_names(unresolved)}; {_remedy(ranking, unresolved)}"
     elif tied:
         yield (
-            f"evaluations are too rare to tell the seeds apart, so margins and p-values are too small: {_names(tied)}; "
+            f"evaluations are too rare to tell the seeds apart, so margins and p-values are rough: {_names(tied)}; "
             f"{_remedy(ranking, tied)}"
         )
 
 
 def _are_tied(arrivals: Sequence[_Arrival]) -> bool:
-    return len(arrivals) > 1 and len({each.step for each in arrivals}) == 1 and all(each.is_coarse for each in arrivals)
+    """Whether all seeds may have arrived together, because the same or neighbouring evaluations have noticed them."""
+    if len(arrivals) < 2 or not all(each.is_coarse for each in arrivals):
+        return False
+    numbers = [each.number for each in arrivals]
+    return max(numbers) - min(numbers) <= 1
 
 
 def _names(found: Sequence[Group]) -> str:
@@ -100,4 +106,4 @@ def _arrival(run: RunResult, metric: str, target: float) -> _Arrival:
     place = steps.tolist().index(step)
     if place == 0:
         return _Arrival(step, float(times[0]), 0, 0.0)
-    return _Arrival(step, float(times[place]), int(steps[place - 1]), float(times[place - 1]))
+    return _Arrival(step, float(times[place]), int(steps[place - 1]), float(times[place - 1]), place)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -11,11 +12,13 @@ from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import SIZE, Group, Run, groups
 from psgdsim.report.compare.statistics import Interval, interval, rate
 from psgdsim.runs.results import RunResult
-from psgdsim.runs.results.progress import num_models, scenario_data
+from psgdsim.runs.results.progress import is_emulated, num_models, scenario_data
 from psgdsim.runs.sweeps.table import added_baselines
 
 ADDED: Final = "plain SGD"
 """The name of the baseline that a sweep has added."""
+
+_MODES: Final = {"sim": "simulated", "real": "real"}
 
 Curve = dict[int, Interval]
 """A number for each world size."""
@@ -29,7 +32,7 @@ def baseline(runs: Sequence[Run], among: Sequence[Run] = ()) -> Group:
     Raises:
         PsgdsimError: there is none.
     """
-    why = f"there is no run with world_size=1: sweep with {for_caller('--baseline', 'baseline=True')}"
+    why = f"there is no run with world_size=1: sweep with {_option()}"
     for settings in _candidates(runs, among):
         rates = [interval(list(map(rate, group.runs))).mean for group in settings]
         if timed := [each for each in rates if each > 0]:
@@ -53,14 +56,40 @@ def _on_one_worker(runs: Sequence[Run]) -> list[Group]:
 
 
 def baselines(runs: Sequence[Run], among: Sequence[Run] = ()) -> dict[str, Group]:
-    """Return the baseline of each mode; a mode that has none of its own gets that of the other."""
+    """Return the baseline of each mode that has one. Emulated runs and simulations may share one: they have one clock.
+
+    Raises:
+        PsgdsimError: no mode has one.
+    """
+    shared = baseline(runs, among)
+    real = [run.result for run in of_mode([*runs, *among], "real")]
     found = {}
     for mode in dict.fromkeys(run.result.summary[MODE] for run in runs):
         try:
             found[mode] = baseline(of_mode(runs, mode), of_mode(among, mode))
         except PsgdsimError:
-            found[mode] = baseline(runs, among)
+            if all(map(is_emulated, real)):
+                found[mode] = shared
     return found
+
+
+def baseline_warnings(runs: Sequence[Run]) -> Iterator[str]:
+    """Yield a warning for a mode that has no baseline of its own, while the other one has."""
+    if not all(of_mode(runs, mode) for mode in _MODES):
+        return
+    try:
+        units = baselines(runs)
+    except PsgdsimError:
+        return
+    for mode, words in _MODES.items():
+        if mode not in units:
+            yield f"the {words} runs have no speed-up: add a {words} run with world_size=1, or sweep with {_option()}"
+        elif (other := units[mode].runs[0].summary[MODE]) != mode:
+            yield f"the speed-up of the {words} runs is relative to the {_MODES[other]} run on one worker"
+
+
+def _option() -> str:
+    return for_caller("--baseline", "baseline=True")
 
 
 def of_mode(runs: Sequence[Run], mode: str) -> list[Run]:
@@ -76,7 +105,7 @@ def speedup(units: dict[str, Group], *, all_models: bool = False) -> Callable[[R
     def measure(run: RunResult) -> float:
         mode = run.summary[MODE]
         own = paired.get((mode, run.summary[SEED]), 0.0)
-        return rate(run) * (num_models(run) if all_models else 1) / (own if own > 0 else means[mode])
+        return rate(run) * (num_models(run) if all_models else 1) / (own if own > 0 else means.get(mode, math.nan))
 
     return measure
 
@@ -84,7 +113,7 @@ def speedup(units: dict[str, Group], *, all_models: bool = False) -> Callable[[R
 def curves_of(runs: Sequence[Run], measure: Callable[[RunResult], float]) -> dict[str, Curve]:
     """Return a measure over the number of workers for each setting, with its margin over seeds."""
     curves = {}
-    for group in groups(runs, SIZE):
+    for group in groups([run for run in runs if not math.isnan(measure(run.result))], SIZE):
         found: dict[int, list[float]] = {}
         for run in group.runs:
             found.setdefault(run.summary[SIZE], []).append(measure(run))

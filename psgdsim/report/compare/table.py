@@ -17,12 +17,13 @@ from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Folder, Group, Reading, Run, Source, folders_in, read
 from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
 from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
-from psgdsim.report.compare.speedup import baselines, speedup
+from psgdsim.report.compare.speedup import baseline_warnings, baselines, speedup
 from psgdsim.report.compare.statistics import MEASURES, Interval, interval, summary_number, until
 from psgdsim.report.metrics import (
     LOSSES,
     added_metrics,
     best_value,
+    check_target,
     first_metric,
     is_evaluated,
     label_of,
@@ -245,6 +246,8 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
         )
     if ranking.metric is not None and any(num_models(run.result) > 1 for run in runs):
         yield "a run with several models has the metrics of its best one, and the throughput of one"
+    if len({run.result.summary[SIZE] for run in runs}) > 1:
+        yield from baseline_warnings(runs)
     if owner := whose(run.result.summary for run in runs):
         yield f"with timed_as, losses and accuracies are those{owner}; times and bytes are the large model's"
     if ranking.target is None and len(ranking.ranked) > 1 and (own := own_target(run.result for run in runs)):
@@ -258,6 +261,8 @@ def _measures(
     reading: Reading, target: float | None, loss: float | None, metric: str | None
 ) -> tuple[Ranking, dict[str, Measure], str]:
     """Return the ranking, the measures to show, and the name of the one that it ranks by."""
+    check_target(target, metric)
+    check_target(loss, "test_loss")
     if target is not None and loss is not None:
         raise PsgdsimError("expected a target accuracy or a target loss; got both")
     if metric is not None and loss is not None:

@@ -18,7 +18,7 @@ from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.old_settings import old_overrides
-from psgdsim.runs.results.progress import scenario_data
+from psgdsim.runs.results.progress import is_emulated, scenario_data
 from psgdsim.scenario.experiment import MAX_FULL, build, network
 from psgdsim.scenario.families import FAMILIES
 from psgdsim.scenario.load import read_text
@@ -72,8 +72,7 @@ def record_of(run: RunResult) -> Record:
 
 def advisor_of(run: RunResult) -> Advisor:
     """Return the advisor for the scenario in a run folder."""
-    is_emulated = scenario_data(run.folder).get("real", {}).get("emulate", "none") != "none"
-    if run.summary["mode"] == "real" and not is_emulated:  # its messages did not take the scenario's network
+    if run.summary["mode"] == "real" and not is_emulated(run):  # its messages did not take the scenario's network
         return _advisor(run, None)
     utilisation = {name: link["utilisation"] for name, link in run.summary["links"].items()}
     return _advisor(run, _stored_network(run, utilisation))

@@ -147,9 +147,10 @@ def _exists(family: str, spec: Any) -> bool:
 
 def _send_less(setup: _Setup) -> Iterator[Remedy]:
     yield from _hierarchy(setup)
-    yield from _codec(setup)
-    yield from _local_work(setup)
-    yield from _fewer_clients(setup)
+    # A federated server sends whole models, whatever the codec.
+    ways = (_local_work, _fewer_clients, _codec) if setup.is_federated else (_codec, _local_work, _fewer_clients)
+    for way in ways:
+        yield from way(setup)
     has_hot_spot = setup.strategy.num_servers > 0 or setup.parameters.get("algorithm") == "broadcast"
     if has_hot_spot and setup.scenario.world_size > 2 and setup.site_size is None:
         yield from _variant(setup, "a ring", "all_reduce", algorithm="ring")
@@ -214,7 +215,8 @@ def _codec(setup: _Setup) -> Iterator[Remedy]:
     if not (setup.has_known_codec and setup.scenario.codec.build().is_identity and updates.is_encoded):
         return
     codecs = _FOR_MODELS if updates.sends_models else _FOR_UPDATES
-    yield from setup.first_accepted(_remedy("a codec", f"codec={codec}") for codec in codecs)
+    what = "a codec for the clients' uploads" if setup.is_federated else "a codec"
+    yield from setup.first_accepted(_remedy(what, f"codec={codec}") for codec in codecs)
 
 
 def _local_work(setup: _Setup) -> Iterator[Remedy]:

@@ -15,6 +15,7 @@ from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report import series
 from psgdsim.report.compare.groups import Group, Run, groups, runs_of
 from psgdsim.report.compare.ranking import Ranking
+from psgdsim.report.compare.speedup import models_text
 from psgdsim.report.compare.statistics import Interval, interval
 from psgdsim.report.html.plot_style import MAX_CURVES, as_text, curve, faint, mark, new_figure
 from psgdsim.report.html.question import is_condition, swept_keys
@@ -169,21 +170,27 @@ def _over(
 
 
 def speedups(runs: Sequence[Run], among: Sequence[Run]) -> Iterator[Plot]:
-    """Yield the plot of the speed-up, if some runs have one rank and others more."""
-    if found := _speedups(runs):
-        best = dict(sorted(found.items(), key=lambda item: -[*item[1].values()][-1].mean)[:MAX_CURVES])
-        which = f" (best {len(best)} of {len(found)})" if len(best) < len(found) else ""
-        styles = styles_of([group for group in groups(runs, "world_size") if group.name in best], among)
-        if any(point.spread >= point.mean for each in best.values() for point in each.values()):
-            which += "; bars without a lower end reach zero"  # which a logarithmic axis cannot show
-        yield Plot(f"Speed-up over one worker{which}", _speedup(best, styles), styles if len(best) > 1 else None)
+    """Yield the plot of the speed-up, if the number of workers varies and there is a baseline."""
+    if not (found := _speedups(runs)):
+        return
+    best = dict(sorted(found.items(), key=lambda item: -[*item[1].values()][-1].mean)[:MAX_CURVES])
+    shown = [group for group in groups(runs, "world_size") if group.name in best]
+    title = "Speed-up over one worker"
+    if models := models_text([run for group in shown for run in group.runs]):
+        title = f"Speed-up of one model over one worker, in runs of {models}"
+    if len(best) < len(found):
+        title += f" (best {len(best)} of {len(found)})"
+    if any(point.spread >= point.mean for each in best.values() for point in each.values()):
+        title += "; bars without a lower end reach zero"  # which a logarithmic axis cannot show
+    styles = styles_of(shown, among)
+    yield Plot(title, _speedup(best, styles), styles if len(best) > 1 else None)
 
 
 def _speedups(runs: Sequence[Run]) -> dict[str, dict[int, Interval]]:
-    """Return the speed-up of each setting over its number of ranks; nothing if there are no runs of one rank."""
+    """Return the speed-up of each setting over its number of ranks; nothing without a baseline."""
     sizes = {run.result.summary["world_size"] for run in runs}
-    with suppress(PsgdsimError):  # one of them has failed, or is still to come
-        return series.speedup_curves(runs) if len(sizes) > 1 and 1 in sizes else {}
+    with suppress(PsgdsimError):  # there is none, it has failed, or it is still to come
+        return series.speedup_curves(runs) if len(sizes) > 1 else {}
     return {}
 
 

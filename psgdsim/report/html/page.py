@@ -8,15 +8,15 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.report.compare.groups import read
+from psgdsim.report.compare.groups import Source, folders_in, read
 from psgdsim.report.html import scripts, sections
 from psgdsim.report.html.question import Question
 from psgdsim.report.html.style import STYLE
 from psgdsim.runs.results import write_text
 
 
-def report(
-    *folders: sections.Folder,
+def save_report(
+    *folders: Source,
     out: str | os.PathLike[str],
     target: float | None = None,
     title: str | None = None,
@@ -27,7 +27,7 @@ def report(
     """Write an HTML report on runs and sweeps, with interactive plots; it works offline.
 
     Args:
-        folders: run folders and folders of sweeps.
+        folders: runs, sweeps and plans, or their folders, or lists of these.
         out: the page to write.
         target: a test accuracy, as in `compare`. Without it, the report also shows the time to the scenario's target,
             or else to 95 % of the best final accuracy, in whole percent.
@@ -42,7 +42,7 @@ def report(
     Raises:
         PsgdsimError: there is no run that completed.
     """
-    text, page = page_text(folders, Question(target, metric, best_of, by), title), Path(out)
+    text, page = page_text(folders_in(folders), Question(target, metric, best_of, by), title), Path(out)
     try:
         write_text(page, text)
     except OSError as error:
@@ -51,7 +51,7 @@ def report(
 
 
 def page_text(folders: Sequence[sections.Folder], question: Question | None = None, title: str | None = None) -> str:
-    """Return the page that `report` writes."""
+    """Return the page that `save_report` writes."""
     reading = read(folders).announced()
     names = {str(run.result.summary["scenario"]) for run in reading.runs}
     heading = title or (names.pop() if len(names) == 1 else Path(folders[0]).resolve().name)

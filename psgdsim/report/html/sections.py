@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.formats import as_cells, footnote
 from psgdsim.report.compare.groups import Group, Reading, Run, groups, runs_of, without
 from psgdsim.report.compare.ranking import Ranking
@@ -29,7 +30,8 @@ Folder = str | os.PathLike[str]
 def of_runs(reading: Reading, asked: Question) -> Iterator[str]:
     """Yield the sections of a report on one or more runs."""
     if asked.metric is not None:
-        require_metric([run.result for run in reading.runs], asked.metric, "--metric train_loss")
+        instead = for_caller("--metric train_loss", 'metric="train_loss"')
+        require_metric([run.result for run in reading.runs], asked.metric, instead)
     if len(reading.runs) > 1:
         return _of_settings(reading, asked)
     run = reading.runs[0].result

@@ -23,7 +23,7 @@ from psgdsim.report.metrics import (
     require_metric,
 )
 from psgdsim.report.plots.colours import COLOURS, Style, method_styles
-from psgdsim.report.plots.legends import legend_below, mark_cuts
+from psgdsim.report.plots.legends import is_unnamed, legend_below, mark_cuts
 from psgdsim.report.plots.presence import draw_presence
 from psgdsim.report.plots.text import as_label, as_typed, in_words
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
@@ -53,6 +53,7 @@ def plot_speedup(
     title: str | None = None,
     styles: Mapping[str, Style] | None = None,
     measured: Mapping[str, Mapping[int, float]] | None = None,
+    has_legend: bool = False,
 ) -> Axes:
     """Draw speed-up over ranks on logarithmic axes, beside the ideal line on which N ranks are N times as fast.
 
@@ -63,6 +64,7 @@ def plot_speedup(
         title: above the axes.
         styles: name -> matplotlib's keywords for the curve, with its `color`; by default they follow from the names.
         measured: name -> (world size -> speed-up in real mode), drawn as rings in the colour of that name's curve.
+        has_legend: whether to use a legend even if the names would fit at the ends of the curves.
     """
     measured = measured or {}
     axes, styles = new_axes(ax), styles or method_styles([*curves, *measured])
@@ -82,10 +84,11 @@ def plot_speedup(
     axes.set(xlabel=in_words("world_size"), ylabel="speed-up over one worker")
     _cut_bands(axes, {**measured, **curves}, margins or {}, _colours(styles))
     ends = {name: (max(curve), curve[max(curve)]) for name, curve in curves.items()}
-    ends = {name: end for name, end in ends.items() if end[1] > 0}
+    ends = {name: end for name, end in ends.items() if end[1] > 0 and not is_unnamed([*curves])}
     # Names at the ends would cover longer curves, outgrow the axes, or leave the mark of a cut unexplained.
     if (
-        any(size < sizes[-1] for size, _ in ends.values())
+        has_legend
+        or any(size < sizes[-1] for size, _ in ends.values())
         or len(ends) > _MAX_NAMES
         or len(axes.lines) > len(curves) + 2
     ):

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.log import logger, printed_messages
+from psgdsim.base.units import TIME
 from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.groups import (
     SIZE,
@@ -24,9 +25,11 @@ from psgdsim.report.compare.groups import (
 )
 from psgdsim.report.compare.plans import plan_among
 from psgdsim.report.compare.ranking import Ranking, split
+from psgdsim.report.compare.speedup import baseline_warnings
 from psgdsim.report.compare.table import tuned_and_split
-from psgdsim.report.metrics import LOSSES, Quantity, first_metric, label_of, own_target, require_metric
+from psgdsim.report.metrics import LOSSES, Quantity, check_target, first_metric, label_of, own_target, require_metric
 from psgdsim.report.plots import panels
+from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.kinds import CURVES, KINDS, Request, write_numbers
 from psgdsim.report.plots.scaling import other_differences
 from psgdsim.report.series import AXIS_LABELS
@@ -61,10 +64,11 @@ def plot(
     best_of: str | None = None,
     by: str | None = None,
     log: str | None = None,
-    until: float | None = None,
+    until: float | str | None = None,
     size: str | None = None,
     csv: str | os.PathLike[str] | None = None,
     all_models: bool = False,
+    out: str | os.PathLike[str] | None = None,
 ) -> Axes:
     """Draw runs and sweeps.
 
@@ -89,10 +93,11 @@ def plot(
             time to the target, or to the one that ends the runs, or else by the final value of the metric.
         by: a key such as `topology.bandwidth`; each of its values gets a panel.
         log: the logarithmic axes of a metric's curves: `x`, `y` or `xy`.
-        until: the end of the time axis [s].
+        until: the end of the time axis, such as `"2 s"`; a number is in seconds.
         size: `column` or `page`, the widths in a paper of two columns, with fonts to match.
         csv: a file for the plotted numbers.
         all_models: whether `speedup` adds up the samples of all models that a run trains; by default it is that of one.
+        out: a file for the plot: `.svg`, `.pdf` or `.png`.
 
     Returns:
         The axes; of several panels, the first.
@@ -105,6 +110,8 @@ def plot(
         kind = str(given.pop())  # as in `runs.plot("speedup")`
     if kind is None and not any((target, x, y, best_of, by, over)) and (plan := plan_among(given)):
         target, y, over = plan.target, plan.metric, plan.varied
+    until = _seconds(until)
+    check_target(target, y)
     _check_layout(x, log, until, size, has_axes=ax is not None, has_panels=by is not None)
     reading = read_named(given).announced()
     is_default = kind is None
@@ -112,6 +119,8 @@ def plot(
     options = {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv}
     _check(kind, options | {"all_models": all_models or None})
     tuned, within = tuned_and_split(reading.runs, best_of, by)
+    if is_default and kind == "accuracy" and not any((y, x, best_of)) and _have_one_evaluation(reading.runs):
+        y = first_metric([run.result for run in reading.runs], ["loss"])  # that of each step; the others are dots
     metric = y or _metric(reading.runs, kind, is_free=is_default and target is None)
     if metric is not None and kind != "workers":
         require_metric(
@@ -124,14 +133,27 @@ def plot(
             parts = _speedup_panels(parts, runs_of(found, *tuned, *within))
     request = Request(
         metric, _QUANTITIES[x or CURVES.get(kind, "time")], target, over, log or "", until,
-        has_bands=any(each is not None for each in (x, y, best_of, by)),
+        has_bands=is_default or any(each is not None for each in (x, y, best_of, by)),
         runs=runs_of(found, *tuned, *within), all_models=all_models,
     )  # fmt: skip
     runs = {label: runs_of(part, *tuned, *within) for label, part in parts.items()}
     axes = panels.draw(KINDS[kind], runs, request, title, ax, size)
     if csv is not None:
         write_numbers(csv, KINDS[kind], parts, request, tuned, within)
+    if out is not None:
+        save_plot(axes, Path(out))
     return axes
+
+
+def _seconds(until: float | str | None) -> float | None:
+    try:
+        return TIME.parse(until) if isinstance(until, str) else until
+    except ValueError as error:
+        raise PsgdsimError(f"until: {error}") from None
+
+
+def _have_one_evaluation(runs: Sequence[Run]) -> bool:
+    return all(len({*run.result.evals["step"].tolist()}) < 2 for run in runs)
 
 
 def _is_kind(text: str) -> bool:
@@ -161,6 +183,8 @@ def _speedup_panels(parts: dict[str, list[Group]], runs: Sequence[Run]) -> dict[
     """Return the panels that have more than a baseline, and say how real runs differ from their curves."""
     if keys := other_differences(runs):
         logger.info(f"the real runs are drawn on the simulated curves, although they differ in {', '.join(keys)}")
+    for warning in baseline_warnings(runs):
+        logger.info(warning)
     curves = {label: part for label, part in parts.items() if any(each.runs[0].summary[SIZE] > 1 for each in part)}
     return curves or parts
 

@@ -11,15 +11,22 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.legend import Legend
 
-_LOOK: Final = {"frameon": False, "columnspacing": 1.0, "handletextpad": 0.5}
+_LOOK: Final = {"frameon": False, "columnspacing": 1.0, "handletextpad": 0.5, "handlelength": 2.8}
 _HEAD: Final[dict[str, Any]] = {"markersize": 12, "markerfacecolor": "none", "markeredgewidth": 1.2, "linestyle": ""}
 """An open arrowhead, unlike the triangles that mark methods."""
+
+
+def is_unnamed(labels: Sequence[str]) -> bool:
+    """Whether there is one curve, of runs that no setting tells apart."""
+    return list(labels) == ["all"]
 
 
 def legend_below(axes: Axes, *, is_own: bool) -> None:
     """Put the legend below the x label. A figure that `is_own` grows for it; the caller's keeps its size."""
     figure: Any = axes.figure
     handles, labels = axes.get_legend_handles_labels()
+    if is_unnamed(labels):
+        return
     gap = (14 + 2 * float(axes.xaxis.label.get_fontsize())) / axes.legend([], []).prop.get_size_in_points()
     place = partial(axes.legend, loc="upper center", bbox_to_anchor=(0.5, 0), borderaxespad=gap)
     height = _fit(place, dict(zip(labels, handles, strict=True)), axes.bbox.width / figure.dpi)

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import SIZE, Group, Run, groups, without
 from psgdsim.report.compare.speedup import (
     ADDED,
     Curve,
+    baseline_warnings,
     baselines,
     curves_of,
     models_text,
@@ -59,12 +61,16 @@ def plot_scaling(
     curves = curves_of(of_mode(runs, "sim") if omitted else runs, measure)
     every = groups(among, SIZE)
     labels = {group.name: with_models(group) for group in every}
+    measured = curves_of(real, measure)
+    if not (curves or measured):
+        raise PsgdsimError(next(baseline_warnings(among), "speed-up: expected runs that took time; got none"))
     axes = plot_speedup(
         _named(curves, labels, "mean"),
         margins=_named(curves, labels, "spread"),
-        measured=_named(curves_of(real, measure), labels, "mean"),
+        measured=_named(measured, labels, "mean"),
         title=title,
         ax=ax,
+        has_legend=len(runs) < len(among),
         styles={labels[name]: style for name, style in styles_of(every).items()},
     )
     axes.set_ylabel("\n".join(_label_lines(among, units, has_curves=len(curves) > 1, all_models=all_models)))
@@ -92,8 +98,6 @@ def _label_lines(
     names = dict.fromkeys(group.name for group in units.values())
     if has_curves or ADDED in names:
         yield f"baseline: {as_label('; '.join(names))}"
-    if any(group.runs[0].summary[MODE] != mode for mode, group in units.items()):
-        yield f"in both modes the {next(iter(units.values())).runs[0].summary[MODE]} run"
 
 
 def scaling_numbers(

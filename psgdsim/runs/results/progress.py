@@ -63,6 +63,11 @@ def _has_counts(ranks: Mapping[int, Any], outcome: Outcome, world_size: int) -> 
     return all("samples" in ranks.get(rank, {}).get("log", {}) for rank in range(world_size))
 
 
+def is_emulated(run: RunResult) -> bool:
+    """Whether a run's scenario asks real mode to keep to its links and compute times."""
+    return bool(scenario_data(run.folder).get("real", {}).get("emulate", "none") != "none")
+
+
 def num_models(run: RunResult) -> int:
     """Return the number of models that a run trains at once."""
     summary = run.summary

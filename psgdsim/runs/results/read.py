@@ -112,9 +112,9 @@ class RunResult(Displayed):
     @cached_property
     def scenario(self) -> Scenario:
         """The scenario that ran, with all defaults. `psgdsim.run` takes it; its plugins are imported."""
-        from psgdsim.runs.results.trained import scenario_of
+        from psgdsim.runs.results.trained import requested_scenario
 
-        return scenario_of(self.folder, self._objects)
+        return requested_scenario(self.folder, self._objects)
 
     @cached_property
     def steps(self) -> dict[str, np.ndarray]:
@@ -279,7 +279,8 @@ def load_run(folder: str | os.PathLike[str]) -> RunResult:
                 continue
             summary["status"] = "killed"
         return RunResult(path, summary if name == "summary.json" else _PartOfSummary(summary))
-    of_sweep = "; name one of its runs, or repeat the sweep to continue it; psgdsim.sweeps.load_sweep opens a sweep"
+    one_run = for_caller("its runs", "its runs, such as psgdsim.load_sweep(folder).runs[0]")
+    of_sweep = f"; it is a sweep: name one of {one_run}, or repeat the sweep to continue it"
     hint = of_sweep if (path / "sweep.csv").exists() else ""
     if any((place / backup.SCENARIO).exists() for place in (path, path / backup.BEFORE)):
         hint = f"; if a run was killed as it started, {for_caller('`psgdsim resume`', 'psgdsim.resume')} continues it"

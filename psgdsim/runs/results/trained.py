@@ -18,6 +18,7 @@ from psgdsim.runs.results.old_settings import old_overrides
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.model_building import model_files
 from psgdsim.scenario.objects import Objects, WithObjects, objects_of
+from psgdsim.scenario.overrides import assignments_of
 
 
 def scenario_of(folder: Path, objects: Objects) -> scenario.Scenario:
@@ -25,6 +26,14 @@ def scenario_of(folder: Path, objects: Objects) -> scenario.Scenario:
     if (began := read_identity(folder)) is not None:
         began.require_parts()
     return scenario.read(WithObjects(folder / "scenario.yaml", objects), old_overrides(folder))
+
+
+def requested_scenario(folder: Path, objects: Objects) -> scenario.Scenario:
+    """Read the scenario of a run with its own `compute`; the time that replaced it would not follow a change."""
+    stored, began = scenario_of(folder, objects), read_identity(folder)
+    if began is None or "compute" not in began.derived:
+        return stored
+    return scenario.read(stored, assignments_of({"compute": began.settings["compute"]}))
 
 
 def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task:

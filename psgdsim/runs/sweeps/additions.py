@@ -15,13 +15,17 @@ from psgdsim.runs.sweeps.table import Record, read_added, read_record
 def earlier_jobs(source: Source, axes: Mapping[str, Sequence[str]], mode: str, folder: Path) -> list[Job]:
     """Return the runs in a folder's table if the axes only add a value to them; else none.
 
-    That is so if they give one new value to a key that the table varies. Runs of a changed scenario are left out.
+    That is so if they give one new value to a key that the table varies, and vary no other keys than it does. Runs of
+    a changed scenario are left out.
     """
     single = {key: values[0] for key, values in axes.items() if len(values) == 1}
     records = _listed(folder) if single else []
     added = read_added(folder)  # so that the same addition can be repeated
     grid = [record.settings for record in records if record.folder.name not in added]
-    if not any(_is_new(value, {each.get(key) for each in grid}) for key, value in single.items()):
+    swept = {key: {each.get(key) for each in grid} for key in axes}
+    has_new_value = any(_is_new(value, swept[key]) for key, value in single.items())
+    has_new_axis = any(len(swept[key]) < 2 for key in axes if key not in single)
+    if has_new_axis or not has_new_value:
         return []
     found = []
     for record in records:

@@ -5,13 +5,14 @@ They form a sweep of their own in a subfolder, and each run's record names the o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import log_progress, logger
 from psgdsim.runs.sweeps.plan import Job, Source, job_with, named
+from psgdsim.runs.sweeps.result import SweepResult
 from psgdsim.runs.sweeps.table import BASELINE, read_record
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.sweep import is_label
@@ -27,23 +28,33 @@ _ALONE: Final = {
     "faults": "[]",
     "checkpoint": "null",
     "data.partition": "{kind: iid}",
+    "evaluate": "{every: null}",
+    "target": "null",
+    "target_accuracy": "null",
+    "max_time": "null",
+    "epochs": "null",
 }
-"""Plain SGD on one worker. It sends nothing, so one run serves all methods and networks."""
+"""Plain SGD on one worker. It sends nothing, so one run serves all methods and networks.
+
+Only its throughput matters, so it ends after a number of steps: alone, a worker may never reach a target.
+"""
 
 
 def is_missing(jobs: Sequence[Job]) -> bool:
     """Whether a sweep varies the number of workers, and its gradients take time, but it has no run on one worker."""
     sizes = {job.resolved.world_size for job in jobs}
-    is_swept = all("world_size" in job.settings for job in jobs)
     no_time = Scenario.model_fields["compute"].default
-    return is_swept and 1 not in sizes and any(job.resolved.compute != no_time for job in jobs)
+    return len(sizes) > 1 and 1 not in sizes and any(job.resolved.compute != no_time for job in jobs)
 
 
 def add(
-    source: Source, jobs: Sequence[Job], mode: str, folder: Path, run: Callable[[Sequence[Job], Path], list[Job]]
+    source: Source, jobs: Sequence[Job], mode: str, sweep: SweepResult, run: Callable[[Sequence[Job], Path], list[Job]]
 ) -> None:
-    """Run the baselines of the finished jobs of a sweep, unless they are there already."""
-    planned = _plan(source, jobs, mode)
+    """Run the baselines of the completed jobs of a sweep, unless they are there already."""
+    folder = sweep.folder
+    steps = {each.folder.name: each.summary["steps"] for each in sweep.runs}
+    completed = [job for job in jobs if job.name in steps]
+    planned = _plan(source, completed, mode, max(steps.values(), default=0))
     if not planned:
         return
     log_progress(f"running one worker alone, for speed-ups: {folder / BASELINE}")
@@ -57,12 +68,12 @@ def add(
             record._replace(baseline=names[baseline.key]).write()
 
 
-def _plan(source: Source, jobs: Sequence[Job], mode: str) -> dict[str, Job]:
+def _plan(source: Source, jobs: Sequence[Job], mode: str, steps: int) -> dict[str, Job]:
     """Return the baseline of each job, by the job's name; a job whose scenario needs several workers has none."""
     found, problem = {}, None
     known: dict[tuple[tuple[str, str], ...], Job] = {}
     for job in jobs:
-        setting = _alone(job.settings)
+        setting = _alone(job) | {"max_steps": str(steps)}
         try:
             if (key := tuple(setting.items())) not in known:
                 known[key] = job_with(source, setting, mode)
@@ -74,10 +85,13 @@ def _plan(source: Source, jobs: Sequence[Job], mode: str) -> dict[str, Job]:
     return found
 
 
-def _alone(setting: Mapping[str, str]) -> dict[str, str]:
+def _alone(job: Job) -> dict[str, str]:
     """Return the settings of a job that still matter on one worker, and those of plain SGD."""
     replaced = tuple(f"{key}." for key in _ALONE)
-    kept = {key: value for key, value in setting.items() if not (is_label(key) or f"{key}.".startswith(replaced))}
+    kept = {key: value for key, value in job.settings.items() if not (is_label(key) or f"{key}.".startswith(replaced))}
+    compute = job.resolved.compute
+    if compute.part.is_built_in and compute.parameters.get("ranks"):  # the one worker is no straggler
+        kept["compute.ranks"] = "[]"
     return kept | _ALONE
 
 

@@ -8,6 +8,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from numbers import Integral
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -91,6 +92,7 @@ def plan(
     Raises:
         ScenarioError: there are too many combinations, or none is valid.
     """
+    check_seeds(seeds)
     of_section = {key: [",".join(values)] for key, values in axes.items() if key.partition(".")[0] == "sweep"}
     section = _section(source, {**axes, **of_section})
     settings = list(combinations(section, {key: values for key, values in axes.items() if key not in of_section}))
@@ -113,6 +115,12 @@ def plan(
     if not jobs:
         raise _none_is_valid(why for _, why in refused)
     return list(named(list(jobs.values()))), refused
+
+
+def check_seeds(seeds: object) -> None:
+    """Raise `ScenarioError` unless the argument `seeds` is a count or None."""
+    if not (seeds is None or (isinstance(seeds, Integral) and int(seeds) >= 0)):
+        raise ScenarioError(f"seeds: expected their number, such as 3, counted from the scenario's seed; got {seeds!r}")
 
 
 def mode_in_key(mode: str, hosts: Hosts | None) -> str:

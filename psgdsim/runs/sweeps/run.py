@@ -51,11 +51,13 @@ LOCK: Final = ".lock"
 LOCK_TIMEOUT: Final = 10.0
 """How long to wait for the workers of a killed sweep to exit [s]."""
 
+Settings = Mapping[str, str | Sequence[Any]] | Sequence[Mapping[str, Any]]
+
 
 @holding_code
 def sweep(
     source: Source,
-    settings: Mapping[str, str | Sequence[Any]] | None = None,
+    settings: Settings | None = None,
     *,
     model: Model | None = None,
     data: Data | None = None,
@@ -81,7 +83,7 @@ def sweep(
     Args:
         source: a scenario, its file or name, or a mapping with a file's content; its `sweep` section counts, too.
         settings: key -> its values, as a list or as on the command line (`"1,2,4"`, `"2..9"`). The label of a list
-            in the `sweep` section selects from it by name.
+            in the `sweep` section selects from it by name. Or a list of named settings, as in `sweep.settings`.
         model: as in `run`. If other processes cannot import it, the runs are computed in this one.
         data: likewise.
         seeds: number of seeds per combination, counted from the scenario's seed.
@@ -126,8 +128,7 @@ def sweep(
             ended = run(_with_earlier(planned, earlier_jobs(whole, axes, how, folder)))
             result = SweepResult(folder, tuple(refused), whole.objects)
             if baseline or (baseline is None and mode == "sim" and baselines.is_missing(ended)):
-                completed = {each.folder.name for each in result.runs}
-                baselines.add(whole, [job for job in ended if job.name in completed], how, folder, run)
+                baselines.add(whole, ended, how, result, run)
         for line in outcome.warnings(result):
             logger.warning(line)
         for line in (*outcome.skipped(result), *outcome.failures(result)):
@@ -135,8 +136,10 @@ def sweep(
     return result
 
 
-def _axes(settings: Mapping[str, str | Sequence[Any]] | None, overrides: Overrides) -> dict[str, list[str]]:
+def _axes(settings: Settings | None, overrides: Overrides) -> dict[str, list[str]]:
     """Return the values of each key as YAML; an override is an axis with one value."""
+    if isinstance(settings, list | tuple) and all(isinstance(each, Mapping) for each in settings):
+        settings = {"sweep.settings": [settings]} if settings else {}
     if not isinstance(settings, Mapping | None):
         raise ScenarioError(f'settings: expected a mapping such as {{"world_size": [2, 4]}}; got {settings!r}')
     fixed = read_assignments(assignments_of(overrides), "overrides")
@@ -289,7 +292,7 @@ def _run_missing(
     if kept:
         say(f"{len(kept)} of {len(jobs)} runs are there already")
     if num_others := sum(each.error is None and each.folder.name not in kept for each in read_records(folder)):
-        say(f"{num_others} finished runs differ in settings, inputs, mode or device: they stay, but not in {TABLE}")
+        say(f"runs with other settings, code, data, mode or device are kept, but not in {TABLE}: {num_others}")
     for name in [RUNNING, *(job.name for job in missing)]:
         if (folder / name).is_dir():  # `find` gives a job no folder that holds anything of value
             shutil.rmtree(folder / name, ignore_errors=name == RUNNING)

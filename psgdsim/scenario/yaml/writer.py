@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario.yaml.scalars import scalar
 
 _WIDTH: Final = 2**20
@@ -60,7 +61,7 @@ def write(data: Any) -> str:
 
 def write_flow(data: Any) -> str:
     """Write plain data as YAML on one line, such as `{kind: top_k, ratio: 0.1}`."""
-    data = json.loads(json.dumps(without_numpy(data), default=os.fspath))  # tuples are lists, and paths are text
+    data = json.loads(json.dumps(without_numpy(data), default=_path_text))  # tuples are lists, and paths are text
     texts = {
         key: _quoted(text) if text[0] not in "'\"" and (text[0] == ":" or _FLOW & {*text}) else text
         for key, text in _scalar_texts({repr(value): value for value in _scalars(data)}).items()
@@ -72,6 +73,15 @@ def write_flow(data: Any) -> str:
         return f"[{', '.join(map(text, value))}]" if isinstance(value, list) else texts[repr(value)]
 
     return text(data)
+
+
+def _path_text(value: object) -> str:
+    if not isinstance(value, os.PathLike):
+        raise ScenarioError(
+            f"expected numbers, text, lists and mappings as settings; got a {type(value).__name__}. Name a registered "
+            'part as {"kind": NAME, ...}; only model= and data= take objects'
+        )
+    return str(os.fspath(value))
 
 
 def _quoted(text: str) -> str:

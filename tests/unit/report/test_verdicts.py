@@ -127,6 +127,11 @@ def test_rare_evaluations_are_named_in_both(tmp_path, every, pace, remark, resul
     assert psgdsim.compare(*folders).remarks == ()  # the last step is always evaluated
 
 
+def test_seeds_that_are_evaluated_by_time_tie_at_different_steps(tmp_path):
+    folders = [made(tmp_path, "a", seed, 1 / every, (0.5, 0.9), every) for seed, every in enumerate((20, 23))]
+    assert "too rare to tell the seeds apart" in psgdsim.compare(*folders, target=0.9).remarks[0]
+
+
 def test_a_report_without_a_target_names_rare_evaluations_below_its_times(tmp_path):
     curves = {"a": [(0.5, 0.9, 0.9), (0.5, 0.6, 0.9)], "b": [(0.5, 0.9, 0.9), (0.5, 0.6, 0.7)]}
     folders = [made(tmp_path, name, seed, 1, curves[name][seed], every=7) for name in curves for seed in (0, 1)]

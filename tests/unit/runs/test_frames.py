@@ -37,7 +37,7 @@ def test_a_run_is_shown_in_one_line(tmp_path: Path) -> None:
     run = psgdsim.RunResult(Path("a"), {"status": "completed", "time_s": 1 / 3, "final": {"test_accuracy": 0.9}})
     assert repr(run) == "RunResult(folder='a', status='completed', time_s=0.333333, test_accuracy=0.9)"
     (tmp_path / "sweep.csv").write_text(TABLE)
-    with pytest.raises(PsgdsimError, match=r"no run here: .*; psgdsim\.sweeps\.load_sweep opens a sweep$"):
+    with pytest.raises(PsgdsimError, match=r"no run here: .*; it is a sweep: .* psgdsim\.load_sweep\("):
         psgdsim.load_run(tmp_path)
     with pytest.raises(PsgdsimError, match="no run here"):
         psgdsim.load_run(tmp_path / "sweep.csv")
