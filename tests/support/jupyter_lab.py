@@ -40,7 +40,7 @@ methods = {{"sweep.settings": [{{"name": "{LABEL}"}}, {{"name": "thrice", "strat
 CELLS = {
     "setup": SETUP,
     "sweep": 'runs = psgdsim.sweep("plain_8nodes", {"world_size": [2, 3]}, overrides=small | methods, jobs=1)\nruns',
-    "speedup": 'runs.plot("speedup");',
+    "speedup": 'runs.plot("speedup", by="name");',
     "comparison": "psgdsim.compare(runs)",
     "run": 'psgdsim.run("ring_8nodes", overrides=small, out="first")',
     "again": 'run = psgdsim.run("ring_8nodes", overrides=small, out="first")\nrun.plot();',

@@ -11,6 +11,7 @@ from psgdsim.report.plots.text import as_label
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
 
     from psgdsim.report.compare.groups import Run
     from psgdsim.report.plots.kinds import Kind, Request
@@ -33,30 +34,31 @@ def draw(
 ) -> Axes:
     """Draw the runs of each label in a panel, and return the first; a single panel has the empty label."""
     import matplotlib as mpl
+    import matplotlib.pyplot as plt
 
     if "" in parts and size is None:
         return kind.draw(parts[""], request, title, ax)
+    # Outside the context, which would undo the settings with which a notebook's first figure lets all later ones show.
+    figure = plt.figure(layout="constrained")
     with mpl.rc_context({"font.size": _FONT, "legend.fontsize": _FONT - 1} if size else {}):
-        panels = _new_panels(kind, len(parts), size)
+        panels = _new_panels(figure, kind, len(parts), size)
         for axes, (label, runs) in zip(panels, parts.items(), strict=True):
             kind.draw(runs, request, as_label(label) or title, axes)
             if size:
                 _shrink(axes)
         if title and "" not in parts:
-            panels[0].figure.suptitle(title)
+            figure.suptitle(title)
         if kind.is_shared and len(panels) > 1:
             _share(panels)
-        merge_legends(panels[0].figure)
+        merge_legends(figure)
     return panels[0]
 
 
-def _new_panels(kind: Kind, num: int, size: str | None) -> list[Axes]:
-    import matplotlib.pyplot as plt
-
+def _new_panels(figure: Figure, kind: Kind, num: int, size: str | None) -> list[Axes]:
     rows = num if kind.is_stacked or size == "column" else math.ceil(num / _MAX_COLUMNS)
     columns = math.ceil(num / rows)
     width, height = (WIDTHS[size], 2.3) if size else (max(6.4, 4.2 * columns), 3.6)
-    figure = plt.figure(figsize=(width, rows * height), layout="constrained")
+    figure.set_size_inches(width, rows * height)
     return [figure.add_subplot(rows, columns, i + 1) for i in range(num)]
 
 
@@ -75,5 +77,6 @@ def _share(panels: Sequence[Axes]) -> None:
     limits = [limit for axes in panels for limit in axes.get_ylim()]
     for axes in panels:
         axes.set_ylim(min(limits), max(limits))
-        if (place := axes.get_subplotspec()) and not place.is_first_col():
+        is_repeated = axes.get_ylabel() == panels[0].get_ylabel()  # speed-ups may have different baselines
+        if is_repeated and (place := axes.get_subplotspec()) and not place.is_first_col():
             axes.set_ylabel("")
