@@ -35,7 +35,7 @@ from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.diagnostics import override_label
 from psgdsim.scenario.local_code import holding_code
-from psgdsim.scenario.objects import Data, WithObjects, given_objects
+from psgdsim.scenario.objects import Data, WithObjects, given_objects, held_objects
 from psgdsim.scenario.overrides import Overrides, assignments_of
 from psgdsim.scenario.sweep import read_assignments
 from psgdsim.scenario.yaml.reader import parse
@@ -112,7 +112,7 @@ def plan(
     arguments.check_arguments(target_loss, target, metric, minimise, seeds)
     overrides = assignments_of(overrides)
     with console(quiet=quiet, announce=announce, progress=False):  # reading may reload a plugin, and says so
-        source = WithObjects(source, given_objects(model, data))
+        source = WithObjects(source, held_objects(source) | given_objects(model, data))
         base, notes = scenario.read(source, overrides), list(source.notes)
     metric, target = (
         ("test_loss", target_loss) if target_loss is not None else arguments.target_of(base, metric, target)

@@ -27,7 +27,7 @@ from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.hosts import Hosts
 from psgdsim.scenario.local_code import holding_code
-from psgdsim.scenario.objects import Data, WithObjects, given_objects, objects_of
+from psgdsim.scenario.objects import Data, WithObjects, given_objects, held_objects, objects_of
 from psgdsim.scenario.overrides import Overrides, assignments_of
 
 
@@ -92,7 +92,7 @@ def run(
         raise PsgdsimError(f"mode: expected 'sim' or 'real'; got {mode!r}")
     changes = [*assignments_of(overrides), *([] if seed is None else [f"seed={seed}"])]
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown:
-        whole = WithObjects(source, given_objects(model, data))
+        whole = WithObjects(source, held_objects(source) | given_objects(model, data))
         resolved, written = scenario.read_as_written(whole, changes)
         result = None
         if reuse and out is not None and mode == "sim" and hosts is None:

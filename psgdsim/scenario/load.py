@@ -21,7 +21,7 @@ from psgdsim.scenario.checks import broken_rules
 from psgdsim.scenario.diagnostics import Problem, problems_of, scenario_error
 from psgdsim.scenario.examples import examples
 from psgdsim.scenario.families import import_installed_plugins, import_plugin
-from psgdsim.scenario.objects import ANONYMOUS, WithObjects, homes, known, objects_of
+from psgdsim.scenario.objects import WithObjects, held_objects, homes, known
 from psgdsim.scenario.overrides import apply_overrides
 from psgdsim.scenario.own_parts import is_current
 from psgdsim.scenario.reloading import drop_edited, import_dropped, prefer_plugins
@@ -135,8 +135,8 @@ def _read_again(source: Scenario, overrides: Sequence[str], given: WithObjects) 
     """Return a scenario with some changes, and with the present code of its parts."""
     if not (overrides or given.objects) and is_current(source):
         return source
-    held = {key: each for key, each in objects_of(source).items() if each.kind == ANONYMOUS}
-    return _resolve(parse(dump(source), "<string>"), overrides, given=replace(given, objects={**held, **given.objects}))
+    objects = {**held_objects(source), **given.objects}
+    return _resolve(parse(dump(source), "<string>"), overrides, given=replace(given, objects=objects))
 
 
 def _text_of(data: Mapping[str, Any], scenario: Scenario) -> str:

@@ -11,7 +11,7 @@ import inspect
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
 from pathlib import Path
 from types import ModuleType
@@ -113,6 +113,12 @@ class WithObjects:
             module, listed = given.kind.rpartition(".")[0], data.get("plugins", [])
             if module and isinstance(listed, list | tuple) and module not in listed:
                 data["plugins"] = [*listed, module]
+
+
+def held_objects(source: object) -> dict[str, Given]:
+    """Return the objects that only a `Scenario` itself can supply, because nothing can import them."""
+    found = objects_of(source) if isinstance(source, Scenario) else {}
+    return {key: replace(given) for key, given in found.items() if given.kind == ANONYMOUS}  # a copy is hashed anew
 
 
 def given_objects(model: object, data: object) -> dict[str, Given]:

@@ -24,6 +24,7 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.idle_keys import idle_keys
 from psgdsim.scenario.learning import has_batches_of_one, has_not_learnt
 from psgdsim.scenario.privacy import privacy_warnings
+from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.slow_broadcast import slow_broadcast
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.sweep import count_settings
@@ -157,13 +158,17 @@ def _unequal_weights(experiment: Experiment) -> str | None:
 _CODECS_FOR_MATRICES: Final = frozenset({"power_sgd"})
 
 
-def _vectors_for_matrices(experiment: Experiment) -> str | None:
-    """Warn that methods designed for matrices compress vectors far less."""
-    scenario = experiment.scenario
+def lacking_matrices(scenario: Scenario) -> str | None:
+    """Return the kind of a part that is designed for matrices, if the model has only vectors."""
     if scenario.model.kind != "sized" or scenario.model.parameters.get("width"):
         return None
     kind = min(_CODECS_FOR_MATRICES & {*_kinds(scenario.strategy), *_kinds(scenario.codec)}, default=None)
-    kind = scenario.strategy.kind if experiment.strategy.needs.matrices else kind
+    return scenario.strategy.kind if scenario.strategy.build().needs.matrices else kind
+
+
+def _vectors_for_matrices(experiment: Experiment) -> str | None:
+    """Warn that methods designed for matrices compress vectors far less."""
+    kind = lacking_matrices(experiment.scenario)
     return kind and f"model: its arrays are vectors, of which {kind} sends more than of matrices: set model.width"
 
 

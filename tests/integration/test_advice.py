@@ -69,6 +69,12 @@ def test_federated_clients_keep_their_strategy(tiny, strategy):
     assert "more local work" in advice
 
 
+def test_a_model_of_vectors_gets_no_codec_for_matrices(tiny):
+    sized = tiny | {"model": {"kind": "sized", "parameters": 1000}, "data": {"kind": "none"}}
+    assert "power_sgd" in all_advice(tiny)
+    assert "a codec (codec={kind: cast})" in all_advice(sized)
+
+
 def test_a_federated_run_gets_its_advice_in_explain_and_in_the_report(tiny, tmp_path):
     tiny |= {"model": {"kind": "softmax_regression"}, "max_steps": 2, "evaluate": {"every": "1 step"}}
     tiny["strategy"] = {"kind": "fedavg", "client_fraction": 1.0, "local_steps": 2}

@@ -46,6 +46,25 @@ def test_a_sweep_takes_named_settings_and_says_what_it_skipped(tmp_path, capsys)
     assert [run.folder for run in selected] == [runs[1].folder]
 
 
+def test_a_sweep_restores_a_table_that_a_spreadsheet_has_saved(tmp_path):
+    settings, file = {"world_size": [2]}, tmp_path / "sweep.csv"
+    runs = psgdsim.sweep(SIZED, settings, out=tmp_path)
+    text = file.read_text("utf-8")
+    file.write_text(text + "\n\n", "utf-8-sig")
+    assert psgdsim.load_sweep(tmp_path).settings == runs.settings
+    file.write_text(text.replace(",", ";"), "utf-8")
+    with pytest.raises(PsgdsimError, match="repeat the sweep to restore it"):
+        psgdsim.compare(tmp_path)
+    psgdsim.sweep(SIZED, settings, out=tmp_path)
+    assert file.read_text("utf-8") == text
+
+
+def test_a_sweep_takes_the_scenario_of_a_run_with_its_model(tiny, tmp_path):
+    run = psgdsim.run(tiny, model=psgdsim.models.mlp(hidden=(2,)), out=tmp_path / "run")
+    [again] = psgdsim.sweep(run.scenario, {"seed": [tiny["seed"]]}, out=tmp_path / "sweep")
+    assert again.summary["params_sha256"] == run.summary["params_sha256"]
+
+
 def test_a_sweep_whose_runs_all_fail_says_so(tmp_path, capsys):
     crashing = SIZED | {"faults": [{"kind": "crash", "rank": 1, "at_step": 2}]}
     runs = psgdsim.sweep(crashing, {"world_size": [2, 3]}, out=tmp_path, jobs=1)
@@ -57,7 +76,7 @@ def test_a_sweep_whose_runs_all_fail_says_so(tmp_path, capsys):
 def test_a_run_with_one_evaluation_plots_the_loss_of_each_step(tiny, tmp_path):
     axes = psgdsim.run(tiny, out=tmp_path / "run").plot(until="2 s", out=tmp_path / "plot.png")
     assert len(axes.lines[0].get_xdata()) == tiny["max_steps"]
-    assert axes.get_legend() is None
+    assert not axes.get_legend().get_visible()
     assert (tmp_path / "plot.png").read_bytes().startswith(b"\x89PNG")
 
 

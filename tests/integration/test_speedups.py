@@ -69,6 +69,16 @@ def test_a_sweep_adds_its_baseline_and_keeps_its_runs_when_one_is_added(tmp_path
     assert (len(runs), len(more), len(other)) == (2, 3, 2)
 
 
+def test_a_sweep_keeps_its_names_beside_runs_made_by_hand(tmp_path):
+    local = {"strategy": {"kind": "local_sgd"}}
+    named = SIZED | {"sweep": {"settings": [{"name": "ring"}, {"name": "local", **local}]}}
+    runs = psgdsim.sweep(named, {"world_size": [1, 2]}, out=tmp_path / "sweep", jobs=1)
+    larger = psgdsim.run(SIZED | local, out=tmp_path / "larger")
+    new = psgdsim.run(SIZED | {"name": "half", "codec": {"kind": "cast"}}, out=tmp_path / "new")
+    found = {" ".join(row.settings.values()) for row in psgdsim.compare(runs, larger, new).rows}
+    assert found == {"ring 1", "ring 2", "local 1", "local 2", "local 3", "half 3"}
+
+
 def test_a_sweep_with_a_straggler_and_a_time_limit_has_a_short_baseline_without_them(tmp_path):
     slow = {"kind": "fixed_slow_set", "time": "1 ms", "delay": "999 ms", "ranks": [1]}
     scenario = SIZED | {"compute": slow, "max_steps": None, "max_time": "2.5 s"}

@@ -39,14 +39,41 @@ def differences(results: Sequence[RunResult], listed: Mapping[Path, Mapping[str,
     if len(said) == len(swept) and (has_one_sweep_per_mode or len(set(map(frozenset, said))) == 1):
         found = _beyond_swept(said, documents, parents)
     else:
-        labels = [{key: each[key] for key in each if is_label(key)} for each in said]
-        labels = labels if len(said) == len(swept) else [{}] * len(swept)
+        labels = _labels(swept, documents, [str(result.summary["scenario"]) for result in results])
         keys = [SEED, *_varying(documents)]
         found = _telling([names | _values(data, keys) for names, data in zip(labels, documents, strict=True)])
     known = [identity for identity in identities if identity is not None]
     if len(known) == len(results):
         found = [_briefly(*each) for each in zip(found, swept, known, strict=True)]
     return [settings | more for settings, more in zip(found, _circumstances(results, identities), strict=True)]
+
+
+def _labels(swept: Sequence[Settings | None], documents: Sequence[Any], scenarios: Sequence[str]) -> list[Settings]:
+    """Return the names that sweeps gave to runs; none at all unless each run outside the sweeps can be named, too.
+
+    Such a run takes the names of the setting that it fits, or else the name of its scenario if that is new.
+    """
+    found = {i: {key: each[key] for key in each if is_label(key)} for i, each in enumerate(swept) if each is not None}
+    members: dict[tuple[tuple[str, str], ...], list[Any]] = {}
+    for i, names in found.items():
+        members.setdefault(tuple(names.items()), []).append(documents[i])
+    keys = {key for names in found.values() for key in names}
+    taken = {scenarios[i] for i in found}
+    for i in {*range(len(swept))} - {*found}:
+        fitting = [dict(names) for names, alike in members.items() if _fits(documents[i], alike)]
+        if len(fitting) == 1:
+            found[i] = fitting[0]
+        elif len(keys) == 1 and scenarios[i] not in taken:
+            found[i] = dict.fromkeys(keys, scenarios[i])
+        else:
+            return [{} for _ in swept]
+    return [found[i] for i in range(len(swept))]
+
+
+def _fits(document: Any, alike: Sequence[Any]) -> bool:
+    """Whether a scenario differs from some others only where they differ, or in the settings of real mode."""
+    further = {*_varying([*alike, document])} - {*_varying(alike)}
+    return all(_overlap(key, "real") for key in further)
 
 
 def _briefly(settings: Settings, swept: Settings | None, identity: Identity) -> Settings:

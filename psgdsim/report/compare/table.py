@@ -57,6 +57,9 @@ ENDS: Final = ("", " ±", " runs")
 """The suffixes of a measure's column names in a data frame."""
 
 
+Options = tuple[float | None, str | None, str | None, str | None]
+
+
 class Row(NamedTuple):
     """The results of one setting.
 
@@ -90,6 +93,7 @@ class Comparison(Displayed):
         metrics_of: `the small model` if the metrics are not those of the model that was timed; else empty.
         unresolved: for each row, whether evaluations are too rare to rank it against the first one of its ranking.
         sources: the runs and sweeps that were compared.
+        options: the `target`, `metric`, `best_of` and `by` that it was asked for; its plot and report keep them.
     """
 
     rows: tuple[Row, ...]
@@ -102,6 +106,7 @@ class Comparison(Displayed):
     metrics_of: str = ""
     unresolved: tuple[bool, ...] = ()
     sources: tuple[Folder, ...] = field(default=(), compare=False)
+    options: Options = field(default=(None, None, None, None), compare=False)
 
     def __fspath__(self) -> str:
         if len(self.sources) != 1:
@@ -176,7 +181,16 @@ def compare(
     """
     given = folders_in(folders)
     found = compare_runs(read(given).announced(), target, best_of, target_loss, metric, by)
-    return replace(found, sources=tuple(given))
+    if target_loss is not None:
+        target, metric = target_loss, found.metric
+    return replace(found, sources=tuple(given), options=(target, metric, best_of, by))
+
+
+def options_for(sources: Sequence[Source], given: Options) -> Options:
+    """Return the options that a call is given; without any, those of the comparison that is its only source."""
+    if len(sources) == 1 and isinstance(sources[0], Comparison) and all(each is None for each in given):
+        return sources[0].options
+    return given
 
 
 def compare_runs(

@@ -94,7 +94,7 @@ def _diverged(run: RunResult) -> _Symptom | None:
 
 def _rising(run: RunResult) -> _Symptom | None:
     best = max(_curves(run, "test_accuracy").values(), key=lambda accuracies: accuracies[-1], default=[])
-    gain = best[-1] - best[-2] if len(best) > 1 else 0.0
+    gain = best[-1] - max(best[:-1]) if len(best) > 1 else 0.0  # the recovery from a dip is no gain
     ended_by = run.summary.get("ended_by")
     if not gain > RISING or ended_by in ("target_accuracy", "target", "patience"):
         return None

@@ -25,6 +25,7 @@ from psgdsim.report.units import time_text
 from psgdsim.scenario import Scenario, from_dict
 from psgdsim.scenario.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
+from psgdsim.scenario.warnings import lacking_matrices
 from psgdsim.strategies.base import Strategy
 
 _KEPT: Final = (
@@ -132,8 +133,8 @@ class _Setup:
 
     def _accepts(self, remedy: Remedy) -> bool:
         with suppress(PsgdsimError):
-            from_dict(self._data, remedy.changes)
-            return True
+            changed = from_dict(self._data, remedy.changes)
+            return lacking_matrices(changed) == lacking_matrices(self.scenario)
         return False
 
 
@@ -155,7 +156,7 @@ def _send_less(setup: _Setup) -> Iterator[Remedy]:
     if has_hot_spot and setup.scenario.world_size > 2 and setup.site_size is None:
         yield from _variant(setup, "a ring", "all_reduce", algorithm="ring")
     servers = setup.parameters.get("servers")
-    if isinstance(servers, int) and servers < setup.scenario.world_size:
+    if isinstance(servers, int) and servers < setup.scenario.world_size and setup.site_size is None:
         yield from setup.accepted("more servers", f"strategy.servers={2 * servers}")
 
 

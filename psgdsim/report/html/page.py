@@ -9,6 +9,7 @@ from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.compare.groups import Source, folders_in, read
+from psgdsim.report.compare.table import options_for
 from psgdsim.report.html import scripts, sections
 from psgdsim.report.html.question import Question
 from psgdsim.report.html.style import STYLE
@@ -42,7 +43,8 @@ def save_report(
     Raises:
         PsgdsimError: there is no run that completed.
     """
-    text, page = page_text(folders_in(folders), Question(target, metric, best_of, by), title), Path(out)
+    question = Question(*options_for(folders, (target, metric, best_of, by)))
+    text, page = page_text(folders_in(folders), question, title), Path(out)
     try:
         write_text(page, text)
     except OSError as error:

@@ -26,7 +26,7 @@ from psgdsim.report.compare.groups import (
 from psgdsim.report.compare.plans import plan_among
 from psgdsim.report.compare.ranking import Ranking, split
 from psgdsim.report.compare.speedup import baseline_warnings
-from psgdsim.report.compare.table import tuned_and_split
+from psgdsim.report.compare.table import options_for, tuned_and_split
 from psgdsim.report.metrics import LOSSES, Quantity, check_target, first_metric, label_of, own_target, require_metric
 from psgdsim.report.plots import panels
 from psgdsim.report.plots.files import save_plot
@@ -108,6 +108,8 @@ def plot(
     given = folders_in(folders)
     if kind is None and len(given) > 1 and isinstance(given[-1], str) and _is_kind(given[-1]):
         kind = str(given.pop())  # as in `runs.plot("speedup")`
+    if kind is None and ax is None:
+        target, y, best_of, by = options_for(folders, (target, y, best_of, by))
     if kind is None and not any((target, x, y, best_of, by, over)) and (plan := plan_among(given)):
         target, y, over = plan.target, plan.metric, plan.varied
     until = _seconds(until)

@@ -26,6 +26,7 @@ def legend_below(axes: Axes, *, is_own: bool) -> None:
     figure: Any = axes.figure
     handles, labels = axes.get_legend_handles_labels()
     if is_unnamed(labels):
+        axes.legend().set_visible(False)
         return
     gap = (14 + 2 * float(axes.xaxis.label.get_fontsize())) / axes.legend([], []).prop.get_size_in_points()
     place = partial(axes.legend, loc="upper center", bbox_to_anchor=(0.5, 0), borderaxespad=gap)
@@ -46,7 +47,7 @@ def merge_legends(figure: Any) -> None:
         labels = [text.get_text().replace("\n", " ") for text in legend.get_texts()]
         entries |= zip(labels, legend.legend_handles, strict=True)
         legend.remove()
-    if entries:
+    if entries and not is_unnamed([*entries]):
         height = _fit(partial(figure.legend, loc="outside lower center"), entries, figure.get_figwidth() - 0.1)
         figure.set_figheight(figure.get_figheight() + height)
 

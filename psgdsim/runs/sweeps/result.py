@@ -11,12 +11,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.display import Block, Displayed
-from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.frames import read_frame
 from psgdsim.runs.sweeps.plan import Refused
-from psgdsim.runs.sweeps.table import TABLE, num_planned, read_columns, read_settings, text_columns
+from psgdsim.runs.sweeps.table import num_planned, read_columns, read_settings, read_text, text_columns
 from psgdsim.scenario.objects import Objects
 
 if TYPE_CHECKING:
@@ -42,11 +41,7 @@ class SweepResult(Displayed):
     num_planned: int = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
-        try:
-            text = (self.folder / TABLE).read_bytes().decode("utf-8")
-        except OSError:
-            raise PsgdsimError(f"{self.folder}: expected the folder of a sweep; it has no {TABLE}") from None
-        vars(self).update(_text=text, num_planned=num_planned(self.folder))  # the class is frozen
+        vars(self).update(_text=read_text(self.folder), num_planned=num_planned(self.folder))  # the class is frozen
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the model and the data, which a process pool could not send back."""

@@ -41,7 +41,7 @@ from psgdsim.runs.sweeps.tasks import RUNNING
 from psgdsim.runs.sweeps.workers import Worker, run_all
 from psgdsim.scenario.hosts import Hosts
 from psgdsim.scenario.local_code import holding_code
-from psgdsim.scenario.objects import Data, WithObjects, given_objects
+from psgdsim.scenario.objects import Data, WithObjects, given_objects, held_objects
 from psgdsim.scenario.overrides import Overrides, assignments_of
 from psgdsim.scenario.sweep import read_assignments, split_values
 from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
@@ -114,7 +114,7 @@ def sweep(
     """
     machines = None if hosts is None else _read_hosts(hosts, mode, executor)
     with console(quiet=quiet, announce=announce, progress=progress) as shown, use_executor(executor) as place:
-        whole = WithObjects(source, given_objects(model, data))
+        whole = WithObjects(source, held_objects(source) | given_objects(model, data))
         axes = _axes(settings, overrides)
         planned, refused = plan(whole, axes, seeds, mode, machines)
         folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)

@@ -134,6 +134,27 @@ def text_columns(columns: Iterable[str]) -> list[str]:
     return [name for name in settings if is_label(name) and name not in RESULTS] + ["folder"] * ("folder" in names)
 
 
+def read_text(folder: Path) -> str:
+    """Return the text of a sweep's table, without what an editor may have added around it.
+
+    Raises:
+        PsgdsimError: there is none, or another program has saved it in another form.
+    """
+    try:
+        content = (folder / TABLE).read_bytes()
+    except OSError:
+        raise PsgdsimError(f"{folder}: expected the folder of a sweep; it has no {TABLE}") from None
+    with suppress(ValueError, csv.Error):
+        text = content.decode("utf-8-sig").strip() + "\n"
+        header, *rows = csv.reader(io.StringIO(text, newline=""))
+        if {"status", "folder"} <= {*header} and all(len(row) == len(header) for row in rows):
+            return text
+    raise PsgdsimError(
+        f"{folder / TABLE}: expected the table as psgdsim wrote it, in UTF-8 with commas and the columns status and "
+        "folder; repeat the sweep to restore it from its runs"
+    )
+
+
 def read_columns(text: str) -> dict[str, np.ndarray]:
     """Read the text of `sweep.csv` to columns, those with names as text."""
     table, rows = read_lines(io.StringIO(text, newline="")), _cells(text)

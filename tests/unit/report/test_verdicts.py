@@ -76,6 +76,19 @@ def test_runs_that_stop_at_their_target_are_judged_by_the_command_that_compare_n
     assert (first_table(page), verdict(page)) == (as_cells(psgdsim.compare(*folders, target=0.85)), "The best is a.")
 
 
+def test_the_report_and_the_plot_of_a_comparison_keep_its_target(tmp_path):
+    folders = [made(tmp_path, "fast", seed, 1, (0.5, 0.9)) for seed in range(3)]
+    folders += [made(tmp_path, "good", seed, 2, (0.5, 0.95)) for seed in range(3)]
+    found = psgdsim.compare(folders, target_loss=0.2)
+    assert verdict(psgdsim.save_report(found, out=tmp_path / "page.html").read_text("utf-8")) == "The best is fast."
+    assert plot(found).get_xlabel() == "time to a test loss of 0.2 [s]"
+
+
+def test_the_recovery_from_a_dip_is_no_reason_to_train_longer(tmp_path):
+    curves = [(0.8, 0.5, 0.8), (0.5, 0.6, 0.8)]
+    assert ["Train longer" in page_text([made(tmp_path, "a", 0, 1, each)]) for each in curves] == [False, True]
+
+
 def test_a_significant_p_value_is_never_printed_as_the_threshold(tmp_path):
     found = psgdsim.compare(made(tmp_path, "a", 0, 1, (0.9,)), made(tmp_path, "b", 0, 1, (0.8,)))
     for chance, text in ((0.0499, "<0.05"), (0.0501, "0.05")):

@@ -51,7 +51,7 @@ def test_parquet_has_the_types_of_what_is_written(tmp_path: Path) -> None:
 
 
 def test_a_sweep_is_a_data_frame(tmp_path: Path) -> None:
-    (tmp_path / "sweep.csv").write_text(TABLE)
+    (tmp_path / "sweep.csv").write_text("world_size,status,error,folder\n4,completed,,a\n8,failed,lost,b\n")
     frame = load_sweep(tmp_path).to_pandas()
     assert frame.world_size.tolist() == [4, 8]
     assert frame.error.isna().tolist() == [True, False]
