@@ -50,14 +50,29 @@ def execute(path: Path, folder: Path, parameters: str = "", python: str = sys.ex
     kernels.python = python
     client.execute(env={**os.environ, "MPLBACKEND": "module://matplotlib_inline.backend_inline"})
     cell.source = source
+    for each in notebook.cells:
+        if "outputs" in each:  # a line of progress leaves an empty one
+            each.outputs = [output for output in each.outputs if output.get("data") != {}]
     notebook.metadata.language_info = {"name": "python"}
     return notebook
 
 
+def _plots(notebook: Any) -> list[dict[str, str]]:
+    outputs = [output.get("data", {}) for cell in notebook.cells for output in cell.get("outputs", [])]
+    return [data for data in outputs if "image/png" in data]
+
+
 def pictures(notebook: Any) -> list[bytes]:
     """Return the plots that a notebook shows, as PNG."""
-    outputs = [output.get("data", {}) for cell in notebook.cells for output in cell.get("outputs", [])]
-    return [base64.b64decode(data["image/png"]) for data in outputs if "image/png" in data]
+    return [base64.b64decode(data["image/png"]) for data in _plots(notebook)]
+
+
+def shrink(notebook: Any) -> None:
+    """Store the plots of a notebook with a palette, in a third of the bytes."""
+    for data, picture in zip(_plots(notebook), pictures(notebook), strict=True):
+        small = io.BytesIO()
+        Image.open(io.BytesIO(picture)).convert("RGB").quantize(256).save(small, "PNG", optimize=True)
+        data["image/png"] = base64.b64encode(small.getvalue()).decode()
 
 
 def main(names: list[str]) -> None:
@@ -65,9 +80,9 @@ def main(names: list[str]) -> None:
     for path in [FOLDER / f"{name}.ipynb" for name in names] or sorted(FOLDER.glob("*.ipynb")):
         with tempfile.TemporaryDirectory() as folder:
             notebook = execute(path, Path(folder))
+        shrink(notebook)
         nbformat.write(notebook, path)
-        picture = Image.open(io.BytesIO(pictures(notebook)[0])).convert("RGB")
-        picture.quantize(64).save(IMAGES / f"{path.stem}.png", optimize=True)
+        (IMAGES / f"{path.stem}.png").write_bytes(pictures(notebook)[0])
 
 
 if __name__ == "__main__":
