@@ -6,6 +6,7 @@ import dataclasses
 import dis
 import hashlib
 import importlib
+import inspect
 import math
 import sys
 from collections.abc import Callable, Iterator
@@ -97,7 +98,13 @@ def _of_code(value: Any) -> list[Any]:
     if isinstance(value, property):
         return [value.fget]
     is_wrapper = isinstance(value, classmethod) or (callable(value) and not isinstance(value, MethodType))
-    return [value.__wrapped__] if is_wrapper and hasattr(value, "__wrapped__") else []  # `jax.jit` without its cache
+    return _wrapped(value) if is_wrapper else []
+
+
+def _wrapped(wrapper: Any) -> list[Any]:
+    """Return the function that a wrapper holds, such as that of `jax.jit` without its cache; else nothing."""
+    is_plain = inspect.unwrap(wrapper) is wrapper  # it raises for a proxy that makes up attributes without end
+    return [] if is_plain else [wrapper.__wrapped__]
 
 
 def _of_class(kind: type) -> list[Any]:

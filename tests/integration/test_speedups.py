@@ -11,8 +11,8 @@ from sized_scenario import SIZED
 
 import psgdsim
 from psgdsim.report import speedups
-from psgdsim.scenario.families import FAMILIES
 from psgdsim.strategies import Strategy
+from psgdsim.strategies.sync.all_reduce import all_reduce
 
 
 def compared(*runs) -> list[float]:
@@ -32,7 +32,7 @@ def test_a_sample_counts_once_and_a_speed_up_is_that_of_one_model(tmp_path, redu
 def test_a_guessed_redundancy_is_named(tmp_path):
     def undeclared() -> Strategy:
         """Compute each sample twice."""
-        strategy = FAMILIES["strategies"]["all_reduce"].factory(algorithm="broadcast", redundancy=2)
+        strategy = all_reduce(algorithm="broadcast", redundancy=2)
         return replace(strategy, steps=replace(strategy.steps, redundancy=None))
 
     psgdsim.register_strategy("undeclared_for_test")(undeclared)

@@ -148,3 +148,17 @@ def test_a_users_module_that_a_factory_imports_counts(tmp_path, monkeypatch, tex
     after = factory_digest(root)[0]
     del sys.modules["my_widths"]
     assert after != before
+
+
+def test_a_proxy_that_makes_up_its_attributes_is_hashed_by_those_that_it_has():
+    class Proxy:
+        def __init__(self, name):
+            self.name = name
+
+        def __call__(self):
+            return self.name
+
+        def __getattr__(self, name):
+            return Proxy(name)
+
+    assert content_digest(Proxy("a")) == content_digest(Proxy("a")) != content_digest(Proxy("b"))
