@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import gc
 import json
 import shutil
 from pathlib import Path
@@ -98,6 +99,9 @@ def bytes_of_the_hook(module, folder, monkeypatch):
         for _ in range(3):
             sizes.clear()
             parallel(torch.ones(2, 1, 8, 8)).sum().backward()
+        # As the group's last owner, DDP would free it while holding the GIL, for which gloo's thread may be waiting.
+        del parallel
+        gc.collect()
     finally:
         distributed.destroy_process_group()
     return sum(sizes)
