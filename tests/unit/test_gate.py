@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from gate import results
@@ -42,6 +44,24 @@ def test_long_functions_take_turns_within_the_budget():
     assert {(len(chosen), "a.py::cheap" in chosen) for chosen in choices} == {(3, True)}
     assert set().union(*choices) == {test.id for test in tests}
     assert choose(tests, [], "0", budget=0.0) == {"a.py::cheap": "one row per function"}
+
+
+CHOOSING = """
+from gate.selection import Candidate, choose
+tests = [Candidate(f"a.py::cheap{i}", i / 100) for i in range(1, 100)]  # 49.5 s, up to rounding
+print(choose([*tests, Candidate("a.py::last", 1.5)], [], "0", budget=51.0))
+"""
+
+
+def test_every_process_chooses_alike():
+    """Each worker of pytest-xdist chooses for itself, and has its own order of sets."""
+
+    def choice(hash_seed):
+        variables = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(Path(results.__file__).parents[1])}
+        return subprocess.check_output([sys.executable, "-c", CHOOSING], env=variables, text=True, timeout=60)
+
+    (only,) = set(map(choice, "1234"))
+    assert only.count("a.py::") == 100
 
 
 def test_a_listed_name_must_match_a_test():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from typing import NamedTuple
@@ -75,17 +76,18 @@ def choose(
             raise LookupError(f"no test is called {name}")
         if not any(test in chosen for test in named):
             chosen[named[0]] = "always"
-    rows = _one_row_each(short_first, chosen)
+    firsts = _one_row_each(short_first, chosen)
+    rows = [test for test in drawn if test in firsts]  # each process orders a set in its own way
     chosen |= {test: "one row per function" for test in rows if test.seconds <= CHEAP_SECONDS}
 
     def add(candidates: Iterable[Candidate], reason: str, most: float) -> None:
-        left = min(most, budget - sum(test.seconds for test in chosen if not test.is_quick))
+        left = min(most, budget - math.fsum(test.seconds for test in chosen if not test.is_quick))
         for test in candidates:
             if test not in chosen and test.seconds <= left:
                 left -= test.seconds
                 chosen[test] = reason
 
-    add((test for test in drawn if test in rows), "one row per function", budget)
+    add(rows, "one row per function", budget)
     add(drawn, "rotating", share * sum(test.seconds for test in drawn if test not in chosen))
     return {test.id: reason for test, reason in chosen.items() if not test.is_quick}
 
