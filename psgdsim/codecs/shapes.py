@@ -104,4 +104,10 @@ def _traced(name: str, function: Callable[..., Any], *arguments: Any) -> Any:
         raise
     except Exception as error:  # user code may raise anything
         message = f"{type(error).__name__}: {error}".splitlines()[0]
-        raise CodecError(f"{name} fails: {message}{place(error)}") from None
+        raise CodecError(f"{name} fails: {message}{place(error)}{_hint(message)}") from None
+
+
+def _hint(message: str) -> str:
+    """Return advice if numpy or PyTorch has refused one of the tracers with which jax compiles."""
+    is_refused = "TracerArrayConversionError" in message or ("Tracer" in message and "Tensor" in message)
+    return "; jax compiles a codec, so write it with jax.numpy, not with numpy or PyTorch" if is_refused else ""

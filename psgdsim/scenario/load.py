@@ -194,6 +194,8 @@ def _neighbours(file: Path) -> str:
     if file.stem in examples():
         command = f"`psgdsim run {file.stem}` runs it, and `psgdsim init {file.stem}` writes ./{file.stem}.yaml"
         return f"; one of this name comes with psgdsim: {for_caller(command, f'pass just {file.stem!r}')}"
+    if str(file) == file.stem and (close := difflib.get_close_matches(file.stem, examples(), 1, cutoff=0.9)):
+        return f"; did you mean {close[0]!r}, which comes with psgdsim?"
     try:
         names = sorted(each.name for each in file.parent.iterdir() if each.suffix in {".yaml", ".yml"})
     except OSError:

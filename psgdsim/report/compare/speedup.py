@@ -33,6 +33,8 @@ def baseline(runs: Sequence[Run], among: Sequence[Run] = ()) -> Group:
         PsgdsimError: there is none.
     """
     why = f"there is no run with world_size=1: sweep with {_option()}"
+    if not any(run.result.summary.get("seconds", {}).get("compute") for run in runs):
+        why = "alone, it would take no time: give the scenario a `compute`"
     for settings in _candidates(runs, among):
         rates = [interval(list(map(rate, group.runs))).mean for group in settings]
         if timed := [each for each in rates if each > 0]:

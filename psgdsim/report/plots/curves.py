@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.log import logger
+from psgdsim.base.wording import setting_advice
 from psgdsim.report.metrics import (
     LOSSES,
     Quantity,
@@ -40,6 +41,7 @@ SHADES = {"compute": COLOURS[0], "encode": COLOURS[3], "transfer": COLOURS[4], "
 _KINDS = {"compute": COLOURS[0], "encode": COLOURS[3], "send": COLOURS[4], "receive": COLOURS[2]}
 _GREY = "0.45"
 _MAX_NAMES = 5
+_MAX_NAMED_ROWS = 24
 _Curves = Mapping[str, Mapping[int, float]]
 _MEASURED: dict[str, Any] = {"linestyle": "", "marker": "o", "markersize": 11, "fillstyle": "none", "zorder": 4}
 _DISTURBANCE: dict[str, Any] = {"facecolor": "#fbe3e0", "edgecolor": "#8B0000", "hatch": "////", "linewidth": 0.6}
@@ -219,6 +221,9 @@ def plot_timeline(
         until: the end of the plot [s]; by default the end of the run.
         ax: where to draw; by default on a new figure.
         title: above the axes.
+
+    Raises:
+        PsgdsimError: the run has no timeline.
     """
     axes = new_axes(ax)
     try:
@@ -229,8 +234,11 @@ def plot_timeline(
     has_events = any(event["cat"] in _KINDS for event in bars)
     if not has_events and result.summary.keys() & {"membership", "restarts"}:
         draw_presence(axes, result.summary, until)
-    else:
+    elif any("cat" in event for event in events):
         _draw_events(axes, result.summary, bars, until)
+    else:
+        again = f"run it again with {setting_advice('trace', 'full')}"
+        raise PsgdsimError(f"{result.folder}: the run has no timeline; {again}")
     axes.set_title(title or "", loc="left", fontsize="medium")
     axes.spines[["top", "right"]].set_visible(False)
     return axes
@@ -262,10 +270,17 @@ def _draw_events(
         present.append("fault or change")
         handles.append(Patch(**_DISTURBANCE))
     axes.legend(handles, present, loc="lower right", bbox_to_anchor=(1, 1), ncols=len(present) or 1, frameon=False)
-    axes.set_yticks(range(len(rows)), rows)
+    named = _named_rows(len(rows))
+    axes.set_yticks(named, [rows[i] for i in named])
     axes.invert_yaxis()
     axes.set_xlim(0, None if until is None else until * 1e3)
     axes.set_xlabel("time [ms]")
+
+
+def _named_rows(num: int) -> list[int]:
+    """Return the rows that have room for a name; the last one, a server or the network, always has it."""
+    stride = math.ceil(num / _MAX_NAMED_ROWS)
+    return [*range(0, num - stride, stride), num - 1]
 
 
 def _draw_disturbances(axes: Axes, events: Sequence[Mapping[str, Any]]) -> None:
