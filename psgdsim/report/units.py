@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
@@ -11,6 +12,7 @@ from psgdsim.base.units import BANDWIDTH, FLOP_RATE, SIZE, THROUGHPUT, TIME
 
 _TIMES: Final = {"days": 86400.0, "h": 3600.0, "min": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6}
 _SIZES: Final = {"PB": 1e15, "TB": 1e12, "GB": 1e9, "MB": 1e6, "kB": 1e3, "B": 1.0}
+_COMPUTED: Final = re.compile(r"(?<![\w.])\d+\.\d{12,}(e[-+]\d+)?(?![\w.])")
 
 
 def time_text(seconds: float) -> str:
@@ -52,6 +54,16 @@ def number_text(value: float, digits: int = 3) -> str:
         ('0.0123', '1,234,568', '1.23e+31')
     """
     return f"{value:,.0f}" if 10 ** (digits - 1) <= abs(value) < 1e9 else f"{value:.{digits}g}"
+
+
+def rounded(text: str) -> str:
+    """Return a setting with six digits of each number that has more decimals than anybody types.
+
+    Example:
+        >>> rounded("rate=0.31622776601683794, ratio=0.30000000000000004, b2=0.9999999")
+        'rate=0.316228, ratio=0.3, b2=0.9999999'
+    """
+    return _COMPUTED.sub(lambda number: f"{float(number[0]):g}", text)
 
 
 def magnitude(value: str) -> float:

@@ -16,7 +16,7 @@ from psgdsim.base.io.csv_files import table_text
 from psgdsim.report.compare.groups import short_value
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
 from psgdsim.report.compare.table import CLOSEST, MODELS, OF_ALL_MODELS, Comparison, Row
-from psgdsim.report.units import bytes_unit, number_text, time_unit
+from psgdsim.report.units import bytes_unit, number_text, rounded, time_unit
 
 Format = Literal["text", "markdown", "latex", "csv"]
 Cells = list[list[str]]
@@ -79,7 +79,7 @@ def as_cells(found: Comparison, width: int | None = None, *, has_units_in_header
     """
     keys = list(dict.fromkeys([*found.within, *(key for row in found.rows for key in row.settings)]))
     left = [
-        [header, *(short_value(row.settings.get(key, "")) for row in found.rows)]
+        [header, *(rounded(short_value(row.settings.get(key, ""))) for row in found.rows)]
         for key, header in setting_names(keys).items()
     ]
     if any(MODELS in row.measures for row in found.rows):  # a throughput means little without it

@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from psgdsim.report.metrics import METRICS
+from psgdsim.report.units import rounded
 
 _WORDS: Final = {
     **METRICS, "world_size": "number of workers", "optimizer.learning_rate": "learning rate",
@@ -32,13 +33,13 @@ def in_words(name: str) -> str:
 
 
 def setting_in_words(name: str) -> str:
-    """Return the name of a setting with its keys in words; values and the user's own names stay as typed.
+    """Return the name of a setting with its keys in words; typed values and the user's own names stay as they are.
 
     Example:
         >>> setting_in_words("my_method, world_size=4")
         'my_method, number of workers = 4'
     """
-    return re.sub(r"(^|, )(\w+)=", lambda match: f"{match[1]}{in_words(match[2])} = ", name)
+    return re.sub(r"(^|, )(\w+)=", lambda match: f"{match[1]}{in_words(match[2])} = ", rounded(name))
 
 
 def as_label(name: str) -> str:
