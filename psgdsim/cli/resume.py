@@ -46,6 +46,7 @@ def resume(
             announce=output.print_message,
             stage=progress.enter,
             check=False,
+            reuse=False,
         )
     output.finish(result, is_json=as_json)
 

@@ -10,14 +10,17 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.formats import mean_text, setting_names
 from psgdsim.report.compare.groups import short_value
+from psgdsim.report.compare.ranking import some_settings
 from psgdsim.report.compare.statistics import MEASURES, interval
 from psgdsim.report.explain import explain
 from psgdsim.report.metrics import value_of
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.report.summary import summary_rows
+from psgdsim.report.units import rounded
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.progress import num_models
 from psgdsim.runs.sweeps import SweepResult, outcome
+from psgdsim.runs.sweeps.result import resumed_runs
 from psgdsim.scenario.sweep import telling_keys
 
 __all__ = ["explain", "of_run", "of_sweep", "plot"]
@@ -53,7 +56,7 @@ def of_sweep(sweep: SweepResult) -> Iterator[Block]:
     status = dict(zip(names, map(str, sweep.table["status"]), strict=True))
     results = _result_columns([_completed(sweep, name, status[name]) for name in shown])
     columns = [
-        [header, *(short_value(sweep.settings[name].get(key, "")) for name in shown)]
+        [header, *(rounded(short_value(sweep.settings[name].get(key, ""))) for name in shown)]
         for key, header in setting_names(keys).items()
     ]
     if "failed" in status.values():
@@ -66,6 +69,8 @@ def of_sweep(sweep: SweepResult) -> Iterator[Block]:
     yield Table(head, rows)
     if is_cut:
         yield f"{len(names) - MAX_ROWS} more rows are in to_pandas()"
+    if resumed := [folder.name for folder in resumed_runs(sweep)]:
+        yield f"resumed since the sweep, so sweep.csv and to_pandas() have earlier results: {some_settings(resumed)}"
     yield from outcome.failures(sweep)
 
 

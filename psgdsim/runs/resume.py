@@ -7,6 +7,7 @@ import math
 import os
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +22,7 @@ from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Progress
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard
-from psgdsim.runs.console import console
+from psgdsim.runs.console import Console, console
 from psgdsim.runs.execute import Prepared, execute_prepared, prepare
 from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
@@ -65,6 +66,7 @@ def resume(
     announce: Callable[[str], None] | None = None,
     stage: Callable[[str], None] | None = None,
     check: bool = True,
+    reuse: bool = True,
 ) -> RunResult:
     """Resume a run from its last checkpoint, in the same folder; the scenario's `checkpoint` sets when it is saved.
 
@@ -83,6 +85,7 @@ def resume(
         announce: likewise.
         stage: likewise.
         check: likewise.
+        reuse: whether to return a run as it is if it has already completed with these `overrides`.
 
     Returns:
         The run, read from its folder. An attempt that fails does not replace completed results: it is kept in
@@ -94,7 +97,7 @@ def resume(
     """
     objects = objects_for(folder, model, data)
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown:
-        result = _resume(Path(folder), objects, assignments_of(overrides), hosts, shown.progress, shown.stage)
+        result = _resume(Path(folder), objects, assignments_of(overrides), hosts, shown, reuse=reuse)
     return checked(result, check=check)
 
 
@@ -103,12 +106,18 @@ def _resume(
     objects: Objects,
     overrides: Sequence[str],
     hosts: str | os.PathLike[str] | None,
-    progress: Progress | None,
-    stage: Callable[[str], None] | None,
+    shown: Console,
+    *,
+    reuse: bool,
 ) -> RunResult:
     before = recovery.reopen(path)
     state, reached, damaged = _last_state(before)
     stored, resolved, start = _continuation(before, state, objects, overrides)
+    if reuse and overrides and resolved == stored and _is_completed_as(before, start.identity):
+        logger.info(f"{path}: reusing its run, which has already completed with these overrides")
+        return replace(before, _objects=objects_of(resolved))
+    if state is not None and (before.summary["status"] == "completed" or resolved.max_time != stored.max_time):
+        _refuse_if_late(before, state, resolved)
     mode = before.summary["mode"]
     machines = read_hosts(hosts, mode, resolved)
     if fork_guard.is_needed():
@@ -116,7 +125,7 @@ def _resume(
     occupy_standard_streams()
     if mode == "real":
         require_importable(objects_of(resolved), [resolved], "real mode")
-    prepared = prepare(resolved, mode, start, stage)
+    prepared = prepare(resolved, mode, start, shown.stage)
     if recovery.find(path).summary.get("wall_s") != before.summary.get("wall_s"):  # reading the data may take minutes
         raise PsgdsimError(f"{path}: another process has resumed the run meanwhile")
     state = _starting_state(before, state, prepared, has_new_rules=_has_new_stop_rules(stored, resolved))
@@ -127,8 +136,16 @@ def _resume(
         loss = describe_loss(before.summary["status"], state, reached, resolved.num_ranks)
         start = start._replace(losses=(*earlier_losses(path), loss), rows=_earlier_rows(before))
     start = start._replace(state=state, spared=spared)
-    result = _attempt(path, start, lambda: execute_prepared(prepared, path, start, machines, progress, stage))
-    return replace(result, _objects=objects_of(resolved))
+    execute = partial(execute_prepared, prepared, path, start, machines, shown.progress, shown.stage)
+    return replace(_attempt(path, start, execute), _objects=objects_of(resolved))
+
+
+def _is_completed_as(run: RunResult, wanted: Identity | None) -> bool:
+    """Whether a run has completed, and with the inputs and the code that it would continue with."""
+    stored = read_identity(run.folder)
+    if stored is None or wanted is None:
+        return False
+    return run.summary["status"] == "completed" and stored.key == wanted.key
 
 
 def _attempt(path: Path, start: Start, execute: Callable[[], RunResult]) -> RunResult:
@@ -244,8 +261,6 @@ def _continuation(
             f"{run.folder}: strategy.privacy.epsilon has set the noise for the run's length: expected the same "
             "max_steps and epochs; a run with strategy.privacy.noise can be extended"
         )
-    if state is not None and (run.summary["status"] == "completed" or now.max_time != before.max_time):
-        _refuse_if_late(run, state, now)
     identity = identify(now, run.summary["mode"])
     warnings = [*_schedule_warnings(before, now)]
     warnings += [f"{each.partition('=')[0]}: the run continues as it began, {old[each]}" for each in old]

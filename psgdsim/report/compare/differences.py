@@ -11,7 +11,8 @@ from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, read_identity
 from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.sweeps.table import RECORD, unquoted
-from psgdsim.scenario.schema import NO_EFFECT
+from psgdsim.scenario.objects import is_of_object
+from psgdsim.scenario.schema import CHANGEABLE, NO_EFFECT
 from psgdsim.scenario.sweep import is_label, telling_keys
 from psgdsim.scenario.yaml.writer import as_yaml
 
@@ -71,9 +72,14 @@ def _labels(swept: Sequence[Settings | None], documents: Sequence[Any], scenario
 
 
 def _fits(document: Any, alike: Sequence[Any]) -> bool:
-    """Whether a scenario differs from some others only where they differ, or in the settings of real mode."""
-    further = {*_varying([*alike, document])} - {*_varying(alike)}
-    return all(_overlap(key, "real") for key in further)
+    """Whether a scenario differs from some others only where they differ, or in what real mode needs.
+
+    That is its settings, and an object from a file in place of one from a cell.
+    """
+    every = [*alike, document]
+    further = {*_varying(every)} - {*_varying(alike)}
+    objects = {key for key in ("model", "data") if all(is_of_object(each[key]["kind"]) for each in every)}
+    return all(_overlap(key, "real") for key in further - objects)
 
 
 def _briefly(settings: Settings, swept: Settings | None, identity: Identity) -> Settings:
@@ -93,6 +99,12 @@ def swept_settings(folder: Path) -> Settings | None:
         return unquoted(json.loads((folder / RECORD).read_text(encoding="utf-8"))["settings"])
     except (OSError, ValueError, LookupError):
         return None
+
+
+def as_resumed(settings: Mapping[str, str], folder: Path) -> Settings:
+    """Return the settings that a sweep gave a run, with the values that `resume` has set since."""
+    changeable = [key for key in settings if key.partition(".")[0] in CHANGEABLE]
+    return {**settings, **_values(scenario_data(folder), changeable)}
 
 
 def _beyond_swept(said: Sequence[Settings], documents: Sequence[Any], sweeps: Sequence[object]) -> list[Settings]:

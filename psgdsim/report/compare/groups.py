@@ -11,11 +11,12 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 from psgdsim.base.errors import PsgdsimError, shown
 from psgdsim.base.log import logger
-from psgdsim.report.compare.differences import SEED, differences
+from psgdsim.report.compare.differences import SEED, as_resumed, differences
 from psgdsim.report.compare.plans import STAGE_KEYS, Listing, counted_runs, is_plan, plan_among, plan_warnings
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.provenance import is_outdated, version_mix
 from psgdsim.runs.sweeps import SweepResult, load_sweep
+from psgdsim.runs.sweeps.result import resumed_runs
 from psgdsim.runs.sweeps.table import RECORD, TABLE
 from psgdsim.scenario.sweep import is_label
 
@@ -138,8 +139,9 @@ def read(folders: Iterable[Source]) -> Reading:
         if isinstance(each, SweepResult):  # a later sweep that has reused a run has put its own settings on it
             swept |= {each.folder / name: settings for name, settings in each.settings.items()}
         if (folder / TABLE).exists():
-            runs_there = _of_sweep(load_sweep(each), warnings)
-            found |= {result.folder.resolve(): (result, error) for result, error in runs_there}
+            sweep = load_sweep(each)
+            swept |= {run: as_resumed(sweep.settings[run.name], run) for run in resumed_runs(sweep)}
+            found |= {result.folder.resolve(): (result, error) for result, error in _of_sweep(sweep, warnings)}
         else:
             result = load_run(folder)
             found.setdefault(folder.resolve(), (result, _why_unfinished(result)))
@@ -176,9 +178,9 @@ def read_named(folders: Iterable[Source]) -> Reading:
 
 
 def _of_sweep(sweep: SweepResult, warnings: list[str]) -> Iterator[tuple[RunResult, str]]:
-    """Yield each run in a sweep's table with its error; add a warning for runs without results."""
+    """Yield each run in a sweep's table with its error; add a warning for runs without results, or with newer ones."""
     folder, table = sweep.folder, sweep.table
-    missing = Counter[str]()
+    counts = Counter[str]()
     errors = table.get("error", table["status"]).tolist()
     paths = [folder / name for name in table["folder"].tolist()]
     counted = set(counted_runs(sweep, paths) if is_plan(folder) else paths)
@@ -189,13 +191,14 @@ def _of_sweep(sweep: SweepResult, warnings: list[str]) -> Iterator[tuple[RunResu
         try:
             result = load_run(path)
         except PsgdsimError:
-            missing[f"failed: {error}".partition("\n")[0] if status == "failed" else "are missing"] += 1
+            counts[f"failed: {error}".partition("\n")[0] if status == "failed" else "are missing"] += 1
             continue
         is_as_listed = status == "failed" and (result.folder / RECORD).exists()  # it has not been resumed since
         yield result, f"failed: {error}".partition("\n")[0] if is_as_listed else _why_unfinished(result)
     num = max(len(errors), sweep.num_planned)
-    missing["have not been run yet"] = num - len(errors)
-    warnings += [f"{folder}: {count} of {num} runs {why}" for why, count in missing.items() if count]
+    counts["have not been run yet"] = num - len(errors)
+    counts["were resumed after the sweep"] = len(resumed_runs(sweep))
+    warnings += [f"{folder}: {count} of {num} runs {why}" for why, count in counts.items() if count]
 
 
 def _why_unfinished(result: RunResult) -> str:

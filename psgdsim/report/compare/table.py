@@ -8,16 +8,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psgdsim.base.display import Block, Displayed
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Folder, Group, Reading, Run, Source, folders_in, read
 from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
 from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
-from psgdsim.report.compare.speedup import baseline_warnings, baselines, speedup
+from psgdsim.report.compare.speedup import baseline_warnings, baselines, of_mode, speedup
 from psgdsim.report.compare.statistics import MEASURES, Interval, interval, summary_number, until
 from psgdsim.report.metrics import (
     LOSSES,
@@ -33,13 +33,14 @@ from psgdsim.report.metrics import (
     whose,
 )
 from psgdsim.runs.results.frames import data_frame
-from psgdsim.runs.results.progress import num_models
+from psgdsim.runs.results.progress import is_emulated, num_models
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.sweep import is_label
 from psgdsim.scenario.yaml.scalars import scalar
 
 if TYPE_CHECKING:
     import pandas as pd
+    from matplotlib.axes import Axes
 
 CLOSEST: Final = "closest value"
 """The measure for the best value that the metric of a target had during a run."""
@@ -122,6 +123,12 @@ class Comparison(Displayed):
         from psgdsim.report.compare.formats import as_blocks
 
         return as_blocks(self)
+
+    def plot(self, kind: str | None = None, **options: Any) -> Axes:
+        """Draw the runs, by default the time to the comparison's target; the options are those of `psgdsim.plot`."""
+        from psgdsim.report import views
+
+        return views.plot(self, kind=kind, **options)
 
     def notes(self) -> list[str]:
         """Return the remarks as they are printed."""
@@ -260,6 +267,11 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
         )
     if ranking.metric is not None and any(num_models(run.result) > 1 for run in runs):
         yield "a run with several models has the metrics of its best one, and the throughput of one"
+    if of_mode(runs, "sim") and not all(is_emulated(run.result) for run in of_mode(runs, "real")):
+        yield (
+            "the real runs have the speed of their machines, not the scenario's topology and compute; "
+            f"{setting_advice('real.emulate', 'user')} gives them those"
+        )
     if len({run.result.summary[SIZE] for run in runs}) > 1:
         yield from baseline_warnings(runs)
     if owner := whose(run.result.summary for run in runs):

@@ -146,6 +146,7 @@ class RunResult(Displayed):
     @cached_property
     def params(self) -> dict[str, np.ndarray]:
         """The final parameters by name; those of several models are called `model0/...`, `model1/...`."""
+        self._warn_if_resumed("params.npz")
         try:
             with np.load(self.folder / "params.npz", allow_pickle=False) as archive:
                 return {name: trees.from_numpy(array) for name, array in archive.items()}
@@ -227,6 +228,7 @@ class RunResult(Displayed):
 
     def _table(self, name: str) -> dict[str, np.ndarray]:
         """Read the final table, or else the partial one in `live/`."""
+        self._warn_if_resumed(name)
         for _ in range(2):  # the run may end meanwhile
             if (self.folder / name).exists():
                 return read_table(self.folder / name)
@@ -237,6 +239,17 @@ class RunResult(Displayed):
             order = np.lexsort([table[key] for key in ("worker", "model", "rank", "step") if key in table])
             return {key: column[order] for key, column in table.items()}
         raise self._missing(name)
+
+    def _warn_if_resumed(self, name: str) -> None:
+        """Warn that a file is newer than `summary`, which stays as it was read."""
+        if isinstance(self.summary, _PartOfSummary):  # its tables are expected to grow
+            return
+        then, now = self.summary.get("steps"), backup.read_summary(self.folder).get("steps")
+        if now not in (then, None):
+            logger.warning(
+                f"{self.folder}: the run was resumed after this result was read: its summary ends at step {then}, "
+                f"but {name} at step {now}; use the result of resume, or psgdsim.load_run"
+            )
 
     def _missing(self, name: str) -> MissingFile:
         status = self.summary.get("status", "ended")

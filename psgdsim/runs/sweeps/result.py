@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.display import Block, Displayed
 from psgdsim.base.lazy import np
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import RunResult, backup, load_run
 from psgdsim.runs.results.frames import read_frame
 from psgdsim.runs.sweeps.plan import Refused
-from psgdsim.runs.sweeps.table import num_planned, read_columns, read_settings, read_text, text_columns
+from psgdsim.runs.sweeps.table import RECORD, num_planned, read_columns, read_settings, read_text, text_columns
 from psgdsim.scenario.objects import Objects
 
 if TYPE_CHECKING:
@@ -90,6 +90,12 @@ class SweepResult(Displayed):
         from psgdsim.report import views
 
         return views.of_sweep(self)
+
+
+def resumed_runs(sweep: SweepResult) -> list[Path]:
+    """Return the folders of the runs that `resume` has continued since the sweep; they have lost its record."""
+    folders = (sweep.folder / name for name in sweep.settings)
+    return [each for each in folders if (each / backup.SUMMARY).exists() and not (each / RECORD).exists()]
 
 
 def load_sweep(folder: str | os.PathLike[str]) -> SweepResult:
