@@ -154,6 +154,25 @@ def test_later_calls_need_the_cell_and_warn_of_a_change():
     assert len([line for line in lines if f"{ENTRY} has changed since the run began" in line]) == 3
 
 
+def test_an_extension_is_not_reused_for_a_changed_cell():
+    cell(CODEC)
+    psgdsim.resume(psgdsim.run(SAVED, out="a"), overrides="max_steps=3")
+    cell(HALVED)
+    with pytest.raises(ScenarioError, match="the run has ended after step 3"):
+        psgdsim.resume("a", overrides="max_steps=3")
+
+
+def test_a_codec_in_numpy_is_told_what_to_use():
+    cell("""
+import numpy, psgdsim
+from psgdsim.codecs import leafwise, stateless
+
+psgdsim.register_codec("own_scaled")(lambda: leafwise(stateless(lambda x, key: numpy.sign(x), lambda x, like: x)))
+""")
+    with pytest.raises(ScenarioError, match=r"encode fails: .* write it with jax\.numpy"):
+        psgdsim.run(SCENARIO)
+
+
 def test_a_run_whose_fingerprint_lacks_the_part_resumes():
     cell(CODEC)
     file = psgdsim.run(SAVED, out="a").folder / "fingerprint.json"

@@ -37,6 +37,50 @@ def test_an_extended_run_is_reused_for_its_new_length(tiny, tmp_path):
         psgdsim.run(saved, out=tmp_path)
 
 
+@pytest.mark.parametrize("limit", [{"max_steps": 6}, {"max_steps": None, "max_time": "60 ms"}], ids=["steps", "time"])
+def test_an_extension_can_be_repeated_and_an_earlier_result_says_that_it_is_old(tiny, tmp_path, caplog, limit):
+    first = psgdsim.run(tiny | {"checkpoint": {"every": "2 steps"}}, out=tmp_path)
+    longer = psgdsim.resume(first, overrides=limit)
+    assert psgdsim.resume(first, overrides=limit).summary == longer.summary
+    assert "reusing its run" in caplog.text
+    assert longer.steps["step"].max() == longer.summary["steps"] > first.summary["steps"] == 4
+    assert "was resumed after" not in caplog.text
+    assert first.evals["step"][-1] == longer.summary["steps"]
+    assert f"its summary ends at step 4, but evals.csv at step {longer.summary['steps']}" in caplog.text
+    with pytest.raises(PsgdsimError, match=r"the run has ended|max_time counts"):
+        psgdsim.resume(first, overrides=limit, reuse=False)
+
+
+def test_a_sweep_keeps_its_names_when_one_of_its_runs_is_extended(tiny, tmp_path):
+    settings = [{"name": "plain", "max_steps": 4}, {"name": "half", "max_steps": 4, "codec": {"kind": "cast"}}]
+    runs = psgdsim.sweep(tiny | {"checkpoint": {"every": "2 steps"}}, settings, out=tmp_path, jobs=1)
+    assert "resumed" not in str(runs)
+    psgdsim.resume(runs[0], overrides={"max_steps": 6})
+    assert str(runs).endswith("to_pandas() have earlier results: name=plain")
+    for source in (runs, tmp_path):
+        table = psgdsim.compare(source)
+        assert {row.settings["name"]: row.measures["steps"].mean for row in table.rows} == {"plain": 6, "half": 4}
+        assert table.remarks == (f"{tmp_path}: 1 of 2 runs were resumed after the sweep",)
+
+
+def test_a_sweep_rounds_computed_values_only_where_it_shows_them(tmp_path):
+    runs = psgdsim.sweep(SIZED, {"optimizer.learning_rate": [0.1 + 0.2, 10**-0.5]}, out=tmp_path, jobs=1)
+    table = psgdsim.compare(runs)
+    labels = [each.get_text() for each in table.plot().get_yticklabels()]
+    assert labels == ["learning rate = 0.3", "learning rate = 0.316228"]
+    assert all("0.316228 " in str(each) for each in (runs, table))
+    assert table.records()[1]["optimizer.learning_rate"] == 10**-0.5
+
+
+def test_a_timeline_of_many_workers_needs_a_full_trace_and_names_some_of_them(tmp_path):
+    many = SIZED | {"world_size": 65, "max_steps": 1, "strategy": {"kind": "parameter_server"}}
+    with pytest.raises(PsgdsimError, match='no timeline; run it again with overrides="trace=full"'):
+        psgdsim.run(many, out=tmp_path / "default").plot("timeline")
+    axes = psgdsim.run(many, overrides="trace=full", out=tmp_path / "full").plot("timeline")
+    names = [each.get_text() for each in axes.get_yticklabels()]
+    assert (names[:2], names[-2:]) == (["rank 0", "rank 3"], ["rank 60", "rank 65 (server)"])
+
+
 def test_a_sweep_takes_named_settings_and_says_what_it_skipped(tmp_path, capsys):
     settings = [{"name": "<b>$x$</b>"}, {"name": "b", "world_size": 2}, {"name": "c", "strategy.redundancy": 4}]
     runs = psgdsim.sweep(SIZED, settings, out=tmp_path, jobs=1)
@@ -89,8 +133,9 @@ def test_a_run_with_one_evaluation_plots_the_loss_of_each_step(tiny, tmp_path):
         (lambda _: psgdsim.run(SIZED, overrides={"codec": psgdsim.codecs.identity()}), "got a Codec. Name a"),
         (lambda run: psgdsim.compare(run, target="70%"), "target: expected a number"),
         (lambda run: psgdsim.plot(run, until="soon"), "until: expected a time"),
+        (lambda _: psgdsim.run("ring_8node"), "did you mean 'ring_8nodes', which comes with psgdsim"),
     ],
-    ids=["sweep seeds", "plan seeds", "over", "object", "target", "until"],
+    ids=["sweep seeds", "plan seeds", "over", "object", "target", "until", "name"],
 )
 def test_a_wrong_argument_is_one_error(tmp_path, call, message):
     with pytest.raises(PsgdsimError, match=message) as raised:

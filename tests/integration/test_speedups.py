@@ -10,7 +10,9 @@ from finished_run import SCENARIO, write_run
 from sized_scenario import SIZED
 
 import psgdsim
+from psgdsim.errors import PsgdsimError
 from psgdsim.report import speedups
+from psgdsim.runs.sweeps.table import Record
 from psgdsim.strategies import Strategy
 from psgdsim.strategies.sync.all_reduce import all_reduce
 
@@ -87,6 +89,12 @@ def test_a_sweep_with_a_straggler_and_a_time_limit_has_a_short_baseline_without_
     assert psgdsim.load_sweep(tmp_path / "baseline").table["steps"].tolist() == [3]
 
 
+def test_a_sweep_without_a_compute_time_is_first_told_to_give_one(tmp_path):
+    untimed = {key: value for key, value in SIZED.items() if key != "compute"}
+    with pytest.raises(PsgdsimError, match="give the scenario a `compute`"):
+        psgdsim.sweep(untimed, {"world_size": [2, 3]}, out=tmp_path, jobs=1).plot("speedup")
+
+
 def written(top, mode: str, size: int, seconds: float, emulate: str = "none"):
     folder = write_run(top / f"{mode} {size}", mode=mode, world_size=size, samples=12 * size, time_s=seconds)
     text = SCENARIO.replace("world_size: 2", f"world_size: {size}") + f"real: {{emulate: {emulate}}}\n"
@@ -114,4 +122,20 @@ def test_only_an_emulated_run_takes_the_simulated_baseline(tmp_path, capsys, emu
     assert real.measures["speed-up"].mean == pytest.approx(expected, nan_ok=True)
     assert len(rings(psgdsim.plot(runs))) == (emulate == "user")
     assert note in str(table)
+    assert ("not the scenario's topology and compute" in str(table)) == (emulate == "none")
     assert note in capsys.readouterr().err
+
+
+def test_a_real_run_of_an_object_from_a_file_joins_the_setting_of_one_from_a_cell(tmp_path):
+    def of_object(name: str, mode: str, kind: str, batch_size: int):
+        folder = write_run(tmp_path / f"{name} {mode}", mode=mode)
+        text = SCENARIO.replace("mlp, hidden: [8, 8]", kind).replace("batch_size: 4", f"batch_size: {batch_size}")
+        (folder / "scenario.yaml").write_text(text)
+        if mode == "sim":
+            Record(folder, "", {"name": name}, None).write()
+        return folder
+
+    runs = [("small", "sim", "<object>", 4), ("large", "sim", "<object>", 8), ("by hand", "real", "mine.model", 8)]
+    rows = psgdsim.compare([of_object(*each) for each in runs]).rows
+    found = {(row.settings["name"], row.settings["mode"]) for row in rows}
+    assert found == {("small", "sim"), ("large", "sim"), ("large", "real")}
