@@ -87,7 +87,9 @@ def _check_recording(case: Case) -> None:
     if not {"target", "target_accuracy"} & case.scenario.keys():
         changes["evaluate"] = case.scenario.get("evaluate", {}) | {"every": "1 step"}
     _assert_same(case.run("recorded", stage=copy_as_killed, checkpoint=case.saving, **changes), case.plain)
-    _assert_same(psgdsim.resume(case.folder / "killed"), case.plain)
+    resumed = psgdsim.resume(case.folder / "killed")
+    _assert_same(resumed, case.plain)
+    assert psgdsim.resume(resumed, overrides={"checkpoint": case.saving}).summary == resumed.summary  # it is reused
 
 
 def _check_engines(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
