@@ -22,7 +22,7 @@ from pathlib import Path
 import numpy as np
 from timing import print_results
 
-from psgdsim.data.table_cache import MIN_AGE
+from psgdsim.data.reading.cache import MIN_AGE
 
 OURS = "from psgdsim.data import table; table(path, stream=True).load(0).train_inputs[:1000]"
 IMPORTS = "import numpy, psgdsim.data"

@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, settings
 
 from psgdsim.base.wording import on_the_command_line
 from psgdsim.base.xla.jit import use_cache_on_disk
-from psgdsim.scenario.families import FAMILIES
+from psgdsim.scenario.parts.families import FAMILIES
 
 assert "jax" not in sys.modules, "jax reads its flags when it is imported"
 compiler_flags.compile_quickly()

@@ -45,7 +45,7 @@ def doctor(
     from psgdsim.real.doctor.facts import look_around
     from psgdsim.real.doctor.findings import findings
     from psgdsim.real.launchers.ray_cluster import find_hosts
-    from psgdsim.scenario.hosts import Host
+    from psgdsim.scenario.cluster.hosts import Host
 
     resolved = None if file is None else scenario.load(file, overrides or [])
     place = ("127.0.0.1", 0) if resolved is None else (resolved.real.host, resolved.real.ports[0])

@@ -101,9 +101,9 @@ def _search_faults(file: Path, scenario: Scenario, num_scripts: int) -> None:
 def _check(file: Path, overrides: Sequence[str]) -> Scenario:
     from psgdsim.runs import dry_run
     from psgdsim.scenario import load
+    from psgdsim.scenario.building.memory import check_memory
     from psgdsim.scenario.experiment import read_files
-    from psgdsim.scenario.memory import check_memory
-    from psgdsim.scenario.warnings import warnings_before
+    from psgdsim.scenario.warnings.rules import warnings_before
 
     scenario = load(file, overrides)
     read_files(scenario)
@@ -154,7 +154,7 @@ def list_parts(
 
 
 def _import(modules: Sequence[str] | None) -> None:
-    from psgdsim.scenario.families import import_plugin
+    from psgdsim.scenario.parts.families import import_plugin
 
     for module in modules or []:
         import_plugin(module)

@@ -76,7 +76,7 @@ def _read(file: Path, overrides: list[str]) -> Scenario:
     from psgdsim.data import digits
     from psgdsim.models import mlp
     from psgdsim.scenario import read
-    from psgdsim.scenario.objects import MissingObjects, WithObjects, given_objects
+    from psgdsim.scenario.reading.objects import MissingObjects, WithObjects, given_objects
 
     try:
         return read(file, overrides)

@@ -9,7 +9,7 @@ from typing import Any
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import jit_of, lazy_jit
-from psgdsim.data.order import split_rows
+from psgdsim.data.blocks.order import split_rows
 from psgdsim.models.base import Model, split_state
 
 Gradient = Callable[..., tuple[Any, Params]]

@@ -31,7 +31,7 @@ from psgdsim.core.own_loss import OwnLossEvaluator
 from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.data.base import Dataset, Partition
-from psgdsim.data.order import SampleOrder, share_rows, split_rows
+from psgdsim.data.blocks.order import SampleOrder, share_rows, split_rows
 from psgdsim.data.streams import Drawn, for_kernels
 from psgdsim.models.base import Model, split_state
 

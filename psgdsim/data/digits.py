@@ -6,8 +6,8 @@ from pathlib import Path
 
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
-from psgdsim.data.files import DataFile
 from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
+from psgdsim.data.reading.files import DataFile
 from psgdsim.data.splits import split_rows_at
 
 NUM_TRAIN = 1437

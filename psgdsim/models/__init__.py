@@ -18,7 +18,7 @@ from psgdsim.models.modules import from_flax as from_flax
 from psgdsim.models.modules import from_haiku as from_haiku
 from psgdsim.models.modules import from_nnx as from_nnx
 from psgdsim.models.precision import in_precision as in_precision
-from psgdsim.models.pytorch.hugging_face import hugging_face as hugging_face
+from psgdsim.models.pytorch.hugging_face.model import hugging_face as hugging_face
 from psgdsim.models.pytorch.modules import from_torch as from_torch
 from psgdsim.models.quadratic import quadratic as quadratic
 from psgdsim.models.resnet import resnet as resnet

@@ -16,9 +16,9 @@ from psgdsim.planning.methods import merged
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.runs.sweeps.plan import Source, as_assignments, check_seeds
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.diagnostics import override_label
+from psgdsim.scenario.building.privacy import ends_at_epsilon
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.privacy import ends_at_epsilon
+from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.schema import PLANNED, STOP_RULES
 from psgdsim.scenario.sweep import read_assignments
 from psgdsim.scenario.yaml.writer import as_yaml

@@ -13,10 +13,10 @@ from psgdsim.planning.shortlist import FEDERATED, Entry, entries
 from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.timed_as import has_rank
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.families import FAMILIES
+from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.sweep import Setting
-from psgdsim.scenario.timed_as import has_rank
 from psgdsim.scenario.yaml.writer import as_yaml
 
 BUCKET: Final = 25 * 2**20

@@ -33,10 +33,10 @@ from psgdsim.runs.sweeps.outdated import outdated_runs, reuse_warning
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.diagnostics import override_label
-from psgdsim.scenario.local_code import holding_code
-from psgdsim.scenario.objects import Data, WithObjects, given_objects, held_objects
-from psgdsim.scenario.overrides import Overrides, assignments_of
+from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.reading.diagnostics import override_label
+from psgdsim.scenario.reading.objects import Data, WithObjects, given_objects, held_objects
+from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.sweep import read_assignments
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write

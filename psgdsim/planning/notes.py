@@ -15,7 +15,7 @@ from psgdsim.planning.search import Search
 from psgdsim.planning.shortlist import FEDERATED, MIN_ROUNDS, longest_period
 from psgdsim.planning.trials import Trial
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.warnings import UNUSED
+from psgdsim.scenario.warnings.rules import UNUSED
 
 STORIES: Final = (
     "warning: the synthetic stories are much easier than real text, and hide what compression costs; set data.path"

@@ -24,7 +24,7 @@ from psgdsim.runs.retiming import is_time_free
 from psgdsim.runs.sweeps.plan import Job, Source, as_assignments, job_of, named
 from psgdsim.runs.sweeps.table import read_records
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.privacy import has_noise_for_length
+from psgdsim.scenario.building.privacy import has_noise_for_length
 from psgdsim.scenario.yaml.writer import as_yaml
 
 _UNTIMED: Final = {"timed_as": "null", "compute": "{kind: constant, time: 1 ms}"}

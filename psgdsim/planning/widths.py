@@ -11,8 +11,8 @@ from psgdsim.base.log import log_progress
 from psgdsim.planning.methods import Variant, merged, neighbour
 from psgdsim.planning.search import MAX_LEADERS, Search
 from psgdsim.planning.trials import Arm, Trial, Trials
+from psgdsim.scenario.building.timed_as import has_rank, width_of, with_rank_times
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.timed_as import has_rank, width_of, with_rank_times
 from psgdsim.scenario.yaml.writer import as_yaml
 
 NEAR: Final = 2

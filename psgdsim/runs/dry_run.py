@@ -5,9 +5,9 @@ from __future__ import annotations
 from psgdsim.base.errors import PsgdsimError, ScenarioError, place
 from psgdsim.base.lazy import jax, np
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.idle_keys import idle_keys
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.slow_broadcast import may_be_slow
+from psgdsim.scenario.warnings.idle_keys import idle_keys
+from psgdsim.scenario.warnings.slow_broadcast import may_be_slow
 
 
 def is_needed(scenario: Scenario) -> bool:

@@ -26,12 +26,13 @@ from psgdsim.runs.results.identity import Identity, identify, settings_of
 from psgdsim.runs.results.live import Live
 from psgdsim.runs.results.summary import summarize
 from psgdsim.runs.retiming import retime
-from psgdsim.scenario import Scenario, placement
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.privacy import has_noise_for_length
+from psgdsim.scenario.cluster import placement
+from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.hosts import Hosts
-from psgdsim.scenario.own_parts import with_all_plugins
-from psgdsim.scenario.privacy import has_noise_for_length
-from psgdsim.scenario.warnings import warnings_after, warnings_before
+from psgdsim.scenario.reading.own_parts import with_all_plugins
+from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 
 NOT_EMULATED: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
 NOT_SHARDED: Final = "strategy.shard is only simulated: real ranks keep whole models, and compute the same values"

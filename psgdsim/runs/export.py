@@ -21,7 +21,7 @@ from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE
 from psgdsim.runs.tracking.follow import follow
 from psgdsim.runs.tracking.trackers import check
-from psgdsim.scenario.objects import Data
+from psgdsim.scenario.reading.objects import Data
 
 FORMATS: Final = {
     "safetensors": "",

@@ -21,7 +21,7 @@ from psgdsim.runs.folder import Start
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.worker import FOLLOW, MODULE, Reply, Request
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.own_parts import unlisted_modules
+from psgdsim.scenario.reading.own_parts import unlisted_modules
 
 _forks: list[bool] = []
 """For each fork that led to this process, whether jax had started before it."""

@@ -18,10 +18,10 @@ from psgdsim.base.registry import Part
 from psgdsim.base.sources import place_of, source_files, top_of
 from psgdsim.real.launchers.devices import environments
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.families import BY_NAME, import_installed_plugins, import_plugin
-from psgdsim.scenario.local_code import code_digest, is_local
-from psgdsim.scenario.objects import ANONYMOUS, Objects, find
-from psgdsim.scenario.own_parts import own_parts, with_all_plugins
+from psgdsim.scenario.parts.families import BY_NAME, import_installed_plugins, import_plugin
+from psgdsim.scenario.parts.local_code import code_digest, is_local
+from psgdsim.scenario.reading.objects import ANONYMOUS, Objects, find
+from psgdsim.scenario.reading.own_parts import own_parts, with_all_plugins
 
 _DECORATORS: Final = {"model": "register_model", "data": "register_dataset"}
 

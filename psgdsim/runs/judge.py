@@ -7,7 +7,7 @@ from psgdsim.core.metrics.base import PROBLEM
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.preflight import Mode
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.warnings import divergence
+from psgdsim.scenario.warnings.rules import divergence
 
 
 def check_divergence(experiment: Experiment, outcome: Outcome) -> None:

@@ -12,10 +12,11 @@ from psgdsim.base.wording import for_caller, for_real_mode, for_resuming, for_si
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.recovery import is_unused
-from psgdsim.scenario import Scenario, placement
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.privacy import ends_at_epsilon
+from psgdsim.scenario.cluster import placement
+from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.experiment import Experiment, limit_key
-from psgdsim.scenario.hosts import Hosts
-from psgdsim.scenario.privacy import ends_at_epsilon
 
 Mode = Literal["sim", "real"]
 

@@ -44,10 +44,10 @@ from psgdsim.runs.results.progress import scenario_data, step_times
 from psgdsim.runs.results.read import objects_for
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
-from psgdsim.scenario.local_code import holding_code
-from psgdsim.scenario.objects import Data, Objects, WithObjects, is_of_object, objects_of
-from psgdsim.scenario.overrides import Overrides, assignments_of
-from psgdsim.scenario.privacy import has_noise_for_length
+from psgdsim.scenario.building.privacy import has_noise_for_length
+from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.reading.objects import Data, Objects, WithObjects, is_of_object, objects_of
+from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write

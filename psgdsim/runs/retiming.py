@@ -17,7 +17,7 @@ from psgdsim.runs.results import RunResult, best, load_run, named_params, person
 from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.results.summary import ENGINE_OF_WAY, WORKER_COLUMNS
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.calibration import Clock
+from psgdsim.scenario.building.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
 from psgdsim.scenario.schema import TIME_KEYS
 

@@ -25,10 +25,10 @@ from psgdsim.runs.reuse import finished_run
 from psgdsim.runs.tracking.beside import tracked
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.hosts import Hosts
-from psgdsim.scenario.local_code import holding_code
-from psgdsim.scenario.objects import Data, WithObjects, given_objects, held_objects, objects_of
-from psgdsim.scenario.overrides import Overrides, assignments_of
+from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.reading.objects import Data, WithObjects, given_objects, held_objects, objects_of
+from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 
 
 @holding_code

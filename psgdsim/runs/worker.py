@@ -125,7 +125,7 @@ def _run(
     from psgdsim import scenario
     from psgdsim.base.errors import PsgdsimError
     from psgdsim.real.launchers import devices
-    from psgdsim.scenario.families import import_plugin
+    from psgdsim.scenario.parts.families import import_plugin
 
     try:
         for module in request.modules:
@@ -150,7 +150,7 @@ def carry_out(
     from psgdsim.runs import preflight
     from psgdsim.runs.execute import continued, execute
     from psgdsim.runs.folder import Start
-    from psgdsim.scenario.hosts import Hosts
+    from psgdsim.scenario.cluster.hosts import Hosts
 
     mode = cast(preflight.Mode, request.mode)
     hosts = Hosts.from_document(request.hosts) if request.hosts else None

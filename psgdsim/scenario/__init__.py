@@ -7,7 +7,7 @@ from psgdsim.scenario.load import load as load
 from psgdsim.scenario.load import loads as loads
 from psgdsim.scenario.load import read as read
 from psgdsim.scenario.load import read_as_written as read_as_written
-from psgdsim.scenario.overrides import apply_overrides as apply_overrides
+from psgdsim.scenario.reading.overrides import apply_overrides as apply_overrides
 from psgdsim.scenario.schema import Evaluation as Evaluation
 from psgdsim.scenario.schema import Interval as Interval
 from psgdsim.scenario.schema import RealMode as RealMode

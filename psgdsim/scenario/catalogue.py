@@ -9,8 +9,8 @@ from typing import Any, Final
 from psgdsim.base.errors import ScenarioError, nearest
 from psgdsim.base.registry import Part
 from psgdsim.scenario.examples import examples, question
-from psgdsim.scenario.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.json_schema import parameters_schema
+from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.spec import FAMILY_KEY
 
 SCENARIOS: Final = "scenarios"

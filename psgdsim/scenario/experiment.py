@@ -23,18 +23,18 @@ from psgdsim.core.task import Task
 from psgdsim.core.trace import MAX_EVENTS, Level, Outcome, RankLog, RankReport
 from psgdsim.data.report import lines as data_lines
 from psgdsim.models.base import Model
-from psgdsim.scenario.batches import check_batches
-from psgdsim.scenario.calibration import Clock, resolve_compute
-from psgdsim.scenario.changes import Change
+from psgdsim.scenario.building.batches import check_batches
+from psgdsim.scenario.building.calibration import Clock, resolve_compute
+from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
+from psgdsim.scenario.building.memory import check_memory
+from psgdsim.scenario.building.model import build_model, load_data, partition_of
+from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
+from psgdsim.scenario.building.timed_as import LargeModel, compute_by_size, describe, describe_compression, large_model
 from psgdsim.scenario.checks import goals_of, measures_of
-from psgdsim.scenario.device_memory import DeviceMemory, device_memory
-from psgdsim.scenario.faults import Fault, with_faults
-from psgdsim.scenario.memory import check_memory
-from psgdsim.scenario.model_building import build_model, load_data, partition_of
-from psgdsim.scenario.privacy import privacy_lines, with_accountant
+from psgdsim.scenario.disturbances.changes import Change
+from psgdsim.scenario.disturbances.faults import Fault, with_faults
 from psgdsim.scenario.schema import Interval, Scenario
 from psgdsim.scenario.sweep import count_settings
-from psgdsim.scenario.timed_as import LargeModel, compute_by_size, describe, describe_compression, large_model
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.base import TopologyPart
 

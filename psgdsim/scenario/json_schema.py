@@ -7,7 +7,7 @@ from typing import Any
 from pydantic.json_schema import GenerateJsonSchema
 
 from psgdsim.base.registry import Part
-from psgdsim.scenario.families import FAMILIES, import_installed_plugins
+from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import FAMILY_KEY, PartSpec, parameters_model
 

@@ -18,13 +18,13 @@ from pydantic_core import ValidationError
 from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest, shown
 from psgdsim.base.wording import for_caller
 from psgdsim.scenario.checks import broken_rules
-from psgdsim.scenario.diagnostics import Problem, problems_of, scenario_error
 from psgdsim.scenario.examples import examples
-from psgdsim.scenario.families import import_installed_plugins, import_plugin
-from psgdsim.scenario.objects import WithObjects, held_objects, homes, known
-from psgdsim.scenario.overrides import apply_overrides
-from psgdsim.scenario.own_parts import is_current
-from psgdsim.scenario.reloading import drop_edited, import_dropped, prefer_plugins
+from psgdsim.scenario.parts.families import import_installed_plugins, import_plugin
+from psgdsim.scenario.parts.reloading import drop_edited, import_dropped, prefer_plugins
+from psgdsim.scenario.reading.diagnostics import Problem, problems_of, scenario_error
+from psgdsim.scenario.reading.objects import WithObjects, held_objects, homes, known
+from psgdsim.scenario.reading.overrides import apply_overrides
+from psgdsim.scenario.reading.own_parts import is_current
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.yaml.document import Document
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse

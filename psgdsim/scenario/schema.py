@@ -29,11 +29,11 @@ from psgdsim.base.units import Duration, Throughput
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import Level
 from psgdsim.models.sized import Dtype, Layers, Parameters
-from psgdsim.scenario.changes import Change
 from psgdsim.scenario.checks import broken_rules, misfits
 from psgdsim.scenario.declarations import declared, key
-from psgdsim.scenario.families import FAMILIES
-from psgdsim.scenario.faults import Fault
+from psgdsim.scenario.disturbances.changes import Change
+from psgdsim.scenario.disturbances.faults import Fault
+from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, blame, custom, read_spec
 from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.scenario.yaml.document import Path

@@ -31,9 +31,9 @@ from psgdsim.base.registry import REQUIRED, Family, Parameter, Part
 from psgdsim.base.settings import Settings
 from psgdsim.base.xla.jit import keep_jitted
 from psgdsim.data.base import Dataset, DatasetPart, datasets, partitions
-from psgdsim.scenario.families import BY_NAME, BY_PRODUCT
-from psgdsim.scenario.limits import bounded, refuse_beyond_float32
-from psgdsim.scenario.local_code import hold
+from psgdsim.scenario.parts.families import BY_NAME, BY_PRODUCT
+from psgdsim.scenario.parts.limits import bounded, refuse_beyond_float32
+from psgdsim.scenario.parts.local_code import hold
 from psgdsim.scenario.yaml.document import Path
 
 PARTITION: Final = "partition"

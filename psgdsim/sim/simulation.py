@@ -24,10 +24,10 @@ from psgdsim.base.signals import signals_to
 from psgdsim.core.node import Message
 from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Mark, Outcome, Progress
-from psgdsim.scenario.changes import Background, Course
-from psgdsim.scenario.coordinator import vote_latencies
+from psgdsim.scenario.cluster.coordinator import vote_latencies
+from psgdsim.scenario.cluster.quorum import start_quorum
+from psgdsim.scenario.disturbances.changes import Background, Course
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.quorum import start_quorum
 from psgdsim.scenario.schema import RealMode
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.disturbances.faults import Faults

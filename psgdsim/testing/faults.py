@@ -14,8 +14,8 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.user_cache import user_cache_folder
 from psgdsim.base.wording import for_caller
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.disturbances.faults import Draw, Fault
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.faults import Draw, Fault
 from psgdsim.scenario.yaml.writer import write
 from psgdsim.testing.fault_laws import Observed, flaws, observe
 from psgdsim.testing.schedules import Spec, tiny_scenario

@@ -20,7 +20,7 @@ from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.changes import Jitter
+from psgdsim.scenario.disturbances.changes import Jitter
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.testing.watched import CancelledRunError, WatchedSimulation
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart

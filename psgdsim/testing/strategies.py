@@ -15,7 +15,7 @@ from psgdsim.base import rng
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.lazy import jax, np
 from psgdsim.core.task import Task
-from psgdsim.data.order import SampleOrder
+from psgdsim.data.blocks.order import SampleOrder
 from psgdsim.scenario import from_dict
 from psgdsim.strategies.base import strategies
 from psgdsim.testing.faults import churn_scenario, search_faults

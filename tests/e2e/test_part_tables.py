@@ -13,7 +13,7 @@ from scenario_rows import SCENARIOS, rows
 
 from psgdsim.codecs.base import codecs
 from psgdsim.scenario import load
-from psgdsim.scenario.families import FAMILIES
+from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.strategies.base import strategies
 

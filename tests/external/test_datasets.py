@@ -25,10 +25,10 @@ from psgdsim.data import (
     synthetic_classification,
     synthetic_linear,
 )
-from psgdsim.data.files import search_folders
+from psgdsim.data.reading.files import search_folders
 from psgdsim.data.splits import choose_rows
 
-MNIST_MODULE = importlib.import_module("psgdsim.data.mnist")
+MNIST_MODULE = importlib.import_module("psgdsim.data.vision.mnist")
 """By its name, because the package shows the factory under it."""
 
 SMALL = {"digits": {}, "none": {"num_samples": 7}, "synthetic_classification": {}, "synthetic_linear": {}}

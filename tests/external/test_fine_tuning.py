@@ -13,8 +13,8 @@ import pytest
 from safetensors.numpy import load_file, save_file
 
 import psgdsim
+from psgdsim.data.language.tokenizer_files import load_tokenizer
 from psgdsim.data.source import Source
-from psgdsim.data.tokenizer_files import load_tokenizer
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models import from_torch, hub
 from psgdsim.scenario import from_dict
@@ -190,7 +190,7 @@ def test_a_wrong_export_is_noticed_and_removed(dtype, transformers, peft, here, 
     faults = [
         ("peft", "psgdsim.models.weights.save", without_b, "the outputs differ"),
         ("hugging_face", "peft.LoraModel.merge_and_unload", peft.LoraModel.unload, "the outputs differ"),
-        ("hugging_face", "psgdsim.models.pytorch.hugging_face_export.save_tokenizer", lambda *_, **__: 0, "tokenizer"),
+        ("hugging_face", "psgdsim.models.pytorch.hugging_face.export.save_tokenizer", lambda *_, **__: 0, "tokenizer"),
     ]
     for to, place, wrong, message in faults:
         with monkeypatch.context() as patch:

@@ -21,8 +21,8 @@ from typer.testing import CliRunner
 import psgdsim
 from psgdsim.base import rng, trees
 from psgdsim.cli.app import app
+from psgdsim.data.language.tokenizer_files import load_tokenizer
 from psgdsim.data.source import Source
-from psgdsim.data.tokenizer_files import load_tokenizer
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models import from_torch, hub, in_precision
 from psgdsim.models.base import Problem

@@ -117,7 +117,7 @@ def test_a_loss_gets_built_in_data_as_a_pair(run):
 def test_a_partition_by_class_reads_or_takes_the_labels(loss, targets, tiny):
     from psgdsim.scenario import read
     from psgdsim.scenario.experiment import build
-    from psgdsim.scenario.objects import WithObjects, given_objects
+    from psgdsim.scenario.reading.objects import WithObjects, given_objects
 
     scenario = tiny | {"world_size": 2, "batch_size": 2, "data": {"partition": {"kind": "by_group"}}}
     task = build(

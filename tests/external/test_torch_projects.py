@@ -15,11 +15,11 @@ from patience import PATIENT
 
 import psgdsim
 from psgdsim.base.global_rng import seeded
-from psgdsim.data.torch_samples import Samples
+from psgdsim.data.pytorch.samples import Samples
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.scenario import read
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.objects import WithObjects, given_objects
+from psgdsim.scenario.reading.objects import WithObjects, given_objects
 
 torch = pytest.importorskip("torch")
 

@@ -30,7 +30,7 @@ from psgdsim.core.compute_times import (
 )
 from psgdsim.runs.results import load_run
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.calibration import TaskOnThisMachine
+from psgdsim.scenario.building.calibration import TaskOnThisMachine
 from psgdsim.scenario.experiment import build
 
 Z = 4.417

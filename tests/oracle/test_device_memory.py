@@ -13,7 +13,7 @@ import psgdsim
 from psgdsim.cli.app import app
 from psgdsim.scenario import read
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings import warnings_before
+from psgdsim.scenario.warnings.rules import warnings_before
 
 ZERO: dict[str, Any] = {
     "name": "zero",

@@ -15,7 +15,7 @@ from psgdsim.core import wire
 from psgdsim.runs import dry_run
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.slow_broadcast import slow_broadcast
+from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast
 from psgdsim.strategies import Postprocessor, postprocessed
 from psgdsim.testing.training import run_scenario
 

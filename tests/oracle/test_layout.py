@@ -11,8 +11,9 @@ import psgdsim
 from psgdsim.base.layout import from_matrix, to_matrix
 from psgdsim.errors import ScenarioError
 from psgdsim.models import Facts, Layout, Model, layers, register_model
-from psgdsim.scenario import from_dict, warnings
+from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.warnings import rules as warnings
 
 SHAPES = {"conv": (4, 4, 4, 12), "head": (12, 10)}
 

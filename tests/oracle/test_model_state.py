@@ -18,7 +18,7 @@ from psgdsim.models.layers import cross_entropy
 from psgdsim.models.plain import plain
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings import warnings_before
+from psgdsim.scenario.warnings.rules import warnings_before
 
 DATA = {"kind": "synthetic_classification", "num_features": 4, "num_samples": 96}
 SOURCE = "a loop over the batches"

@@ -12,7 +12,7 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import DatasetError, ScenarioError
-from psgdsim.data.text import text
+from psgdsim.data.language.text import text
 from psgdsim.models import transformer
 
 WIDTH, HEADS, CONTEXT, TOKENS = 12, 3, 7, 11

@@ -27,7 +27,7 @@ from psgdsim.runs.sweeps import baseline
 from psgdsim.runs.sweeps.plan import job_with
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.objects import WithObjects
+from psgdsim.scenario.reading.objects import WithObjects
 from psgdsim.sim import run as engines
 from psgdsim.strategies import Postprocessor, postprocessed
 
@@ -242,6 +242,6 @@ def test_a_key_has_an_effect_or_a_warning(strategy, key):
 
 
 def test_the_search_finds_a_key_that_is_ignored_without_a_warning(monkeypatch):
-    monkeypatch.setattr("psgdsim.scenario.warnings.idle_keys", lambda _: ())
+    monkeypatch.setattr("psgdsim.scenario.warnings.rules.idle_keys", lambda _: ())
     monkeypatch.setattr("ignored_keys.SITUATIONS", [{}])
     assert ignored_keys({"strategy": {"kind": "pa"}}, ["server_rate", "strategy.period"]) == ["server_rate"]

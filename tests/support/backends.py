@@ -7,7 +7,7 @@ from scenario_rows import SCENARIOS, rows
 
 from psgdsim import scenario
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings import warnings_before
+from psgdsim.scenario.warnings.rules import warnings_before
 
 for path in SCENARIOS:
     for overrides in ([], *rows(path)):

@@ -12,7 +12,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.runs import dry_run
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.catalogue import parameters_schema
-from psgdsim.scenario.families import FAMILIES
+from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import FAMILY_KEY
 
 QUANTITIES = {

@@ -19,7 +19,7 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.catalogue import parameters_schema
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.spec import FAMILY_KEY
-from psgdsim.scenario.warnings import warnings_after, warnings_before
+from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 from psgdsim.sim.run import run_sim
 
 PROBLEM: dict[str, Any] = {

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from psgdsim.scenario import reloading
-from psgdsim.scenario.families import BY_NAME, registered_parts
+from psgdsim.scenario.parts import reloading
+from psgdsim.scenario.parts.families import BY_NAME, registered_parts
 
 CODEC = """
 from psgdsim.codecs import Codec, leafwise, register_codec, stateless

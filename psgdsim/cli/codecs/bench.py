@@ -15,7 +15,7 @@ from psgdsim.base.registry import REQUIRED
 from psgdsim.codecs.base import Codec, codecs
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.diagnostics import override_label
+from psgdsim.scenario.reading.diagnostics import override_label
 
 NUM_KEYS: Final = 8
 """The number of random keys, and therefore encodings, that results are averaged over."""

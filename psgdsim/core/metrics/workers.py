@@ -10,7 +10,7 @@ from psgdsim.base import rng
 from psgdsim.base.lazy import np
 from psgdsim.core.metrics.base import Goal
 from psgdsim.data.base import Dataset
-from psgdsim.data.partition import NUM_RANGES
+from psgdsim.data.blocks.partition import NUM_RANGES
 
 SUFFIXES: Final = ("_mean", "_worst_tenth")
 """The suffixes of a metric's columns with statistics over the workers."""

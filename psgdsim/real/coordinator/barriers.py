@@ -17,8 +17,8 @@ from psgdsim.real.coordinator.members import Left, Member, Said
 from psgdsim.real.coordinator.supervisor import Comeback, Supervisor
 from psgdsim.real.coordinator.views import Views
 from psgdsim.real.fingerprint import can_adopt
+from psgdsim.scenario.cluster.quorum import start_quorum
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.quorum import start_quorum
 
 
 class Training:

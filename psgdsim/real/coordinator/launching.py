@@ -19,7 +19,7 @@ from psgdsim.real.launchers.ssh import Machine, is_this_machine
 from psgdsim.real.net.connection import cancel
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import address_here, format_address, is_loopback, is_unspecified
-from psgdsim.scenario.hosts import Host
+from psgdsim.scenario.cluster.hosts import Host
 
 Commands = tuple[Sequence[str], Sequence[str]]
 """The commands that start a worker and the relay; the coordinator's address is appended."""

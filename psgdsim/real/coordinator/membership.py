@@ -12,7 +12,7 @@ from psgdsim.core import process_group
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.coordinator.members import Event, Left, Member, absent, name_of
-from psgdsim.scenario.hosts import Host
+from psgdsim.scenario.cluster.hosts import Host
 from psgdsim.scenario.schema import RealMode
 
 

@@ -35,9 +35,9 @@ from psgdsim.real.net import tls
 from psgdsim.real.net.interfaces import address_of
 from psgdsim.real.net.tcp import is_loopback
 from psgdsim.real.record_format import RecordFile
+from psgdsim.scenario.cluster.hosts import Host, Hosts
+from psgdsim.scenario.cluster.placement import place
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.hosts import Host, Hosts
-from psgdsim.scenario.placement import place
 
 PAUSED: Final = "paused"
 

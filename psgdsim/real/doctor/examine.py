@@ -22,7 +22,7 @@ from psgdsim.real.net.connection import cancel
 from psgdsim.real.net.interfaces import address_of
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import Listener, address_here, is_loopback, is_unspecified
-from psgdsim.scenario.hosts import Host
+from psgdsim.scenario.cluster.hosts import Host
 
 MEASURE_SECONDS: Final = 3.0
 """No further pair of machines is measured after this time [s]."""

@@ -16,8 +16,8 @@ import msgspec
 from psgdsim._version import __version__
 from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.data.files import search_folders
-from psgdsim.data.mnist import FOLDERS
+from psgdsim.data.reading.files import search_folders
+from psgdsim.data.vision.mnist import FOLDERS
 from psgdsim.real.launchers.devices import gpus, has_cuda
 
 LOAD_SECONDS = 5.0
@@ -94,7 +94,7 @@ def _has_files(dataset: str) -> bool:
 def what_is_missing(text: str) -> str:
     """Return why a scenario cannot begin on this machine: a plugin, a data file; empty if it can."""
     from psgdsim import scenario
-    from psgdsim.scenario.model_building import load_data
+    from psgdsim.scenario.building.model import load_data
 
     try:
         resolved = scenario.loads(text)

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.processes import module_command
-from psgdsim.scenario.hosts import Host, Hosts, load_hosts
+from psgdsim.scenario.cluster.hosts import Host, Hosts, load_hosts
 
 NAME: Final = "ray"
 """The value given in place of a hosts file."""

@@ -28,7 +28,7 @@ from psgdsim.real.launchers import agent, launch, ray_cluster
 from psgdsim.real.launchers.forks import Fork
 from psgdsim.real.launchers.launch import PORTS_VARIABLE, TOKEN_VARIABLE
 from psgdsim.real.net.connection import cancel
-from psgdsim.scenario.hosts import SSH_PORT, Host
+from psgdsim.scenario.cluster.hosts import SSH_PORT, Host
 
 SSH: Final = ("ssh", "-T", "-o", "BatchMode=yes")
 """The user's own ssh, which must not prompt: several run at once, possibly unattended."""

@@ -16,7 +16,7 @@ from psgdsim.real.net.connection import Connection
 from psgdsim.real.net.record_mac import BrokenSeal
 
 if TYPE_CHECKING:
-    from psgdsim.scenario.hosts import Host
+    from psgdsim.scenario.cluster.hosts import Host
 
 CERTS_VARIABLE: Final = "PSGDSIM_CERTS"
 """Names the environment variable with the folder that has this machine's `FILES`."""

@@ -26,7 +26,7 @@ from psgdsim.real.net.frames import Frame, Sending
 from psgdsim.real.worker.lag import Lag
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.views import Consult
-from psgdsim.scenario.coordinator import vote_latencies
+from psgdsim.scenario.cluster.coordinator import vote_latencies
 from psgdsim.scenario.experiment import Experiment
 
 MAX_MADE_UP: Final = 5e-3

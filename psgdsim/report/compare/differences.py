@@ -11,7 +11,7 @@ from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, read_identity
 from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.sweeps.table import RECORD, unquoted
-from psgdsim.scenario.objects import is_of_object
+from psgdsim.scenario.reading.objects import is_of_object
 from psgdsim.scenario.schema import CHANGEABLE, NO_EFFECT
 from psgdsim.scenario.sweep import is_label, telling_keys
 from psgdsim.scenario.yaml.writer import as_yaml

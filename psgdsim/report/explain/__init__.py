@@ -15,8 +15,8 @@ from psgdsim.report.explain.explanation import explain as explain_record
 from psgdsim.report.explain.records import Clock, record_of, simulate
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.read import objects_for
-from psgdsim.scenario.objects import Data
-from psgdsim.scenario.overrides import Overrides, assignments_of
+from psgdsim.scenario.reading.objects import Data
+from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 
 
 class WhatIf(NamedTuple):

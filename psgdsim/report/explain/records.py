@@ -20,9 +20,9 @@ from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.old_settings import old_overrides
 from psgdsim.runs.results.progress import is_emulated, scenario_data
 from psgdsim.scenario.experiment import MAX_FULL, build, network
-from psgdsim.scenario.families import FAMILIES
 from psgdsim.scenario.load import read_text
-from psgdsim.scenario.objects import Objects, WithObjects
+from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.reading.objects import Objects, WithObjects
 from psgdsim.scenario.schema import BATCH_TIME_KEYS
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.yaml.reader import parse

@@ -23,9 +23,9 @@ from psgdsim.report.explain.causes import (
 )
 from psgdsim.report.units import time_text
 from psgdsim.scenario import Scenario, from_dict
-from psgdsim.scenario.families import FAMILIES
+from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
-from psgdsim.scenario.warnings import lacking_matrices
+from psgdsim.scenario.warnings.rules import lacking_matrices
 from psgdsim.strategies.base import Strategy
 
 _KEPT: Final = (

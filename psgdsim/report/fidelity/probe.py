@@ -23,8 +23,8 @@ from psgdsim.real.coordinator.run import run_real
 from psgdsim.real.worker import main
 from psgdsim.runs.emulation import group_factory
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.hosts import Hosts
 from psgdsim.strategies.base import Strategy
 
 SECONDS: Final = 0.4

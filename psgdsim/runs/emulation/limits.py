@@ -7,7 +7,7 @@ from typing import Final
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.wording import for_caller, for_simulation
 from psgdsim.real.launchers import namespaces
-from psgdsim.scenario.faults import Kill
+from psgdsim.scenario.disturbances.faults import Kill
 from psgdsim.scenario.schema import Scenario
 
 KERNEL_CHANGES: Final = ("bandwidth_trace", "periodic", "link_down")

@@ -23,10 +23,10 @@ from psgdsim.base.log import logger
 from psgdsim.base.registry import Part
 from psgdsim.runs.results.inputs import content_hash, input_files, plugin_folders
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.families import BY_NAME, import_plugin
-from psgdsim.scenario.local_code import code_digest, is_local
-from psgdsim.scenario.objects import homes, objects_of
-from psgdsim.scenario.own_parts import local_parts
+from psgdsim.scenario.parts.families import BY_NAME, import_plugin
+from psgdsim.scenario.parts.local_code import code_digest, is_local
+from psgdsim.scenario.reading.objects import homes, objects_of
+from psgdsim.scenario.reading.own_parts import local_parts
 from psgdsim.scenario.schema import NO_EFFECT
 from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
 

@@ -14,10 +14,10 @@ from typing import Final
 from psgdsim.base.edits import is_users
 from psgdsim.base.io.hashes import Files, hash_of, named, sha256
 from psgdsim.base.sources import place_of, source_files, top_of
-from psgdsim.data.files import is_visible
+from psgdsim.data.reading.files import is_visible
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.model_building import model_files
-from psgdsim.scenario.own_parts import specs_of, unlisted_modules
+from psgdsim.scenario.building.model import model_files
+from psgdsim.scenario.reading.own_parts import specs_of, unlisted_modules
 from psgdsim.scenario.spec import DataSpec, PartSpec
 
 SETTLED: Final = 2.0

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from psgdsim.models.base import Model
     from psgdsim.report.explain import Explanation
     from psgdsim.scenario import Scenario
-    from psgdsim.scenario.objects import Data, Objects
+    from psgdsim.scenario.reading.objects import Data, Objects
 
 TABLES: Final = ("steps", "evals", "worker_evals", "links", "link_series")
 
@@ -263,7 +263,7 @@ class RunResult(Displayed):
 
 def objects_for(run: object, model: Model | None, data: Data | None) -> Objects:
     """Return the objects that a call is given; a `RunResult` in place of a folder brings its own."""
-    from psgdsim.scenario.objects import given_objects
+    from psgdsim.scenario.reading.objects import given_objects
 
     held = run._objects if isinstance(run, RunResult) else {}  # noqa: SLF001 - of this module
     return {key: replace(given) for key, given in held.items()} | given_objects(model, data)  # a copy is hashed anew

@@ -15,10 +15,10 @@ from psgdsim.models import weights
 from psgdsim.runs.results.identity import OBJECT, Identity, read_identity
 from psgdsim.runs.results.inputs import content_hash, input_files
 from psgdsim.runs.results.old_settings import old_overrides
+from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.model_building import model_files
-from psgdsim.scenario.objects import Objects, WithObjects, objects_of
-from psgdsim.scenario.overrides import assignments_of
+from psgdsim.scenario.reading.objects import Objects, WithObjects, objects_of
+from psgdsim.scenario.reading.overrides import assignments_of
 
 
 def scenario_of(folder: Path, objects: Objects) -> scenario.Scenario:

@@ -19,7 +19,7 @@ from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.sweeps.tasks import TaskWorker, connect
 from psgdsim.runs.sweeps.workers import InlineWorker, ProcessWorker, Worker
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.objects import Objects
+from psgdsim.scenario.reading.objects import Objects
 
 DASK: Final = "dask"
 

@@ -13,8 +13,8 @@ from statistics import fmean
 from psgdsim import scenario
 from psgdsim.real.control.peering import NUM_PORTS
 from psgdsim.runs.sweeps.plan import Job
-from psgdsim.scenario.hosts import Hosts
-from psgdsim.scenario.placement import place
+from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.placement import place
 
 
 def next_job(hosts: Hosts, waiting: Iterable[Job], running: Iterable[Job]) -> Job | None:

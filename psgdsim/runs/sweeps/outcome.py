@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.runs.results.backup import read_summary
-from psgdsim.scenario.diagnostics import override_label
+from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.sweep import telling_keys
 
 if TYPE_CHECKING:

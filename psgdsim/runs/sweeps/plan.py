@@ -17,9 +17,9 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.runs.results.identity import CODE, Identity, identify, settings_of
 from psgdsim.runs.retiming import is_time_free, untimed_settings
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.hosts import Hosts
-from psgdsim.scenario.objects import WithObjects
-from psgdsim.scenario.placement import place
+from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.placement import place
+from psgdsim.scenario.reading.objects import WithObjects
 from psgdsim.scenario.sweep import MAX_SETTINGS, Setting, as_overrides, combinations, is_label, labels_of, telling_keys
 from psgdsim.scenario.sweep_section import Sweep
 

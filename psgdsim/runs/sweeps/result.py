@@ -16,7 +16,7 @@ from psgdsim.runs.results import RunResult, backup, load_run
 from psgdsim.runs.results.frames import read_frame
 from psgdsim.runs.sweeps.plan import Refused
 from psgdsim.runs.sweeps.table import RECORD, num_planned, read_columns, read_settings, read_text, text_columns
-from psgdsim.scenario.objects import Objects
+from psgdsim.scenario.reading.objects import Objects
 
 if TYPE_CHECKING:
     import pandas as pd

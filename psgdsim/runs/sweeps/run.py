@@ -39,10 +39,10 @@ from psgdsim.runs.sweeps.sharing import Sharing, grouped
 from psgdsim.runs.sweeps.table import TABLE, Record, Table, read_records, write_planned
 from psgdsim.runs.sweeps.tasks import RUNNING
 from psgdsim.runs.sweeps.workers import Worker, run_all
-from psgdsim.scenario.hosts import Hosts
-from psgdsim.scenario.local_code import holding_code
-from psgdsim.scenario.objects import Data, WithObjects, given_objects, held_objects
-from psgdsim.scenario.overrides import Overrides, assignments_of
+from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.reading.objects import Data, WithObjects, given_objects, held_objects
+from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.sweep import read_assignments, split_values
 from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
 

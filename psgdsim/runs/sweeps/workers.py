@@ -19,8 +19,8 @@ from psgdsim.base.processes import start_module
 from psgdsim.runs.retiming import TaskCache
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.worker import MODULE, Reply, Request, carry_out
-from psgdsim.scenario.local_code import context_with_code
-from psgdsim.scenario.own_parts import unlisted_modules
+from psgdsim.scenario.parts.local_code import context_with_code
+from psgdsim.scenario.reading.own_parts import unlisted_modules
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
 

@@ -11,11 +11,11 @@ from typing import Any, Protocol
 
 from psgdsim.base import rng
 from psgdsim.base.units import TIME
-from psgdsim.scenario.availability import Outage
-from psgdsim.scenario.changes import AS_USUAL, Effect
+from psgdsim.scenario.disturbances.availability import Outage
+from psgdsim.scenario.disturbances.changes import AS_USUAL, Effect
+from psgdsim.scenario.disturbances.faults import Disconnect, Fault, Kill, Suspend, Throttle
+from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.faults import Disconnect, Fault, Kill, Suspend, Throttle
-from psgdsim.scenario.link_rows import links_matching
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.disturbances.link_changes import LinkConditions
 from psgdsim.sim.disturbances.partitions import Partitions

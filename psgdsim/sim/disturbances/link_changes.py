@@ -12,8 +12,8 @@ import simpy
 
 from psgdsim.base import rng
 from psgdsim.base.units import horizon
-from psgdsim.scenario.changes import AS_USUAL, Background, Change, Course, Effect, Jitter, Loss, Moment
-from psgdsim.scenario.link_rows import links_matching
+from psgdsim.scenario.disturbances.changes import AS_USUAL, Background, Change, Course, Effect, Jitter, Loss, Moment
+from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.network.network import Network
 from psgdsim.sim.network.virtual_links import RELAY, VirtualTopology

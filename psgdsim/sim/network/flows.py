@@ -11,7 +11,7 @@ from pydantic import ValidationError
 
 from psgdsim.base.errors import PsgdsimError, nearest, shown
 from psgdsim.core.network_model import TcpModel, tcp_model
-from psgdsim.scenario.diagnostics import problems_of, scenario_error
+from psgdsim.scenario.reading.diagnostics import problems_of, scenario_error
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.yaml.document import Document
 from psgdsim.sim.network.flow_table import Flow

@@ -11,10 +11,10 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from psgdsim.scenario.changes import Loss
+from psgdsim.scenario.disturbances.changes import Loss
+from psgdsim.scenario.disturbances.faults import Fault
+from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.faults import Fault
-from psgdsim.scenario.link_rows import links_matching
 from psgdsim.topologies.base import Link, Topology
 
 Ends = tuple[int, int]

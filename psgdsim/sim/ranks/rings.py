@@ -10,8 +10,8 @@ import numpy as np
 
 from psgdsim.base.lazy import jax
 from psgdsim.core.collectives.base import offsets
+from psgdsim.scenario.disturbances.faults import Disconnect
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.faults import Disconnect
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import Paths
 from psgdsim.sim.network.ring_in_chunks import ChunkedRing

@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple, Protocol
 from psgdsim.base.units import ROUNDING
 from psgdsim.core.columns import Step, row_of
 from psgdsim.core.trace import Counts
+from psgdsim.scenario.disturbances.faults import Disconnect
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.faults import Disconnect
 from psgdsim.sim.disturbances.faults import Faults
 from psgdsim.sim.network.link_stats import LinkStats
 from psgdsim.sim.network.max_min import Floats

@@ -33,7 +33,7 @@ from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import PsgdsimError, told
 from psgdsim.base.lazy import jax
 from psgdsim.models.host import PROCESSES_VARIABLE, Call, Host
-from psgdsim.scenario.memory import machine_memory
+from psgdsim.scenario.building.memory import machine_memory
 
 WARM_UP: Final = 0.2
 """Calls are made in this process until they have taken this long [s]; a shorter run would not repay the forks."""

@@ -20,7 +20,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.xla import jaxprs
 from psgdsim.base.xla.jit import device_name
 from psgdsim.core.node import Kernel
-from psgdsim.scenario.memory import machine_memory
+from psgdsim.scenario.building.memory import machine_memory
 from psgdsim.sim.values import Values, unwrap
 from psgdsim.sim.values.chains import Chains
 from psgdsim.sim.values.one_by_one import OneByOne

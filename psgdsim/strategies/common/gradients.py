@@ -10,8 +10,8 @@ from psgdsim.base.per_rank import pick
 from psgdsim.base.types import Array, Params
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.data.assignment import Assignment
-from psgdsim.data.order import split_rows
+from psgdsim.data.blocks.assignment import Assignment
+from psgdsim.data.blocks.order import split_rows
 
 
 class Contribution(Protocol):

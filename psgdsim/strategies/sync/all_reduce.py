@@ -14,7 +14,7 @@ from psgdsim.base.units import Duration, Size
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
-from psgdsim.data.assignment import AssignmentName, assign
+from psgdsim.data.blocks.assignment import AssignmentName, assign
 from psgdsim.strategies.base import Strategy, register_strategy, with_accumulation
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Shard, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer, check_pieces

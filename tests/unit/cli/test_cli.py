@@ -455,6 +455,6 @@ def test_help_says_in_a_line_each_what_the_commands_do(call: Any) -> None:
 
 def test_list_names_all_families_in_its_help() -> None:
     from psgdsim.cli.scenarios import FAMILY_NAMES
-    from psgdsim.scenario.families import FAMILIES
+    from psgdsim.scenario.parts.families import FAMILIES
 
     assert tuple(FAMILIES) == FAMILY_NAMES

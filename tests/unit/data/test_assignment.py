@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from psgdsim.data import Assignment, assign
-from psgdsim.data.assignment import MAX_BLOCKS, cyclic, duplicate, subsets
+from psgdsim.data.blocks.assignment import MAX_BLOCKS, cyclic, duplicate, subsets
 
 
 def test_subsets_are_all_r_subsets_in_lexicographic_order():

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from psgdsim.data import chat, report, text
-from psgdsim.data.messages import messages_in
+from psgdsim.data.language.messages import messages_in
 from psgdsim.errors import PsgdsimError
 from psgdsim.runs.results.old_settings import old_overrides
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from psgdsim.base.errors import DatasetError
-from psgdsim.data.files import DataFile, load_file, read_bounded, search_folders
-from psgdsim.data.idx import parse_idx
+from psgdsim.data.reading.files import DataFile, load_file, read_bounded, search_folders
+from psgdsim.data.reading.idx import parse_idx
 
 
 def idx(shape, values, element_type=8):

@@ -15,8 +15,9 @@ import numpy as np
 import pytest
 
 from psgdsim.base.errors import DatasetError
-from psgdsim.data import cifar, cifar10, mnist
-from psgdsim.data.files import DataFile
+from psgdsim.data import cifar10, mnist
+from psgdsim.data.reading.files import DataFile
+from psgdsim.data.vision import cifar
 
 RECORDS = np.random.default_rng(0).integers(10, size=(6, 2, 3073)).astype(np.uint8)
 
@@ -85,6 +86,6 @@ def test_mnist_is_checked_after_unpacking(requests, tmp_path, monkeypatch):
             content = bytes([0, 0, 8, len(shape)]) + np.array(shape, ">i4").tobytes() + np.ones(shape, "u1").tobytes()
             (folder / f"{part}-{kind}-idx{len(shape)}-ubyte.gz").write_bytes(gzip.compress(content))
             sha256[f"{part}-{kind}"] = hashlib.sha256(content).hexdigest()
-    monkeypatch.setattr(importlib.import_module("psgdsim.data.mnist"), "MNIST_SHA256", sha256)
+    monkeypatch.setattr(importlib.import_module("psgdsim.data.vision.mnist"), "MNIST_SHA256", sha256)
     assert mnist(download=True).load(0).train_targets.tolist() == [1, 1]
     assert len(requests) == 4

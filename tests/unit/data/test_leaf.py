@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from psgdsim import data
-from psgdsim.data import table_cache
+from psgdsim.data.reading import cache as table_cache
 from psgdsim.errors import DatasetError
 
 

@@ -10,7 +10,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.data import dirichlet, iid, label_shards, partitions
-from psgdsim.data.partition import dirichlet_per_class, power_law, repeated
+from psgdsim.data.blocks.partition import dirichlet_per_class, power_law, repeated
 
 PARTITIONS = {
     "iid": iid(),

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.data import quantity_skew
-from psgdsim.data.order import share_rows
+from psgdsim.data.blocks.order import share_rows
 
 
 def sizes(alpha, rows=1000, num_blocks=10, seed=0):

@@ -8,8 +8,9 @@ import pytest
 from tokenizers import Tokenizer, models, pre_tokenizers, trainers
 
 from psgdsim.base.errors import DatasetError
-from psgdsim.data import text, tokens
-from psgdsim.data.text import stories
+from psgdsim.data import text
+from psgdsim.data.language import tokens
+from psgdsim.data.language.text import stories
 
 TEXTS = ["a cat sat", "a mat"]
 

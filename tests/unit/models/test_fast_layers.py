@@ -12,7 +12,7 @@ import pytest
 
 from psgdsim.models import fast_layers
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.calibration import TaskOnThisMachine
+from psgdsim.scenario.building.calibration import TaskOnThisMachine
 from psgdsim.scenario.experiment import build
 
 
@@ -57,5 +57,5 @@ def test_no_fast_form_is_counted(tiny, monkeypatch, model, data):
     task = build(from_dict(tiny | {"model": {"kind": model, **small}, "data": {"kind": data}})).task
     counted = TaskOnThisMachine(task, 4, None).flops()
     with fast_layers.as_defined():
-        monkeypatch.setattr("psgdsim.scenario.calibration.as_defined", nullcontext)
+        monkeypatch.setattr("psgdsim.scenario.building.calibration.as_defined", nullcontext)
         assert counted == TaskOnThisMachine(task, 4, None).flops()

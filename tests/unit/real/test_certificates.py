@@ -14,7 +14,7 @@ from psgdsim.real.doctor.facts import Facts
 from psgdsim.real.doctor.findings import findings
 from psgdsim.real.doctor.visits import Way
 from psgdsim.real.net import tls
-from psgdsim.scenario.hosts import Host
+from psgdsim.scenario.cluster.hosts import Host
 
 
 def test_machines_that_are_added_later_have_the_same_authority_and_never_its_key(tmp_path, capsys):

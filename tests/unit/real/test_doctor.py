@@ -20,7 +20,7 @@ from psgdsim.real.doctor.facts import Facts, look_around
 from psgdsim.real.doctor.findings import findings
 from psgdsim.real.doctor.visits import Reception, Visitor, Way
 from psgdsim.real.net.tcp import Listener
-from psgdsim.scenario.hosts import Host
+from psgdsim.scenario.cluster.hosts import Host
 
 HERE = look_around()
 

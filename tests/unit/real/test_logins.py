@@ -8,7 +8,7 @@ import pytest
 
 from psgdsim.real.doctor.examine import Examination
 from psgdsim.real.launchers import ssh
-from psgdsim.scenario.hosts import Host
+from psgdsim.scenario.cluster.hosts import Host
 
 SSH = """#!/bin/sh
 echo "$@" >> "$HOME/logins"

@@ -14,7 +14,7 @@ from psgdsim.runs.sweeps.groups import next_job
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.table import Record, Table
 from psgdsim.runs.sweeps.workers import run_all
-from psgdsim.scenario.hosts import Host, Hosts
+from psgdsim.scenario.cluster.hosts import Host, Hosts
 
 HOSTS = Hosts("hosts", tuple(Host(name=name, ranks=2) for name in "abcd"))
 

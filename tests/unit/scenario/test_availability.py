@@ -10,7 +10,7 @@ import pytest
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.runs.results.identity import identify
-from psgdsim.scenario.availability import Reading, read_outages
+from psgdsim.scenario.disturbances.availability import Reading, read_outages
 
 DAY = 86400
 TICKS = json.dumps({"metadata": {"gap_seconds": 10}, "data": [5, 2, 0, 0, 1, 3], "prices": [1.5]})

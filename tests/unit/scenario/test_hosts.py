@@ -3,7 +3,7 @@
 import pytest
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.scenario.hosts import Hosts, load_hosts
+from psgdsim.scenario.cluster.hosts import Hosts, load_hosts
 
 FULL = """\
 hosts:

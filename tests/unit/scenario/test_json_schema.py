@@ -10,7 +10,7 @@ import pytest
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, json_schema
 from psgdsim.scenario.catalogue import catalogue, type_text
-from psgdsim.scenario.families import FAMILIES
+from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.yaml.reader import parse
 
 

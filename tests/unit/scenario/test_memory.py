@@ -7,7 +7,8 @@ from typer.testing import CliRunner
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli.app import app
-from psgdsim.scenario import from_dict, memory
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.building import memory
 from psgdsim.scenario.experiment import build
 
 HUGE = {"kind": "mlp", "hidden": [65536] * 20}  # 326 GB

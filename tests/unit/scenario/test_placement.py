@@ -4,8 +4,8 @@ import pytest
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.scenario.hosts import load_hosts
-from psgdsim.scenario.placement import differences, place
+from psgdsim.scenario.cluster.hosts import load_hosts
+from psgdsim.scenario.cluster.placement import differences, place
 
 PAIRS = "hosts.ranks_per_host=2"
 LEADERS = "strategy={kind: all_reduce, algorithm: leaders, group_size: 2}"

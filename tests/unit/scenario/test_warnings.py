@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 import psgdsim
-from psgdsim.scenario import from_dict, warnings
+from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.warnings import rules as warnings
 from psgdsim.strategies import Strategy, register_strategy
 
 

@@ -12,7 +12,7 @@ from psgdsim.core.columns import RECORDED
 from psgdsim.core.node import Collective, Job, Node
 from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import View
-from psgdsim.data.order import SampleOrder
+from psgdsim.data.blocks.order import SampleOrder
 from psgdsim.strategies.common.members import Members
 
 

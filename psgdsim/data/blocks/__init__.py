@@ -1,0 +1,1 @@
+"""Which samples form a block, which ranks hold it, and in which order they are used."""

@@ -1,0 +1,305 @@
+"""Texts as rows of tokens, for language models."""
+
+from __future__ import annotations
+
+import itertools
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+from pydantic import Field
+
+from psgdsim.base import rng
+from psgdsim.base.errors import DatasetError
+from psgdsim.base.io.files import encoding_of
+from psgdsim.base.lazy import np
+from psgdsim.base.settings import ColumnName, DataPath
+from psgdsim.base.tables.cells import Options, as_texts, of_values
+from psgdsim.base.tables.formats import binary_name
+from psgdsim.base.tables.lines import Lines, unpacked_begin
+from psgdsim.base.tables.reading import read_texts
+from psgdsim.data.base import Dataset, DatasetPart, register_dataset
+from psgdsim.data.blocks.partition import NUM_RANGES
+from psgdsim.data.language.messages import messages_in, text_of
+from psgdsim.data.language.tokens import Vocabulary
+from psgdsim.data.memory import within_memory
+from psgdsim.data.reading.files import is_documentation, listed_files
+from psgdsim.data.reading.published import COMPRESSED, Splits, files_by_split, warn_of_test_file
+from psgdsim.data.reading.table_files import TableFile, find_tables
+from psgdsim.data.source import Source
+from psgdsim.data.streams import some_rows
+
+PIECE_NBYTES: Final = 2**22
+"""A text is read in pieces of about this size [character]."""
+
+_BINARY_TABLES: Final = frozenset({".arrow", ".parquet", ".feather", ".xlsx"})
+_TEXT_TABLES: Final = frozenset({".csv", ".tsv", ".json", ".jsonl", ".ndjson"})
+
+GENERATED_NBYTES: Final = 300_000
+"""The approximate length of the synthetic text [byte]."""
+
+_Texts = list[Iterable[Iterable[str]]]
+"""Texts, each a sequence of documents that come in pieces."""
+
+
+@register_dataset("text")
+def text(
+    path: DataPath | None = None,
+    context: Annotated[int, Field(ge=1, le=65536)] = 64,
+    test_share: Annotated[float, Field(ge=0, lt=1)] = 0.1,
+    column: ColumnName | None = None,
+    tokenizer: DataPath | None = None,
+    *,
+    stream: bool | None = None,
+    test_path: DataPath | None = None,
+    header: bool | None = None,
+    quoting: bool | None = None,
+    end_of_text: bool | str = False,
+    raw_cells: bool = False,
+) -> DatasetPart:
+    """Cut a text into rows of tokens, for models that predict the next one, such as `transformer`.
+
+    Tokens are the 256 byte values of the UTF-8 text, or the output of a tokenizer. Row i has the tokens i c to i c + c
+    - 1 with c = `context`; its targets are the same tokens shifted by one. Files and folders named `test`, or else
+    `validation`, are the test split; without any, the last rows are. Partitions treat the files as classes, or ten
+    segments of a single text.
+
+    Args:
+        path: a text file, or a folder whose files are read in the order of their names; null for a synthetic text of
+            short stories with simple grammar.
+        context: tokens per row.
+        test_share: share of the rows that is for testing, unless the data has a test split.
+        column: where `path` is a table, such as a Parquet file or a folder that Hugging Face's `datasets` has saved,
+            the column with the texts.
+        tokenizer: a model's name on the Hugging Face hub, its folder, or its `tokenizer.json`; null for bytes.
+        stream: whether to read rows only when a step needs them; null if they would take more than 1 GiB.
+        test_path: the file or folder to test with; null for a split in `path`, or else `test_share`.
+        header: with `column`, whether the first row of a CSV file holds the titles; null to guess.
+        quoting: with `column`, as in `table`.
+        end_of_text: end each file or cell with a token instead of a line break: `true` for the tokenizer's usual one
+            (the byte 0 without a tokenizer), or the token itself.
+        raw_cells: with `column`, whether to read lists and objects with their syntax, instead of the texts in them.
+    """
+    if path is None and test_path is not None:
+        raise ValueError("test_path: expected a path to train on, too")
+
+    @within_memory(f"data text: {path}")
+    def load(_seed: int) -> Dataset:
+        source = Source()
+        try:
+            vocabulary = Vocabulary(tokenizer, source)
+            num_tokens, token = vocabulary.size, end_of_text if isinstance(end_of_text, str) else None
+            end = None if end_of_text is False else vocabulary.end_of_text(token)
+            train: _Texts
+            if path is None:
+                train, test = [_story_documents(are_apart=end is not None)], _Texts()
+            elif column is None:
+                train, test = _in_files(path, test_path, tokenizer, source)
+            else:
+                options = Options(header=header, quoting=quoting, keeps_values=not raw_cells)
+                train, test = _in_column(path, test_path, column, source, options)
+            (tokens, ends), (held_out, _) = (_tokens(texts, vocabulary, end) for texts in (train, test))
+        except ValueError as error:
+            raise DatasetError(f"data text: {error}") from None
+        data = rows_of(tokens, context, 0 if test else test_share, num_tokens, path or "text", stream=stream)
+        if test and len(held_out) <= context:
+            name = source.files["test"][0]
+            raise DatasetError(f"data text: {name}: expected more than {context} tokens to test; got {len(held_out)}")
+        if test:
+            rows = rows_of(held_out, context, 0, num_tokens, "text", stream=stream)
+            data = replace(data, test_inputs=rows.train_inputs, test_targets=rows.train_targets)
+        source.inputs = [] if column is None else [column]
+        source.target = f"the next of {num_tokens:,} tokens ({tokenizer or 'bytes'})"
+        groups = _groups(len(data.train_inputs), context, ends)
+        return replace(data, train_groups=groups, source=None if path is None else source, tokenizer=tokenizer)
+
+    return DatasetPart(load)
+
+
+def _groups(num_rows: int, context: int, ends: list[int]) -> np.ndarray:
+    rows = np.arange(num_rows)
+    return np.searchsorted(ends, rows * context, "right") if len(ends) > 1 else rows * NUM_RANGES // num_rows
+
+
+def _tokens(texts: _Texts, vocabulary: Vocabulary, end: int | None) -> tuple[np.ndarray, list[int]]:
+    """Return the tokens of texts, mapped from a temporary file, and where each text ends."""
+    dtype = np.min_scalar_type(vocabulary.size - 1)
+    ends: list[int] = []
+    with tempfile.TemporaryFile() as file:
+        for documents in texts:
+            encoded = _encoded(documents, vocabulary, end, is_first=not ends)
+            file.writelines(tokens.astype(dtype).tobytes() for tokens in encoded)
+            ends.append(file.tell() // dtype.itemsize)
+        file.flush()
+        return np.memmap(file, dtype, "r") if file.tell() else np.zeros(0, dtype), ends
+
+
+def _encoded(
+    documents: Iterable[Iterable[str]], vocabulary: Vocabulary, end: int | None, *, is_first: bool
+) -> Iterator[np.ndarray]:
+    """Yield the tokens of documents, with the token `end` after each, or else a line break between them."""
+    cleaned = ((piece.replace("\r\n", "\n") for piece in pieces) for pieces in documents)
+    if end is None:
+        lines = (itertools.chain(["\n"] if i or not is_first else [], pieces) for i, pieces in enumerate(cleaned))
+        yield from vocabulary.encode(itertools.chain.from_iterable(lines))
+        return
+    for pieces in cleaned:
+        yield from vocabulary.encode(pieces)
+        yield np.array([end])
+
+
+def _story_documents(*, are_apart: bool) -> list[list[str]]:
+    whole = stories(GENERATED_NBYTES)
+    return [[story] for story in whole.splitlines()] if are_apart else [[whole]]
+
+
+def _in_column(
+    path: str, test_path: str | None, column: str, source: Source, options: Options
+) -> tuple[_Texts, _Texts]:
+    """Return the cells of a table's column as one text to train on, and one to test with if there is a split."""
+    options = replace(options, guess=source.guesses.append, drop=source.drop)
+    if options.header is None and not column.isdigit():  # the name of a column can only come from a header
+        options = replace(options, header=True)
+
+    def documents(files: Sequence[TableFile]) -> Iterator[list[str]]:
+        for file in files:
+            cells = read_texts(file.path, column, replace(options, parts=file.parts))
+            place = f"{file}: {column}"
+            yield from ([_contents(cell, place, source) if options.keeps_values else cell] for cell in cells)
+
+    splits = find_tables(path, test_path, source)
+    test = splits.test(source)
+    return [documents(splits.train)], [documents(test)] if test else []
+
+
+def _contents(cell: Any, place: str, source: Source) -> str:
+    """Return a cell as a text; of messages and of other lists, the texts in them."""
+    try:
+        messages = messages_in(cell)
+        if messages is None and not isinstance(cell, list | dict):
+            return cell if isinstance(cell, str) else as_texts(dict(of_values("", [cell]))[""])[0]
+        whole = text_of(cell if messages is None else [each["content"] for each in messages])
+    except ValueError as error:
+        raise ValueError(f"{place}: {error}; raw_cells: true reads it with its syntax") from None
+    advice = "; data `chat` applies a chat template, and learns only the answers" if messages else ""
+    if (guess := f"{place} has lists, whose texts are joined by line breaks{advice}") not in source.guesses:
+        source.guesses.append(guess)
+    return whole
+
+
+def _in_files(path: str, test_path: str | None, tokenizer: str | None, source: Source) -> tuple[_Texts, _Texts]:
+    """Return the text of each file to train on, and of each to test with."""
+    splits = _text_files(Path(path), tokenizer, source)
+    if test_path is not None:
+        splits = splits.tested_with(_text_files(Path(test_path), tokenizer, source), source)
+    elif Path(path).is_file():
+        warn_of_test_file(Path(path), source)
+    return [[_pieces(file)] for file in splits.train], [[_pieces(file)] for file in splits.test(source)]
+
+
+def _text_files(path: Path, tokenizer: str | None, source: Source) -> Splits[Path]:
+    files = listed_files(path, source) if path.is_dir() else [path]
+    suffixes = {file: Path(COMPRESSED.sub("", file.name)).suffix.lower() for file in files}
+    if _BINARY_TABLES & {*suffixes.values()}:
+        raise ValueError(f"{path}: this is a table: expected a column, such as `column: text`")
+    if not path.is_dir():
+        if name := _no_text(path):
+            raise ValueError(f"{path}: expected a text; got {name}")
+        splits = Splits(files)
+    else:
+        own = None if tokenizer is None else Path(tokenizer).resolve()
+        texts = [file for file in files if not _no_text(file) and (own is None or file.resolve() != own)]
+        source.skip("not a text", sorted(set(files) - set(texts)))
+        if not texts:
+            raise ValueError(f"{path}: expected a text file, or a folder with some; the folder has none")
+        splits = files_by_split(texts, path, source)
+        if splits.held_out and (samples := [file for file in splits.train if not is_documentation(file)]):
+            source.skip("in no split", [file for file in splits.train if is_documentation(file)])
+            splits.train = samples
+    if table := next((file for file in splits.train if suffixes[file] in _TEXT_TABLES), None):
+        source.warnings.append(f"{table} is read as plain text, with its syntax: for the texts in it, set column")
+    return splits
+
+
+def _no_text(file: Path) -> str | None:
+    """Return what a file holds if that is not text."""
+    begin = unpacked_begin(file)
+    is_binary = b"\0" in begin[:512] and encoding_of(begin) == "utf-8"
+    return binary_name(begin) or ("binary data" if is_binary else None)
+
+
+def _pieces(path: Path) -> Iterator[str]:
+    try:
+        with Lines(path, is_unicode=True).opened(newline="") as file:
+            while piece := file.read(PIECE_NBYTES):
+                while piece.endswith("\r") and (more := file.read(1)):  # the two halves of a line end stay together
+                    piece += more
+                yield piece
+    except ValueError as error:
+        raise ValueError(f"{path}:{error}") from None
+
+
+def rows_of(
+    tokens: np.ndarray, context: int, test_share: float, num_tokens: int, name: str, *, stream: bool | None = None
+) -> Dataset:
+    """Cut a token sequence into rows of `context` tokens, with the following tokens as targets.
+
+    Args:
+        tokens: integers, `(num,)`.
+        context: tokens per row.
+        test_share: share of the rows, the last ones, that is for testing.
+        num_tokens: how many different tokens there may be.
+        name: of the text, for messages.
+        stream: as in `some_rows`.
+
+    Raises:
+        DatasetError: there is no row to train on.
+
+    Example:
+        >>> import numpy as np
+        >>> data = rows_of(np.arange(8), 3, 0.5, 8, "numbers")
+        >>> data.train_inputs.tolist(), data.train_targets.tolist(), data.test_inputs.tolist()
+        ([[0, 1, 2]], [[1, 2, 3]], [[3, 4, 5]])
+    """
+    num_rows = (len(tokens) - 1) // context
+    num_train = num_rows - round(test_share * num_rows)
+    if num_train < 1:
+        raise DatasetError(f"data text: {name}: expected more than {context} tokens to train on; got {len(tokens)}")
+
+    def rows(first: int, last: int, shift: int) -> Any:
+        cut = np.asarray(tokens[shift : shift + num_rows * context]).reshape(num_rows, context)
+        return some_rows(lambda places: cut[places].astype(np.int32), np.arange(first, last), stream=stream)
+
+    train, test = (0, num_train), (num_train, num_rows)
+    return Dataset(rows(*train, 0), rows(*train, 1), rows(*test, 0), rows(*test, 1), num_tokens)
+
+
+# --- a text that is made up ---------------------------------------------------------------------------------------
+
+NAMES: Final = ("Anna", "Ben", "Clara", "David", "Emma", "Felix", "Grace", "Henry")
+THINGS: Final = ("apple", "ball", "book", "coin", "hat", "key", "lamp", "map", "pear", "shell", "spoon", "stone")
+COLOURS: Final = ("red", "green", "blue", "yellow", "white", "black")
+PLACES: Final = ("garden", "kitchen", "river", "market", "school", "forest", "harbour")
+
+
+def stories(nbytes: int) -> str:
+    """Return at least `nbytes` of short stories about who has what, where each sentence follows from earlier ones.
+
+    Example:
+        >>> stories(1).count("has")
+        2
+    """
+    generator = rng.stream(0, "stories")
+    lines: list[str] = []
+    length = 0
+    while length < nbytes:
+        giver, taker = generator.choice(NAMES, 2, replace=False)
+        thing, colour, place = (generator.choice(words) for words in (THINGS, COLOURS, PLACES))
+        lines.append(
+            f"{giver} has a {colour} {thing}. {taker} is at the {place}. {giver} goes to the {place} and gives the "
+            f"{thing} to {taker}. Now {taker} has the {colour} {thing}."
+        )
+        length += len(lines[-1]) + 1
+    return "\n".join(lines) + "\n"

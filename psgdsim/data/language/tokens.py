@@ -1,0 +1,119 @@
+"""Tokens of a text that comes in pieces: its bytes, or what one of Hugging Face's `tokenizers` makes of it."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from psgdsim.base.errors import shown
+from psgdsim.base.lazy import np
+from psgdsim.data.language.tokenizer_files import load_tokenizer
+from psgdsim.data.source import Source
+
+NUM_BYTES: Final = 256
+"""The number of tokens without a tokenizer."""
+
+CHUNK: Final = 2**16
+"""The length of text that is encoded at once; a tokenizer takes hundreds of bytes for each [character]."""
+
+OVERLAP: Final = 256
+"""The tokens at the end of a chunk that are encoded again with the next."""
+
+_MAX_CHUNKS: Final = 16
+
+PADDING: Final = -1
+"""Fills a row after the end of its text; a model puts in its own padding token."""
+
+END_OF_TEXT: Final = ("<|endoftext|>", "<|end_of_text|>", "</s>", "<eos>", "[SEP]")
+"""The end-of-text tokens of GPT-2, Llama 3, Llama 2 and T5, Gemma, and BERT."""
+
+
+class Vocabulary:
+    """The tokens of a text: its bytes, or those of a tokenizer.
+
+    Args:
+        name: as in `load_tokenizer`; None for bytes.
+        source: records the guesses.
+
+    Attributes:
+        size: one more than the largest token.
+        tokenizer: the `tokenizers.Tokenizer`; None for bytes.
+
+    Raises:
+        ValueError: the tokenizer cannot be read, or cannot encode a text.
+    """
+
+    def __init__(self, name: str | None, source: Source) -> None:
+        self._name, self._source = name, source
+        self.tokenizer: Any = None if name is None else load_tokenizer(name, source)
+        tokens = range(NUM_BYTES) if self.tokenizer is None else self.tokenizer.get_vocab().values()
+        self.size: int = 1 + max(tokens, default=0)
+
+    def encode(self, pieces: Iterable[str]) -> Iterator[np.ndarray]:
+        """Yield the tokens of one text that comes in pieces, without special tokens."""
+        if self.tokenizer is None:
+            return (np.frombuffer(piece.encode(), np.uint8) for piece in pieces)
+        return _in_chunks(functools.partial(self._encoded, add_special_tokens=False), self._source, pieces)
+
+    def rows(self, texts: Sequence[str], length: int) -> np.ndarray:
+        """Return each text as a row of int32 with the special tokens of a classifier, cut or padded with `PADDING`."""
+        rows, num_cut = np.full((len(texts), length), PADDING, np.int32), 0
+        if self.tokenizer is not None:
+            self.tokenizer.enable_truncation(length)
+        for row, text in zip(rows, texts, strict=True):
+            whole = None if self.tokenizer is None else self._encoded(text)
+            tokens = list(text.encode()) if whole is None else whole.ids
+            row[: len(tokens)] = tokens[:length]
+            num_cut += len(tokens) > length or bool(whole and whole.overflowing)
+        if num_cut:
+            self._source.guesses.append(f"{num_cut:,} of {len(texts):,} different texts are cut to length: {length}")
+        return rows
+
+    def end_of_text(self, token: str | None) -> int:
+        """Return the number of the token between documents: the given one, or else the usual one."""
+        if self.tokenizer is None and token is None:
+            return 0
+        number = _byte if self.tokenizer is None else self.tokenizer.token_to_id
+        for each in END_OF_TEXT if token is None else [token]:
+            if (found := number(each)) is not None:
+                self._source.guesses += [f"documents end with the token {each}"] if token is None else []
+                return int(found)
+        got = f"it has none of {', '.join(END_OF_TEXT)}" if token is None else f"got {shown(token)}"
+        raise ValueError(f"end_of_text: expected one token of {self._name or 'the bytes'}; {got}")
+
+    def _encoded(self, text: str, *, add_special_tokens: bool = True) -> Any:
+        try:
+            return self.tokenizer.encode(text, add_special_tokens=add_special_tokens)
+        except Exception as error:  # the library has no class of its own for that
+            raise ValueError(f"tokenizer: {self._name}: cannot encode the text: {error}") from None
+
+
+def _byte(token: str) -> int | None:
+    return ord(token) if len(token.encode()) == 1 else None
+
+
+def _in_chunks(encode: Callable[[str], Any], source: Source, pieces: Iterable[str]) -> Iterator[np.ndarray]:
+    """Yield the tokens of the whole text.
+
+    A tokenizer treats the beginning and the end of a text specially, so chunks overlap, and are joined in the middle
+    of a stretch for which both give the same tokens.
+    """
+    text, num_done, length = "", 0, CHUNK
+    for part in (piece[at : at + CHUNK] for piece in pieces for at in range(0, len(piece), CHUNK)):
+        text += part
+        if len(text) < length:
+            continue
+        whole = encode(text)
+        ids, length = whole.ids, len(text) + CHUNK
+        if len(ids) > num_done + OVERLAP:
+            rest = text[whole.token_to_chars(len(ids) - OVERLAP)[0] :]
+            again, half = encode(rest).ids, OVERLAP // 2
+            if again[-half - 1 :] == ids[-half - 1 :]:
+                yield np.array(ids[num_done:-half], np.int64)
+                text, num_done, length = rest, len(again) - half, len(rest) + CHUNK
+        if len(text) > _MAX_CHUNKS * CHUNK:
+            source.guesses.append(f"the text is cut for the tokenizer after {_MAX_CHUNKS * CHUNK:,} characters")
+            yield np.array(ids[num_done:], np.int64)
+            text, num_done, length = "", 0, CHUNK
+    yield np.array(encode(text).ids[num_done:], np.int64)

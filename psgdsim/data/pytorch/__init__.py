@@ -1,0 +1,1 @@
+"""PyTorch's map-style data sets."""

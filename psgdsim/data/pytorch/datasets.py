@@ -1,0 +1,85 @@
+"""PyTorch's map-style data sets: as batches for a PyTorch model's own loss, or as arrays for any model."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from psgdsim.base.lazy import np
+from psgdsim.base.types import Reader
+from psgdsim.data.base import Dataset, DatasetPart
+from psgdsim.data.pytorch.pairs import as_arrays
+from psgdsim.data.pytorch.samples import Samples, blamed
+
+
+def from_torch(
+    train: Any,
+    test: Any = None,
+    *,
+    test_share: float = 0.2,
+    num_outputs: int | None = None,
+    collate_fn: Callable[[list[Any]], Any] | None = None,
+    drop_last: bool = False,
+    targets: Any = None,
+) -> DatasetPart:
+    """Return map-style PyTorch `Dataset`s as a data set.
+
+    A sample is read when a step needs it. Its random transforms are seeded from the scenario's seed, the step and the
+    batch, so they differ between epochs and agree between modes; an evaluation always sees the same draw.
+
+    A PyTorch model with `loss=` gets each batch as from a `DataLoader`. Any other model needs `(input, target)` pairs,
+    and gets `uint8` images scaled to [0, 1]; a jax model gets tensors `(channels, height, width)` with channels last.
+
+    Args:
+        train: a `Dataset`, or a list with one per worker, or a function that returns either when the data is loaded.
+        test: likewise; None to hold out `test_share` of `train`.
+        test_share: share of the samples, a fixed random subset, that is for testing if there is no `test`.
+        num_outputs: the number of classes; None for one more than the largest target. Floats are regression targets.
+        collate_fn: as for a `DataLoader`; only for PyTorch models.
+        drop_last: as for a `DataLoader`, in strategies that train for epochs.
+        targets: the labels for a partition by class: one for each sample of `train`, or a function of a sample. None to
+            read all samples once, if the partition needs labels.
+    """
+    if not 0 <= test_share < 1:
+        raise ValueError(f"from_torch: test_share: expected at least 0 and less than 1; got {test_share!r}")
+    if collate_fn is not None and not callable(collate_fn):
+        raise ValueError(f"from_torch: collate_fn: expected a function of a list of samples; got {collate_fn!r}")
+
+    def finished(dataset: Dataset, samples: Samples) -> Dataset:
+        if samples.train.owners is not None:
+            groups = {"train_groups": samples.train.owners, "test_groups": samples.test.owners}
+            dataset = replace(dataset, has_worker_groups=True, **groups)  # type: ignore[arg-type]
+        return replace(dataset, source=samples.source, drop_last=drop_last)
+
+    def load_batches(seed: int, *, needs_labels: bool = False) -> Dataset:
+        samples = Samples(train, test, test_share, seed)
+        places = samples.train.places, samples.test.places
+        has_labels = needs_labels and samples.train.owners is None
+        labels = samples.labels(targets) if has_labels else [np.zeros_like(each) for each in places]
+        reader = Reader(_collated(samples, collate_fn))
+        return finished(Dataset(places[0], labels[0], places[1], labels[1], num_outputs or 0, reader=reader), samples)
+
+    def load(seed: int) -> Dataset:
+        samples = Samples(train, test, test_share, seed)
+        dataset = as_arrays(samples, num_outputs)
+        if targets is not None:
+            groups, test_groups = samples.labels(targets)
+            is_known = groups.dtype.kind == "i" and (test_groups >= 0).all()
+            dataset = replace(dataset, train_groups=groups, test_groups=test_groups if is_known else None)
+        return finished(dataset, samples)
+
+    if collate_fn is None:
+        return DatasetPart(load, load_batches=load_batches)
+    return DatasetPart(load_batches, load_batches=load_batches)
+
+
+def _collated(samples: Samples, collate_fn: Callable[[list[Any]], Any] | None) -> Callable[[np.ndarray], Any]:
+    from torch.utils.data import default_collate
+
+    def read(places: np.ndarray) -> Any:
+        found = samples.read(places.tolist())
+        with blamed("collate_fn" if collate_fn else "samples that cannot be stacked need collate_fn="):
+            return (collate_fn or default_collate)(found)
+
+    return read

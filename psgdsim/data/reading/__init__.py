@@ -1,0 +1,1 @@
+"""Find, download, check and cache the files of a data set."""

@@ -1,0 +1,161 @@
+"""Find and read data files: bounded, and checked by the sha256 of their uncompressed content."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import os
+import re
+import zlib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from psgdsim.base.errors import DatasetError
+from psgdsim.base.user_cache import user_cache_folder
+from psgdsim.data.reading.published import COMPRESSED
+from psgdsim.data.source import Source
+
+DATA_DIR_VARIABLE = "PSGDSIM_DATA_DIR"
+
+_DOCUMENTATION = re.compile(
+    r"(readme|licen[cs]e|copying|citation|changelog)(\.\w+)?|index|.*\.(md|rst|names|lock)|cache-.*\.arrow|~\$.*|_success|"
+    r"(dataset_infos?|dataset_dict|state|dataset-metadata|datapackage|config|tokenizer(_config)?)\.json"
+)
+
+
+@dataclass(frozen=True)
+class DataFile:
+    """One file of a data set.
+
+    Args:
+        name: its name, uncompressed; a copy called `name.gz` is as good. A name with `.gz` means the compressed bytes.
+        nbytes: the length of its uncompressed content [byte].
+        sha256: of its uncompressed content, in hexadecimal.
+    """
+
+    name: str
+    nbytes: int
+    sha256: str
+
+    def read(self, path: Path) -> bytes:
+        """Return the uncompressed content of a copy of this file; never reads more than it should be long.
+
+        Raises:
+            DatasetError: it cannot be read, or is not this file.
+        """
+        content = read_bounded(path, self.nbytes, is_raw=self.name.endswith(".gz"))
+        found = hashlib.sha256(content).hexdigest()
+        if found != self.sha256:
+            raise DatasetError(
+                f"{path}: damaged, or not the right file: expected sha256 {self.sha256} of the "
+                f"uncompressed content; got {found} ({len(content)} of {self.nbytes} bytes)"
+            )
+        return content
+
+
+def read_bounded(path: Path, limit: int, *, is_raw: bool = False) -> bytes:
+    """Return a file's content of at most `limit` bytes, uncompressed if its name ends in `.gz`, unless `is_raw`.
+
+    Raises:
+        DatasetError: it cannot be read or uncompressed, or is longer.
+    """
+    try:
+        with gzip.open(path) if path.suffix == ".gz" and not is_raw else path.open("rb") as file:
+            content = file.read(limit + 1)
+    except (OSError, EOFError, zlib.error) as error:
+        raise DatasetError(f"{path}: cannot be read: {error}") from None
+    if len(content) > limit:
+        raise DatasetError(f"{path}: expected at most {limit} bytes of uncompressed content; there are more")
+    return content
+
+
+def is_visible(name: str) -> bool:
+    """Whether a file or folder is the user's, not one that a system or a tool has left."""
+    return not name.startswith(".") and name.lower() not in ("__macosx", "thumbs.db", "desktop.ini")
+
+
+def is_documentation(file: Path) -> bool:
+    """Whether a file describes a data set, or is a tool's cache, instead of holding its samples."""
+    return bool(_DOCUMENTATION.fullmatch(file.name.lower()))
+
+
+def listed_files(folder: Path, source: Source) -> list[Path]:
+    """Return the user's files in and below a folder, sorted, without compressed copies; record what is left out."""
+    entries, files = _entries(folder), []
+    names = set(map(str, entries))
+    for file in entries:
+        if not file.is_file():
+            source.skip("cannot be read", [file])
+            source.warnings.append(f"{file} is a broken link, or cannot be read")
+        elif COMPRESSED.search(file.name) and COMPRESSED.sub("", str(file)) in names:
+            source.skip("compressed copy", [file])
+        else:
+            files.append(file)
+    return files
+
+
+def _entries(folder: Path) -> list[Path]:
+    """Return the files below a folder, and what cannot be read; a folder with several links is entered once."""
+    found: list[Path] = []
+    entered = set()
+    errors: list[OSError] = []
+    for parent, folders, files in os.walk(folder, onerror=errors.append, followlinks=True):
+        here = Path(parent)
+        is_new = (real := here.resolve()) not in entered
+        entered.add(real)
+        visible = sorted(filter(is_visible, folders), key=lambda name: ((here / name).is_symlink(), name))
+        folders[:] = visible if is_new else []
+        found += (here / name for name in files if is_new and is_visible(name))
+    return sorted([*found, *(Path(error.filename) for error in errors)])
+
+
+def search_folders(dataset: str, *system: str) -> list[Path]:
+    """Return where the files of a data set are looked for, in order.
+
+    These are `$PSGDSIM_DATA_DIR/DATASET` (with underscores or dashes), `$PSGDSIM_DATA_DIR` itself,
+    `psgdsim/DATASET` in the user's cache (`$XDG_CACHE_HOME`, by default `~/.cache`), and the system's
+    folders.
+    """
+    folders = []
+    if given := os.environ.get(DATA_DIR_VARIABLE):
+        root = Path(given)
+        folders = [root / dataset, root / dataset.replace("_", "-"), root]
+    folders += filter(None, [cache_folder(dataset)])
+    folders += map(Path, system)
+    return list(dict.fromkeys(folders))
+
+
+def cache_folder(dataset: str) -> Path | None:
+    """Return a data set's folder in the user's cache, if the user has one."""
+    cache = user_cache_folder()
+    return None if cache is None else cache / "psgdsim" / dataset
+
+
+def load_file(file: DataFile, folders: list[Path], advice: str) -> bytes:
+    """Return the uncompressed content of a file, from the first folder that has the right one.
+
+    Data sets share file names, so a folder may hold another set's file of that name; it is passed over.
+
+    Raises:
+        DatasetError: no folder has the file, or none has the right one; the message names every place.
+    """
+    problems = []
+    for path in _existing(file.name, folders):
+        try:
+            return file.read(path)
+        except DatasetError as error:
+            problems.append(str(error))
+    if not problems:
+        unset = [] if os.environ.get(DATA_DIR_VARIABLE) else [f"  ${DATA_DIR_VARIABLE} (not set)"]
+        names = file.name if file.name.endswith(".gz") else f"{file.name}.gz or {file.name}"
+        problems = [f"no file {names}; looked in", *unset]
+        problems += [f"  {folder}" for folder in folders]
+    raise DatasetError("\n".join([*problems, advice]))
+
+
+def _existing(name: str, folders: list[Path]) -> Iterator[Path]:
+    for folder in folders:
+        for path in (folder / f"{name}.gz", folder / name):
+            if os.path.exists(path):  # noqa: PTH110 (Path.exists raises where a folder may not be read)
+                yield path

@@ -1,0 +1,1 @@
+"""Tables as data sets; `psgdsim.base.tables` parses their formats."""

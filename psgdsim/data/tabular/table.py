@@ -1,0 +1,349 @@
+"""The user's tables: one column is the target, and the others are the features."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Annotated, Final, Literal
+
+from pydantic import Field
+
+from psgdsim.base.errors import listed, shown
+from psgdsim.base.lazy import np
+from psgdsim.base.settings import ColumnName, DataPath
+from psgdsim.base.tables.cells import as_numbers, as_texts, has_long_ids, is_number
+from psgdsim.data.base import Dataset, DatasetPart, register_dataset
+from psgdsim.data.language.tokens import Vocabulary
+from psgdsim.data.memory import within_memory
+from psgdsim.data.splits import fixed_permutation
+from psgdsim.data.streams import some_rows, stretches
+from psgdsim.data.tabular.reading import TIME_NAMES, Request, Table, read_table
+from psgdsim.data.tabular.store import Column, no_target
+
+MAX_CLASSES: Final = 100
+"""Whole numbers with more different values than this are numbers, unless a scenario says otherwise."""
+
+_NUM_ESTIMATING: Final = 2**13
+"""The most rows that a first estimate of the means takes."""
+
+_MIN_ROWS: Final = 20
+"""With fewer rows, a column of all-distinct cells is no sign of an identifier."""
+
+_ROW_NUMBERS: Final = re.compile(r"(.*[ _.]|row)?(id|index)|unnamed: 0|no\.?|#", re.IGNORECASE)
+
+
+@register_dataset("table")
+def table(
+    path: DataPath,
+    target: ColumnName | None = None,
+    predict: Literal["class", "number"] | None = None,
+    leave_out: tuple[ColumnName, ...] = (),
+    test_share: Annotated[float, Field(ge=0, lt=1)] = 0.2,
+    *,
+    in_order: bool = False,
+    window: Annotated[int, Field(ge=1, le=65536)] | None = None,
+    group: ColumnName | None = None,
+    as_text: tuple[ColumnName, ...] = (),
+    scale_target: bool = False,
+    stream: bool | None = None,
+    test_path: DataPath | None = None,
+    header: bool | None = None,
+    standardize: bool = True,
+    text: ColumnName | None = None,
+    tokenizer: DataPath | None = None,
+    length: Annotated[int, Field(ge=1, le=65536)] = 128,
+    quoting: bool | None = None,
+) -> DatasetPart:
+    """Read a table: CSV as spreadsheets write it, Excel, JSON, LIBSVM, LEAF, Parquet, Arrow, or numpy's `.npz`.
+
+    Numbers are scaled to mean 0 and variance 1 over the rows to train on; a missing one is the mean. A column of texts
+    becomes one input for each different text, 1 where a row has it. Rows without a target are left out. Dates such
+    as 2024-01-31 are numbers. Files, folders, arrays and sheets named `test`, or else `validation`, are for testing.
+
+    Args:
+        path: the file, or a folder of them; relative to the working directory.
+        target: the column to predict, by its title, or by its number where there are no titles; null for the last one
+            that is not left out.
+        predict: `class` or `number`; null for classes if the target has texts, or at most 100 different whole numbers.
+        leave_out: columns that the model does not see, such as names.
+        test_share: share of the rows that is for testing, unless the data has a test split.
+        in_order: test with the last rows, as for measurements over time, instead of rows chosen at random.
+        window: for a time series: the number of preceding rows that the model sees, with their targets, in the shape
+            `(window, inputs)`. Implies `in_order`.
+        group: a column with each row's group; partitions use it, and the model does not see it. Each group is a
+            separate time series.
+        as_text: columns whose values are names, even if they look like numbers or dates.
+        scale_target: also scale a number to predict to mean 0 and variance 1.
+        stream: whether to read rows only when a step needs them; null if they would take more than 1 GiB.
+        test_path: the file or folder to test with; null for a split in `path`, or else `test_share`.
+        header: whether the first row holds the titles of the columns; null to guess.
+        standardize: scale numbers to mean 0 and variance 1; `false` leaves them as they are.
+        text: a column of sentences or documents; its tokens are the only input, for `hugging_face` or `transformer`.
+        tokenizer: with `text`: a model's name on the Hugging Face hub, its folder, or its `tokenizer.json`; null for
+            bytes.
+        length: with `text`: tokens per sample; longer texts are cut, and shorter ones padded with -1.
+        quoting: whether quotes enclose the cells of a CSV file; `false` makes them text. Null guesses if tabs separate
+            the cells.
+    """
+    _check_text(text, tokenizer, window, (target, group, *leave_out))
+    if header is None and text is not None and not text.isdigit():  # the name of a column can only come from a header
+        header = True
+    is_series = in_order or window is not None
+    request = Request(
+        path, test_path, header, target, group, leave_out, as_text, predict == "class", is_series, text, quoting
+    )
+
+    @within_memory(f"data table: {path}")
+    def load(_seed: int) -> Dataset:
+        found = read_table(request)
+        kept = np.flatnonzero(np.isfinite(found.values(found.target)))
+        found.source.drop(no_target(found.target), len(found.matrix) - len(kept))
+        kept = _by_time(found, kept, may_sort=window is not None) if is_series else kept
+        groups, is_held_out = _groups(found)[kept], kept >= found.num_train
+        targets, num_outputs = _targets(found.values(found.target)[kept], found, predict)
+        if window:
+            order, sources = _windows(2 * groups + is_held_out, window)
+        else:
+            order, sources = _single_rows(len(targets), in_order=in_order or bool(is_held_out.any()))
+        if is_held_out.any():
+            train, test = order[~is_held_out[order]], order[is_held_out[order]]
+        else:
+            train, test = np.split(order, [len(order) - round(test_share * len(order))])
+        if not len(train):
+            rows = f"more than {window} rows" if window else "rows"
+            raise found.error(f"expected {rows} with a value in the column {shown(found.target.name)}")
+        if num_outputs == 1 and targets.dtype == np.int32:
+            raise found.error(
+                f"{found.target.name}: expected two classes or more; all rows have the same one, or none: in CSV, "
+                "cells such as -, ? and NA are missing values, unless the column is in as_text"
+            )
+        if targets.dtype != np.int32:
+            targets = _regression_targets(targets, train, found, is_scaled=scale_target)
+        seen = [each for each in found.columns if (window if each is found.target else each is not found.group)]
+        seen = [each for each in seen if not each.is_left_out]
+        if text is None:
+            inputs = _inputs(found, seen, kept[np.sort(train)], is_scaled=standardize)
+        else:
+            inputs = _token_inputs(found, seen[0], tokenizer, length)
+        found.source.drop("the first window of a series", len(kept) - len(order))
+        _record(found, seen, len(kept))
+        first, second = (some_rows(lambda ids: inputs(kept[sources(ids)]), ids, stream=stream) for ids in (train, test))
+        data = Dataset(
+            first, targets[train], second, targets[test], num_outputs, source=found.source, tokenizer=tokenizer
+        )
+        return replace(data, train_groups=groups[train], test_groups=groups[test]) if found.group else data
+
+    return DatasetPart(load)
+
+
+def _check_text(text: str | None, tokenizer: str | None, window: int | None, taken: Sequence[str | None]) -> None:
+    if text is None and tokenizer is not None:
+        raise ValueError("tokenizer: expected a column to tokenize, such as `text: sentence`")
+    if text is not None and (window is not None or text in taken):
+        raise ValueError(f"text: expected a column that is not target, group or left out, and no window; got {text!r}")
+
+
+def _record(found: Table, seen: Sequence[Column], num_rows: int) -> None:
+    """Record the inputs and the target, with the guesses about them."""
+    source, target = found.source, found.target
+    source.inputs = [column.name for column in seen]
+    source.target = target.name if source.classes else f"{target.name}, a number"
+    if found.group:
+        source.target += f"; groups by {found.group.name}"
+    for kind in ("text", "date"):
+        if names := [column.name for column in seen if column.kind == kind and not column.is_literal]:
+            source.guesses.append(f"{'words' if kind == 'text' else 'dates'} in {listed(names)}")
+    if names := [column.name for column in seen if column.kind is None]:
+        source.warnings.append(f"columns without any value: {listed(names)}")
+    if (num := source.dropped.get(no_target(target), 0)) > num_rows / 10:
+        source.warnings.append(
+            f"{num:,} of {num + num_rows:,} rows are dropped: {no_target(target)}; if -, ? or NA is a class, name the "
+            "column in as_text"
+        )
+    for column in dict.fromkeys([*seen, target]):
+        if column.date_order:
+            source.guesses.append(f"the dates in {shown(column.name)} have the {column.date_order}")
+        if alike := _spelled_twice(column):
+            source.warnings.append(f"the column {shown(column.name)} has {alike}, which count as different words")
+        if num_rows >= _MIN_ROWS:
+            _warn_of_ids(found, column, num_rows)
+
+
+def _warn_of_ids(found: Table, column: Column, num_rows: int) -> None:
+    """Warn of a column that identifies rows instead of describing them."""
+    source, target = found.source, found.target
+    num = len(source.classes if column is target else column.codes)
+    advice = "check target and predict" if column is target else "name it in leave_out"
+    if 2 * num > num_rows:
+        source.warnings.append(
+            f"the column {shown(column.name)} has a new word in nearly every row ({num:,} in {num_rows:,}): {advice}"
+        )
+    elif _ROW_NUMBERS.fullmatch(column.name) and (np.diff(found.values(column)[:_MIN_ROWS]) == 1).all():
+        source.warnings.append(f"the column {shown(column.name)} numbers the rows: {advice}")
+
+
+def _spelled_twice(column: Column) -> str | None:
+    """Return two words of a column that differ only in letter case or a final period."""
+    firsts: dict[str, str] = {}
+    for word in column.codes if column.kind == "text" and not column.is_literal else ():
+        if len(word) > 1 and (first := firsts.setdefault(word.lower().rstrip("."), word)) != word:
+            return f"{shown(first)} and {shown(word)}"
+    return None
+
+
+def _by_time(found: Table, rows: np.ndarray, *, may_sort: bool) -> np.ndarray:
+    """Return rows from early to late where a column of times shows that the file has them otherwise."""
+    is_held_out = rows >= found.num_train
+    series = 2 * _groups(found)[rows] + is_held_out
+    by_series = np.argsort(series, kind="stable")
+    steps = {}
+    for column in found.columns:
+        is_time = column.kind == "date" or (column.kind == "number" and TIME_NAMES.fullmatch(column.name))
+        if is_time and column is not found.target:
+            each = np.diff(found.values(column)[rows[by_series]])[np.diff(series[by_series]) == 0]
+            if np.nan_to_num(each).any():
+                steps[column] = each
+    if any(not (each < 0).any() for each in steps.values()):
+        return rows
+    falling = [column for column, each in steps.items() if not (each > 0).any()]
+    dates = [column for column in steps if column.kind == "date"]
+    if not falling and not dates:
+        return rows
+    column = (falling or dates)[0]
+    times = found.values(column)[rows]
+    is_complete = np.isfinite(times).all()
+    if not falling and not (may_sort and len(dates) == 1 and is_complete):
+        found.source.warnings.append(f"the rows are used in the order of the file, not that of {shown(column.name)}")
+        return rows
+    found.source.guesses.append(f"rows are sorted by {shown(column.name)}, from early to late")
+    return rows[np.lexsort((-rows if falling else rows, times if is_complete else -rows, is_held_out))]
+
+
+def _groups(found: Table) -> np.ndarray:
+    """Return the group of each row, numbered by first occurrence; rows without a group form one group."""
+    if found.group is None:
+        return np.zeros(len(found.matrix), np.int32)
+    return np.asarray(np.nan_to_num(found.values(found.group), nan=len(found.group.codes)), np.int32)
+
+
+def _single_rows(num_rows: int, *, in_order: bool) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
+    """Return the rows to predict, and a function that gives the input rows for some of them."""
+    return np.arange(num_rows) if in_order else fixed_permutation(num_rows), lambda rows: rows
+
+
+def _windows(groups: np.ndarray, window: int) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
+    """Return the same for time series, from early to late: the end of every series is for testing."""
+    by_group = np.argsort(groups, kind="stable")
+    places = np.argsort(by_group)
+    ages = places - np.searchsorted(groups[by_group], groups)
+    order = np.argsort(ages / np.bincount(groups)[groups], kind="stable")
+    return order[ages[order] >= window], lambda rows: by_group[places[rows, None] + np.arange(-window, 0)]
+
+
+def _targets(values: np.ndarray, found: Table, predict: str | None) -> tuple[np.ndarray, int]:
+    """Return class numbers in the order of the classes, or numbers, and how many outputs a model has for them."""
+    column = found.target
+    if column.kind == "text":
+        if predict == "number":
+            odd = min(column.codes, key=is_number, default="")
+            raise found.error(f"{column.name}: expected numbers; got {shown(odd)}")
+        names = np.array(list(column.codes), object)
+        with contextlib.suppress(ValueError):  # 2 comes before 10, and 2.0 is the same class
+            numbers = as_numbers(list(column.codes), found.mark)
+            if not column.is_literal and np.isfinite(numbers).all() and not has_long_ids(numbers):
+                names = numbers
+        names, classes = np.unique(names, return_inverse=True)
+        targets = classes[values.astype(int)]
+    elif predict == "number" or np.any(values % 1) or len(names := np.unique(values)) > MAX_CLASSES:
+        return values, 1
+    else:
+        found.source.guesses.append("the target's whole numbers are classes (predict: class)")
+        targets = np.searchsorted(names, values)
+    found.source.classes = names.tolist() if names.dtype == object else list(as_texts(names))
+    return targets.astype(np.int32), len(names)
+
+
+def _regression_targets(values: np.ndarray, train: np.ndarray, found: Table, *, is_scaled: bool) -> np.ndarray:
+    """Return numbers as float32; scaled first, for rounding would lose their differences beside a large offset."""
+    mean, spread = _moments(values[:, None], train)
+    if is_scaled:
+        return np.asarray((values - mean) / spread, np.float32)
+    if abs(mean[0]) > 1e5 * spread[0]:
+        found.source.warnings.append(
+            f"{shown(found.target.name)} varies too little for its size to be kept as float32: set scale_target: true"
+        )
+    return values.astype(np.float32)
+
+
+def _token_inputs(found: Table, column: Column, name: str | None, length: int) -> Callable[[np.ndarray], np.ndarray]:
+    """Return a function from row indices to the tokens of their texts; an empty cell is an empty text."""
+    try:
+        tokens = Vocabulary(name, found.source).rows([*column.codes, ""], length)
+    except ValueError as error:
+        raise found.error(str(error)) from None
+    codes = np.nan_to_num(found.values(column), nan=len(column.codes)).astype(int)
+    column.codes.clear()  # they are no categories
+    return lambda rows: tokens[codes[rows]]
+
+
+def _inputs(
+    found: Table, seen: Sequence[Column], train: np.ndarray, *, is_scaled: bool
+) -> Callable[[np.ndarray], np.ndarray]:
+    """Return a function from row indices to the model's float32 inputs."""
+    matrix, places = found.matrix, {column.name: i for i, column in enumerate(found.columns)}
+    inputs = [(places[column.name], code) for column in seen for code in _codes_seen(column)]
+    if not inputs:
+        raise found.error(f"expected a column besides the target {shown(found.target.name)}, or a window")
+    sources, codes = np.array(inputs).T
+    mean, spread = (each[sources] for each in found.statistics(_scales, train))
+
+    def read(rows: np.ndarray) -> np.ndarray:
+        cells = matrix[rows][..., sources]
+        known = np.where(np.isfinite(cells), cells, mean)
+        scaled = (known - mean) / spread if is_scaled else known
+        return np.asarray(np.where(codes < 0, scaled, cells == codes), np.float32, order="C")
+
+    return read
+
+
+def _codes_seen(column: Column) -> list[int]:
+    """Return for each input of a column the code of its text; -1 for a number."""
+    return [code for _, code in sorted(column.codes.items())] if column.kind == "text" else [-1]
+
+
+def _scales(matrix: np.ndarray, train: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return `_moments`, with 1 for the spread of a column that is constant in training but for rounding errors."""
+    mean, spread = _moments(matrix, train)
+    is_rounding = spread < 1e-14 * abs(mean)
+    # Errors of float32, or around 0, look like the small steps of a clock; but other rows then dwarf them.
+    if (is_small := spread < 2e-7 * abs(mean) + 1e-12).any():
+        is_rounding |= is_small & (spread < 1e-3 * _moments(matrix, np.arange(len(matrix)))[1])
+    return mean, np.where(is_rounding, 1.0, spread)
+
+
+def _moments(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return mean and standard deviation of each column over some rows, without what is missing; 1 instead of 0."""
+    # Sums around a first estimate of the mean, for squares of dates would lose their differences.
+    zeros = np.zeros(matrix.shape[1])
+    counts, sums, _ = _sums(matrix, rows[:: 1 + len(rows) // _NUM_ESTIMATING], zeros)
+    if not counts.all():
+        counts, sums, _ = _sums(matrix, rows, zeros)
+    estimate = sums / np.maximum(counts, 1)
+    counts, *powers = _sums(matrix, rows, estimate)
+    shift, square = powers / np.maximum(counts, 1)
+    return estimate + shift, np.sqrt(np.where(square > shift**2, square - shift**2, 1.0))
+
+
+def _sums(matrix: np.ndarray, rows: np.ndarray, centre: np.ndarray) -> np.ndarray:
+    """Return for each column the number of known values, the sum of their offsets from a centre, and of the squares."""
+    sums = np.zeros((3, len(centre)))
+    for some in stretches(len(rows), centre.nbytes):
+        off = matrix[rows[some]]
+        off -= centre
+        counts = np.full(len(centre), len(off))
+        if not (is_known := np.isfinite(off)).all():
+            off[~is_known], counts = 0.0, is_known.sum(0)
+        sums += [counts, off.sum(0), np.square(off, out=off).sum(0)]
+    return sums

@@ -1,0 +1,1 @@
+"""Images as data sets: the published ones and the user's."""

@@ -1,0 +1,492 @@
+"""The user's images: folders of image files, numpy arrays, and files in the formats of MNIST and CIFAR."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, Any, Final, NamedTuple
+
+from pydantic import Field
+
+from psgdsim.base.errors import DatasetError
+from psgdsim.base.lazy import np
+from psgdsim.base.settings import DataPath
+from psgdsim.base.tables.arrays import BEGINS, map_arrays
+from psgdsim.base.tables.arrow import map_table
+from psgdsim.base.tables.formats import binary_name
+from psgdsim.base.tables.leaf import is_leaf
+from psgdsim.base.tables.lines import unpacked_begin
+from psgdsim.data.base import Dataset, DatasetPart, register_dataset
+from psgdsim.data.memory import within_memory
+from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
+from psgdsim.data.reading.files import is_documentation, listed_files, read_bounded
+from psgdsim.data.reading.idx import parse_idx
+from psgdsim.data.reading.published import Splits, by_split, files_by_split, named_split, split_words
+from psgdsim.data.reading.table_files import leaf_files
+from psgdsim.data.source import Source
+from psgdsim.data.splits import fixed_permutation
+from psgdsim.data.streams import Streamed, some_rows
+from psgdsim.data.vision.leaf_images import FEMNIST_CLASSES, is_femnist, read_images
+
+MAX_NBYTES: Final = 2**32
+"""The largest file of arrays [byte]."""
+
+WHITE: Final = 255
+_MAX_SCALED: Final = 16
+"""Larger pixels have been neither scaled nor standardized."""
+
+IMAGE_SUFFIXES: Final = frozenset(
+    {".png", ".jpg", ".jpeg", ".jfif", ".gif", ".bmp", ".tif", ".tiff", ".webp", ".ppm", ".pgm", ".pbm", ".pnm"}
+)
+_TABLES: Final = (".arrow", ".parquet")
+
+CIFAR_SHAPE: Final = (3, 32, 32)
+CIFAR_NBYTES: Final = {3072 + num_labels: num_labels for num_labels in (1, 2)}
+"""Bytes of an image with its labels, in CIFAR-10 and CIFAR-100 -> how many of them are labels; the last counts."""
+
+_PARTS: Final = re.compile(r".*(?P<train>train)|.*(?P<test>test|t10k)|.*(?P<val>val(?!ue))")
+_LABELS: Final = re.compile(r"label|target|^y|(_|train|test|val)y\b")
+
+Side = Annotated[int, Field(ge=1, le=4096)]
+
+
+class Labelled(NamedTuple):
+    """Images and their classes.
+
+    Args:
+        images: `(rows, height, width)` or `(rows, height, width, channels)`.
+        labels: `(rows,)`.
+        names: of the folders, files or arrays that they come from.
+        users: the name of each one's user, in LEAF's files.
+    """
+
+    images: np.ndarray | Streamed
+    labels: np.ndarray
+    names: Sequence[str] = ()
+    users: np.ndarray | None = None
+
+
+class _Reading(NamedTuple):
+    """The requested image format, and the record of the files read."""
+
+    size: tuple[int, int] | None
+    mode: str
+    source: Source
+
+
+_Sets = list[Labelled]
+"""The images to train on, then the candidates for testing, the best first."""
+
+
+@register_dataset("images")
+def images(
+    path: DataPath,
+    size: tuple[Side, Side] | None = None,
+    *,
+    grey: bool = False,
+    scale: Scale = "unit",
+    test_share: Annotated[float, Field(ge=0, lt=1)] = 0.2,
+    stream: bool | None = None,
+    test_path: DataPath | None = None,
+    standardize: bool = False,
+    crop: Crop = 0,
+    flip: bool = False,
+) -> DatasetPart:
+    """Read images and their classes.
+
+    A folder of images has a subfolder per class, or `train` and `test` folders that contain those. A `.npz` file has
+    arrays named `x_train`, `y_train`, `x_test` and `y_test`, or `images` and `labels`. A folder may also hold files in
+    MNIST's format (`train-images-idx3-ubyte` and so on), the binary files of CIFAR-10 and CIFAR-100
+    (`data_batch_1.bin`), arrays such as `x_train.npy`, or a data set saved by Hugging Face's `datasets`. In LEAF's JSON
+    files, such as FEMNIST's, the users are the groups.
+
+    Args:
+        path: the folder or file; relative to the working directory.
+        size: height and width to which images are resized; null if all have the same size.
+        grey: convert images to greyscale; otherwise they have three channels.
+        scale: `unit`, pixels from 0 to 1; `centered`, from -0.5 to 0.5.
+        test_share: share of the images, chosen at random, that is for testing if none are named so.
+        stream: whether to read samples only when a step needs them; null to do so above 1 GiB.
+        test_path: the folder or file to test with; null for a split in `path`, or else `test_share`.
+        standardize: scale each channel to mean 0 and variance 1 over the training images.
+        crop: in training, pad with this many black pixels, and crop to the original size at a random place.
+        flip: in training, mirror half of the images left to right.
+    """
+
+    def read() -> Dataset:
+        source = Source(target="the class")
+        try:
+            train, test = _train_and_test(path, test_path, _Reading(size, "L" if grey else "RGB", source))
+        except ValueError as error:
+            raise DatasetError(f"data images: {error}") from None
+        labels = train.labels if test is None else np.concatenate([train.labels, test.labels])
+        classes, numbers = np.unique(labels, return_inverse=True)
+        if train.users is not None and len(classes) < FEMNIST_CLASSES and is_femnist(classes):
+            source.guesses.append(f"the data is FEMNIST's, of whose {FEMNIST_CLASSES} classes {len(classes)} occur")
+            classes, numbers = np.arange(FEMNIST_CLASSES), labels
+        targets, source.classes = numbers.astype(np.int32), list(map(str, classes))
+        if train.images.dtype != np.uint8 and train.images[:1].max(initial=0) > _MAX_SCALED:
+            source.warnings.append(f"pixels of type {train.images.dtype} are not scaled: save them as uint8")
+
+        def rows(each: Labelled, places: np.ndarray) -> Any:
+            return some_rows(lambda some: _pixels(each.images[some], scale), places, stream=stream)
+
+        num = len(train.labels)
+        if test is None:
+            first, second = np.split(fixed_permutation(num), [num - round(test_share * num)])
+        else:
+            first, second = np.split(np.arange(len(targets)), [num])
+        held_out = rows(train, second) if test is None else rows(test, second - num)
+        data = Dataset(rows(train, first), targets[first], held_out, targets[second], len(classes), source=source)
+        if (groups := _groups(train, test)) is None:
+            return data
+        source.target += "; groups by user"
+        return replace(
+            data, train_groups=groups[first], test_groups=None if len(groups) < len(targets) else groups[second]
+        )
+
+    @within_memory(f"data images: {path}")
+    def load(_seed: int) -> Dataset:
+        return prepared(read(), standardize=standardize, crop=crop, flip=flip)
+
+    return DatasetPart(load)
+
+
+def _train_and_test(path: str, test_path: str | None, reading: _Reading) -> tuple[Labelled, Labelled | None]:
+    """Return the images to train on, and the first held-out ones that have labels."""
+    source = reading.source
+    train, *held_out = _read(Path(path), reading)
+    if test_path is not None:
+        other = _read(Path(test_path), reading)
+        given = other[min(1, len(other) - 1)]
+        if {Path(name).resolve() for name in given.names} & {Path(name).resolve() for name in train.names}:
+            raise ValueError(f"test_path: expected other images than those to train on; got {test_path}")
+        source.skip(
+            "test_path is used for testing", (n for each in held_out for n in each.names if n not in given.names)
+        )
+        held_out = [given]
+    known = set(train.labels.tolist())
+    by_name = {each.names[0]: each for each in held_out}
+
+    def has_labels(names: list[str]) -> bool:
+        labels = set(by_name[names[0]].labels.tolist())
+        if not labels & known and len(labels) == 1 and isinstance(only := min(labels), str):  # such as test/images
+            source.warnings.append(f"{names[0]} is not used for testing: its only class, {only}, is not in training")
+            return False
+        return bool(labels & known) or not labels <= {-1}
+
+    splits = Splits(list(train.names), [list(each.names) for each in held_out], is_given=test_path is not None)
+    if not (chosen := splits.test(source, has_labels)):
+        return train, None
+    test = by_name[chosen[0]]
+    if train.images.shape[1:] != test.images.shape[1:]:
+        raise ValueError(
+            f"{path}: expected images of one size; got {train.images.shape} and {test.images.shape}: set size"
+        )
+    return train, test
+
+
+def _groups(train: Labelled, test: Labelled | None) -> np.ndarray | None:
+    """Return the users of the images that have one, numbered by first occurrence."""
+    if train.users is None:
+        return None
+    numbers: dict[str, int] = {}
+    users = [*train.users, *(() if test is None or test.users is None else test.users)]
+    return np.array([numbers.setdefault(user, len(numbers)) for user in users], np.int32)
+
+
+def _pixels(values: np.ndarray, scale: Scale) -> np.ndarray:
+    """Return bytes as numbers from 0 to 1 or around 0; others are taken as they are."""
+    return scale_pixels(values, WHITE, scale) if values.dtype == "uint8" else values.astype("float32")
+
+
+def _read(path: Path, reading: _Reading) -> _Sets:
+    if files := leaf_files(path, reading.source) or list(filter(is_leaf, sorted(path.glob("*")) or [path])):
+        splits = files_by_split(files, path, reading.source)
+        return [_of_leaf(each, reading) for each in (splits.train, *splits.held_out)]
+    if not path.is_dir():
+        is_table = path.suffix in _TABLES
+        return [_in_table([path], reading)] if is_table else _of_arrays(path, _arrays_in_file(path), reading)
+    files = listed_files(path, reading.source)
+    if tables := _tables_among(files):
+        reading.source.skip("no images", sorted(set(files) - set(tables)))
+        splits = files_by_split(tables, path, reading.source)
+        return [
+            _in_table(splits.train, reading),
+            *(_in_table(each, reading, is_held_out=True) for each in splits.held_out),
+        ]
+    image_files = [file for file in files if file.suffix.lower() in IMAGE_SUFFIXES and file.parent != path]
+    if not image_files:
+        return _of_arrays(path, _arrays_in_folder(path, files, reading.source), reading)
+    reading.source.skip("no image in the folder of a class", sorted(set(files) - set(image_files)))
+    return _in_folders(path, image_files, reading)
+
+
+def _of_leaf(files: Sequence[Path], reading: _Reading) -> Labelled:
+    pixels, labels, users = read_images(files)
+    return _converted(files[0], Labelled(pixels, labels, list(map(str, files)), users), reading.size, reading.mode)
+
+
+def _part(name: str) -> str | None:
+    """Return `train`, `test` or `val` if the name of an array or a folder says so."""
+    found = _PARTS.match(" ".join(split_words(name)) or name.lower())  # whole words first, for test_strains
+    return found.lastgroup if found else None
+
+
+def _of_arrays(path: Path, named: Iterator[tuple[str, str, np.ndarray]], reading: _Reading) -> _Sets:
+    """Return images in arrays, which come with their place and their name in lower case."""
+    found: dict[str, dict[str, list[np.ndarray]]] = {part: {} for part in ("train", "test", "val")}
+    places: dict[str, list[str]] = {part: [] for part in found}
+    for place, name, array in sorted(named, key=lambda each: each[1]):
+        has_labels, part = bool(_LABELS.search(name)), _part(name) or "train"
+        if "name" in name or array.ndim <= (not has_labels):
+            reading.source.skip("neither images nor labels", [place])
+            continue
+        found[part].setdefault("labels" if has_labels else "images", []).append(array)
+        places[part] += [] if place in places[part] else [place]
+    parts = [part for part in found if found[part]] or ["train"]
+    for part in parts[1:]:
+        if "labels" not in found[part]:
+            reading.source.skip("no labels", places[part])
+            parts.remove(part)
+    sets = (_converted(path, _joined(path, found[part]), reading.size, reading.mode) for part in parts)
+    return [each._replace(names=places[part]) for each, part in zip(sets, parts, strict=True)]
+
+
+def _converted(path: Path, source: Labelled, size: tuple[int, int] | None, mode: str) -> Labelled:
+    """Return arrays in the size that is asked for, and in grey if so."""
+    from PIL import Image
+
+    shape = source.images.shape[1:]
+    is_grey = shape[2:] in ((), (1,))
+    if size in (None, shape[:2]) and (is_grey or mode != "L"):
+        return source
+    if source.images.dtype != np.uint8 or not (is_grey or shape[2] == 3):
+        got = f"{source.images.dtype}{list(shape)}"
+        raise DatasetError(f"data images: {path}: size and grey need uint8 pixels of 1 or 3 colours; got {got}")
+
+    def convert(pixels: np.ndarray) -> np.ndarray:
+        image = Image.fromarray(pixels.reshape(shape[:2]) if is_grey else pixels)
+        return _pixels_of(image, size, "L" if is_grey else mode)
+
+    def read(places: np.ndarray) -> np.ndarray:
+        return np.array([convert(each) for each in source.images[places]], np.uint8).reshape(-1, *after)
+
+    after = convert(np.zeros(shape, np.uint8)).shape
+    return source._replace(images=Streamed(read, np.arange(len(source.labels))))
+
+
+def _joined(path: Path, found: Mapping[str, list[np.ndarray]]) -> Labelled:
+    images, labels = found.get("images"), found.get("labels")
+    if images is None or labels is None:
+        raise DatasetError(
+            f"data images: {path}: expected a folder for each class, arrays named as x_train and y_train, or the files "
+            "of MNIST or CIFAR; none are there"
+        )
+    if len({each.shape[1:] for each in images}) > 1 or images[0].ndim not in (3, 4):
+        got = ", ".join(str(each.shape) for each in images)
+        raise DatasetError(f"data images: {path}: expected images of one shape, (rows, height, width, ...); got {got}")
+    whole = images[0] if len(images) == 1 else np.concatenate(images)  # a mapped file stays on disk
+    joined = Labelled(_channels_last(whole), np.concatenate([_classes(each) for each in labels]))
+    if len(joined.images) != len(joined.labels):
+        raise DatasetError(
+            f"data images: {path}: expected as many images as labels; got images of shape {joined.images.shape} and "
+            f"{len(joined.labels)} labels"
+        )
+    return joined
+
+
+def _classes(labels: np.ndarray) -> np.ndarray:
+    """Return a class for each row, also of one-hot labels."""
+    is_one_hot = labels.ndim == 2 and labels.shape[1] > 1 and ((labels != 0).sum(axis=1) == 1).all()
+    return (labels.argmax(axis=1) if is_one_hot else labels).reshape(-1)
+
+
+def _channels_last(images: np.ndarray) -> np.ndarray:
+    """Return images with their channels on the last axis, as jax expects."""
+    is_first = images.ndim == 4 and images.shape[1] in (1, 3) and images.shape[-1] not in (1, 3)
+    return np.moveaxis(images, 1, -1) if is_first else images
+
+
+# --- arrays ---------------------------------------------------------------------------------------------------
+
+
+def _arrays_in_file(path: Path) -> Iterator[tuple[str, str, np.ndarray]]:
+    begin = unpacked_begin(path)
+    arrays = map_arrays(path) if begin.startswith(BEGINS) else {}
+    if not any(arrays):
+        got = binary_name(begin) or "no arrays with names (kind: table reads CSV, JSON and LIBSVM)"
+        raise ValueError(f"{path}: expected a folder, a .npz file or a Parquet file; got {got}")
+    yield from ((f"{path} ({name})", name.lower(), array) for name, array in arrays.items())
+
+
+def _arrays_in_folder(path: Path, files: Sequence[Path], source: Source) -> Iterator[tuple[str, str, np.ndarray]]:
+    for file in files:
+        name = file.name.lower()
+        if name == "data_batch_1":
+            raise ValueError(f"{path}: expected the binary version of CIFAR; got the pickled one")
+        folder = "".join(f" {part}" for part in file.relative_to(path).parts[:-1] if named_split(part)).lower()
+        if name.endswith(".npy"):
+            yield from ((str(file), name + folder, array) for array in map_arrays(file).values())
+        elif name.endswith(".npz"):
+            split = "".join(f" {word}" for word in split_words(name)) + folder
+            yield from ((place, each + split, array) for place, each, array in _arrays_in_file(file))
+        elif "idx" in name:
+            yield str(file), name + folder, parse_idx(read_bounded(file, MAX_NBYTES), str(file))
+        elif name.removesuffix(".gz").endswith(".bin"):
+            yield from ((str(file), *each) for each in _cifar(file, name + folder))
+        else:
+            source.skip("no images", [file])
+
+
+def _cifar(file: Path, name: str) -> Iterator[tuple[str, np.ndarray]]:
+    content = np.frombuffer(read_bounded(file, MAX_NBYTES), np.uint8)
+    width = next((width for width in CIFAR_NBYTES if len(content) and not len(content) % width), None)
+    if width is None:
+        raise DatasetError(f"{file}: expected images of CIFAR, of 3073 or 3074 bytes each; got {len(content)} bytes")
+    rows, num_labels = content.reshape(-1, width), CIFAR_NBYTES[width]
+    yield name, rows[:, num_labels:].reshape(-1, *CIFAR_SHAPE)
+    yield f"{name} labels", rows[:, num_labels - 1]
+
+
+# --- image files ----------------------------------------------------------------------------------------------
+
+
+def _in_folders(path: Path, files: Sequence[Path], reading: _Reading) -> _Sets:
+    """Return image files in a folder for each class, with folders for the splits above or inside those."""
+    root, folders = _unwrapped(path, files)
+    with_classes = [name for name, some in folders.items() if any(file.parent != root / name for file in some)]
+    parts = {_part(name): name for name in sorted(with_classes, key=lambda name: -len(name))}  # the plainest name
+    if "train" not in parts:
+        if len(folders) > 1 and all(map(named_split, folders)):
+            raise ValueError(f"{root}: expected a folder for each class inside {', '.join(folders)}; there are none")
+        return _with_inner_splits(root, files, reading)
+    names = [name for name in with_classes if _part(name) == "train"]
+    if len(names) > 1 and parts["train"].lower() != "train":
+        raise ValueError(f"{root}: expected one folder for training; got {', '.join(names)}")
+    used = [parts[part] for part in ("train", "test", "val") if part in parts]
+    reading.source.skip("in no split", (root / name for name in with_classes if name not in used))
+    reading.source.skip("no labels", (root / name for name in folders if name not in with_classes))
+    return [_of_classes(_unwrapped(root / name, folders[name])[0], folders[name], reading) for name in used]
+
+
+def _unwrapped(path: Path, files: Sequence[Path]) -> tuple[Path, dict[str, list[Path]]]:
+    """Return the folder below any lone ones that are no class, as after unpacking, and the files by its folders."""
+    folders: dict[str, list[Path]] = {}
+    depth = len(path.parts)
+    for file in files:
+        if len(file.parts) > depth + 1:
+            folders.setdefault(file.parts[depth], []).append(file)
+    if len(folders) == 1:
+        ((name, some),) = folders.items()
+        if all(len(file.parts) > depth + 2 for file in some):
+            return _unwrapped(path / name, some)
+    return path, folders
+
+
+def _with_inner_splits(root: Path, files: Sequence[Path], reading: _Reading) -> _Sets:
+    """Return images laid out as `CLASS/train` and `CLASS/test`, or without any splits."""
+    depth = len(root.parts)
+    splits = [named_split(file.parts[depth + 1]) if len(file.parts) > depth + 2 else None for file in files]
+    found = by_split(files, splits, reading.source)
+    if not found.held_out:
+        return [_of_classes(root, files, reading)]
+    return [
+        _of_classes(root, some, reading)._replace(names=sorted({str(Path(*file.parts[: depth + 2])) for file in some}))
+        for some in (found.train, *found.held_out)
+    ]
+
+
+def _of_classes(root: Path, files: Sequence[Path], reading: _Reading) -> Labelled:
+    depth = len(root.parts)
+    reading.source.skip("no labels", (file for file in files if len(file.parts) == depth + 1))
+    used = [file for file in files if len(file.parts) > depth + 1]
+    return _decoded(lambda i: (used[i], used[i]), [file.parts[depth] for file in used], [str(root)], reading)
+
+
+def _tables_among(files: Sequence[Path]) -> list[Path]:
+    """Return the files of Arrow, or else of Parquet, unless they only describe image files beside them."""
+    if any(file.suffix.lower() in IMAGE_SUFFIXES for file in files):
+        files = [file for file in files if not file.name.startswith("metadata.")]
+    tables = ([file for file in files if file.suffix == suffix and not is_documentation(file)] for suffix in _TABLES)
+    return next(filter(None, tables), [])
+
+
+def _in_table(files: Sequence[Path], reading: _Reading, *, is_held_out: bool = False) -> Labelled:
+    table, names = map_table(files), list(map(str, files))
+    encoded = next((column for column in table.columns if str(column.type).startswith("struct<bytes")), None)
+    label = next(
+        (name for name in ("label", *table.column_names) if "label" in name and name in table.column_names), None
+    )
+    labels = [] if label is None else table[label].to_pylist()
+    rows = [i for i, each in enumerate(labels) if each is not None]
+    if is_held_out and not rows:
+        return Labelled(np.zeros(0), np.zeros(0), names)
+    if encoded is None or not rows:
+        raise ValueError(f"{files[0]}: expected a column of images and 'label'; got {table.column_names}")
+    reading.source.target = str(label)
+    reading.source.drop("no label", len(labels) - len(rows))
+
+    def image(i: int) -> tuple[str, io.BytesIO]:
+        return f"{files[0].parent}: row {rows[i]}", io.BytesIO(encoded[rows[i]]["bytes"].as_py())
+
+    return _decoded(image, [labels[i] for i in rows], names, reading)
+
+
+def _decoded(
+    source: Callable[[int], tuple[Any, Any]], labels: list[Any], names: list[str], reading: _Reading
+) -> Labelled:
+    """Return images that are decoded when they are needed; `source` gives the name and the file of each."""
+    size, mode, _ = reading
+    shape = _read_image(*source(0), size, mode).shape
+
+    def image(place: int) -> np.ndarray:
+        name, file = source(place)
+        pixels = _read_image(name, file, size, mode)
+        if pixels.shape != shape:
+            sizes = " and ".join(f"{each[0]} x {each[1]}" for each in (shape, pixels.shape))
+            raise DatasetError(f"data images: {name}: images of {sizes} pixels; set size, such as [32, 32]")
+        return pixels
+
+    def read(places: np.ndarray) -> np.ndarray:
+        rows = np.empty((len(places), *shape), np.uint8)
+        for i in np.argsort(places):  # in the order of the files
+            rows[i] = image(places[i])
+        return rows
+
+    return Labelled(Streamed(read, np.arange(len(labels))), np.array(labels), names)
+
+
+def _read_image(name: Any, file: Any, size: tuple[int, int] | None, mode: str) -> np.ndarray:
+    from PIL import Image, ImageOps, UnidentifiedImageError
+
+    try:
+        with Image.open(file) as opened:
+            image = ImageOps.exif_transpose(opened)  # cameras store the orientation only as metadata
+        if image.mode.startswith(("I", "F")):  # converting would clip it to white, or round it to black
+            is_16_bit = image.mode.startswith("I;16") or (image.mode == "I" and opened.format in ("PPM", "PNG"))
+            image = Image.fromarray(_as_bytes(image, is_16_bit=is_16_bit))
+        if "A" in image.getbands() or "transparency" in image.info:  # a drawing may be in its opacity alone
+            image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
+        return _pixels_of(image, size, mode)
+    except (OSError, ValueError, UnidentifiedImageError, Image.DecompressionBombError) as error:
+        raise DatasetError(f"data images: {name}: cannot be read as an image: {error}") from None
+
+
+def _as_bytes(image: Any, *, is_16_bit: bool) -> np.ndarray:
+    """Return the pixels of a grey image with more than 8 bits as uint8."""
+    pixels = np.asarray(image)
+    if is_16_bit:
+        return np.asarray(pixels >> 8, np.uint8)
+    low, high = pixels.min(), pixels.max()
+    if not 0 <= low <= high <= WHITE:
+        raise ValueError(f"expected pixels of 8 or 16 bits, or floats from 0 to 1; got 32 bits from {low} to {high}")
+    return np.asarray(np.rint(pixels * WHITE) if image.mode == "F" and high <= 1 else pixels, np.uint8)
+
+
+def _pixels_of(image: Any, size: tuple[int, int] | None, mode: str) -> np.ndarray:
+    image = image.convert(mode)
+    return np.asarray(image if size is None else image.resize(size[::-1]))

@@ -1,0 +1,97 @@
+"""Square grey images in LEAF's JSON files, such as those of FEMNIST."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.errors import shown
+from psgdsim.base.lazy import np
+from psgdsim.base.tables import leaf
+from psgdsim.base.tables.json_tables import document_in
+from psgdsim.base.tables.lines import Lines
+from psgdsim.data.reading import cache as table_cache
+
+FEMNIST_CLASSES: Final = 62
+"""Digits, capital letters and small letters."""
+
+
+def read_images(files: Sequence[Path]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return the images in some files, their labels and the names of their users.
+
+    Raises:
+        ValueError: a file has something else; the message begins with its path.
+    """
+    found = [(pixels, facts) for pixels, facts in map(_cached, files) if len(pixels)]
+    if len(shapes := {pixels.shape[1:] for pixels, _ in found}) != 1:
+        raise ValueError(f"{files[0].parent}: expected images of one size; got {sorted(shapes) or 'none'}")
+    labels = np.concatenate([facts["labels"] for _, facts in found])
+    if labels.dtype.kind == "f" and not (labels % 1).any():
+        labels = labels.astype(int)
+    users = [np.repeat(np.array(list(facts["sizes"]), object), list(facts["sizes"].values())) for _, facts in found]
+    return _joined([pixels for pixels, _ in found]), labels, np.concatenate(users)
+
+
+def is_femnist(classes: np.ndarray) -> bool:
+    """Whether labels look like those of a sample of FEMNIST, which may lack some; MNIST has only ten."""
+    is_numbered = classes.dtype.kind == "i" and classes.min() >= 0
+    return bool(is_numbered and 10 <= classes.max() < FEMNIST_CLASSES)
+
+
+def _cached(file: Path) -> tuple[np.ndarray, dict[str, Any]]:
+    entry = table_cache.entry_of([file], Path(__file__).read_bytes())
+    if entry is not None and (cached := table_cache.load(entry)) is not None:
+        return cached
+    try:
+        pixels, facts = _parsed(file)
+    except ValueError as error:
+        raise ValueError(f"{file}:{error}") from None
+    if entry is not None:
+        table_cache.save(entry, pixels, facts)
+    return pixels, facts
+
+
+def _parsed(file: Path) -> tuple[np.ndarray, dict[str, Any]]:
+    document = document_in(Lines(file), _with_arrays)
+    if type(document) is not dict or type(document.get("user_data")) is not dict:
+        raise ValueError(" expected the key user_data, as LEAF's files have it")
+    images: list[np.ndarray] = []
+    labels, sizes = [], {}
+    for user, inputs, targets in leaf.samples_of(document["user_data"]):
+        if not inputs:
+            continue
+        if not isinstance(inputs[0], np.ndarray) or (images and images[0].shape[1:] != inputs[0].shape):
+            raise ValueError(
+                f" user {shown(user)}: expected each x to be the numbers of a square image, all of one size; got "
+                f"{shown(str(inputs[0]))}: other data is for kind: table"
+            )
+        if not {*map(type, targets)} <= {int, float, str}:
+            raise ValueError(f" user {shown(user)}: expected a class in each y; got {shown(json.dumps(targets))}")
+        images.append(np.stack(inputs))
+        labels += targets
+        sizes[user] = len(inputs)
+    return _joined(images) if images else np.zeros(0), {"labels": labels, "sizes": sizes}
+
+
+def _with_arrays(data: dict[str, Any]) -> dict[str, Any]:
+    """Convert a user's images as soon as they are parsed, because a pixel in a list takes 32 bytes."""
+    try:
+        pixels = np.array(data["x"], np.float32)
+        side = math.isqrt(pixels[0].size)
+        pixels = pixels.reshape(len(pixels), side, side)
+    except (LookupError, TypeError, ValueError):
+        return data
+    if side < 2 or not np.isfinite(pixels).all():
+        return data
+    levels = np.rint(pixels * 255).clip(0, 255)  # LEAF has divided bytes by 255
+    return data | {"x": list(levels.astype(np.uint8) if abs(levels / 255 - pixels).max() < 1e-6 else pixels)}
+
+
+def _joined(parts: Sequence[np.ndarray]) -> np.ndarray:
+    """Return bytes if all parts are bytes, and otherwise the numbers in the files."""
+    if len({part.dtype for part in parts}) > 1:
+        parts = [part / np.float32(255) if part.dtype == np.uint8 else part for part in parts]
+    return np.concatenate(parts)

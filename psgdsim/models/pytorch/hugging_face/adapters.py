@@ -1,0 +1,135 @@
+"""The LoRA adapters of `peft`: their settings, the layers that they go on, and the names in their files."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.io.files import read_text
+from psgdsim.models import weights
+from psgdsim.models.pytorch.hugging_face.loading import Checkpoint, peft, transformers
+from psgdsim.models.pytorch.tensors import torch
+from psgdsim.models.tuning import Lora, listed, matching
+
+_PREFIX: Final = "base_model.model."
+"""The start of every name in an adapter's file."""
+
+_MAGNITUDE: Final = ".lora_magnitude_vector"
+"""The end of DoRA's names in a file."""
+
+_APPLIED: Final = ("use_rslora", "use_dora", "alpha_pattern", "rank_pattern", "lora_dropout", "lora_bias", "bias")
+"""The settings that are passed on to peft."""
+
+_KNOWN: Final = (
+    "r", "lora_alpha", "modules_to_save", "base_model_name_or_path", "revision",
+    # The names of the arrays show these.
+    "target_modules", "exclude_modules", "layers_to_transform", "layers_pattern", "fan_in_fan_out",
+    # These do not change what a trained adapter computes.
+    "task_type", "auto_mapping", "peft_version", "inference_mode", "runtime_config", "eva_config",
+)  # fmt: skip
+
+_PLAIN_STARTS: Final = (True, False, "gaussian", "eva", "orthogonal")
+"""The values of `init_lora_weights` that leave the base model as it is."""
+
+
+class SavedAdapter:
+    """An adapter that `peft` saved.
+
+    Attributes:
+        settings: the arguments of `LoraConfig` that a scenario has no keys for.
+        layers: the adapted layers.
+
+    Raises:
+        ValueError: it cannot be read, or has a setting that is not supported.
+    """
+
+    def __init__(self, source: str, file: Path) -> None:
+        self._file = file
+        try:
+            self._config = stored = {**json.loads(read_text(file, 2**24))}
+            self._lora = Lora(rank=stored.get("r", 8), alpha=stored.get("lora_alpha", 8), targets=None)
+        except json.JSONDecodeError as error:
+            raise ValueError(f"weights: {file}: expected JSON: {error}") from None
+        except (TypeError, ValueError):
+            raise ValueError(f"weights: {file}: expected an object with a whole r and a lora_alpha above 0") from None
+        defaults = json.loads(json.dumps(peft.LoraConfig().to_dict(), default=str))
+        for key, value in sorted(stored.items(), key=lambda item: item[0] != "peft_type"):
+            allowed: Any = _PLAIN_STARTS if key == "init_lora_weights" else [defaults.get(key, False), None, {}, []]
+            if key not in (*_APPLIED, *_KNOWN) and value not in allowed:
+                raise ValueError(
+                    f"weights: {file}: {key}: {json.dumps(value)} is not supported; merge the adapter with peft, and "
+                    "give that model as name"
+                )
+        self.settings = {key: stored[key] for key in _APPLIED if stored.get(key)}
+        arrays = [own_name(name) for name in weights.names_in(source)]
+        self.layers = list(dict.fromkeys(name.partition(".lora_")[0] for name in arrays if ".lora_" in name))
+
+    def lora(self, given: Lora | None) -> Lora:
+        """Return the scenario's `lora`, which must agree with the adapter; without one, the adapter's."""
+        for key in ("rank", "alpha") if given else ():
+            if (own := getattr(self._lora, key)) != (got := getattr(given, key)):
+                raise ValueError(f"weights: expected lora.{key}: {own:g}, as {self._file} says; got {got:g}")
+        return given or self._lora
+
+    def also_trained(self, parameters: Collection[str]) -> list[str]:
+        """Return the parameters that peft trains beside the adapters."""
+        layers = [f".{each}." for each in self._config.get("modules_to_save") or ()]
+        bias = self.settings.get("bias")
+        return [
+            name
+            for name in parameters
+            if any(each in f".{name}" for each in layers)
+            or (name.endswith("bias") and (bias == "all" or (bias == "lora_only" and name[:-5] in self.layers)))
+        ]
+
+    def warnings(self, checkpoint: Checkpoint) -> list[str]:
+        """Return a warning if the adapter names another base model."""
+        name, revision = self._config.get("base_model_name_or_path") or "", self._config.get("revision")
+        is_other = bool(name) and Path(name).name != Path(checkpoint.name).resolve().name
+        if not is_other and revision in (None, checkpoint.revision, checkpoint.folder.name):
+            return []
+        return [f"weights: the adapter was trained on {name}{f' at the revision {revision}' if revision else ''}"]
+
+
+def own_name(name: str) -> str:
+    """Return the model's name for an array of an adapter's file."""
+    return name.removeprefix(_PREFIX).replace(".base_layer.", ".") + ".weight" * name.endswith(_MAGNITUDE)
+
+
+def name_in_file(name: str, targets: Collection[str]) -> str:
+    """Return the reverse of `own_name`, given the adapted layers."""
+    layer, _, attribute = name.rpartition(".")
+    if layer in targets and not attribute.startswith("lora_"):
+        return f"{_PREFIX}{layer}.base_layer.{attribute}"
+    return _PREFIX + (layer if layer.endswith(_MAGNITUDE) else name)
+
+
+def targets_of(module: Any, lora: Lora, saved: SavedAdapter | None, new: Collection[str]) -> list[str]:
+    """Return the layers to adapt: those that the scenario names, or else those of a saved adapter, or peft's."""
+    kinds = torch.nn.Linear, torch.nn.Embedding, torch.nn.Conv2d, transformers.pytorch_utils.Conv1D
+    layers = [name for name, each in module.named_modules() if isinstance(each, kinds)]
+    if saved is not None and (
+        unknown := [name for name in saved.layers if name not in layers or f"{name}.weight" in new]
+    ):
+        raise ValueError(f"weights: the adapter is for layers that the checkpoint lacks: {listed(unknown, 3)}")
+    matrices = [f"{name}.weight" for name in layers if f"{name}.weight" not in new]
+    if lora.targets:
+        return [name.removesuffix(".weight") for name in matching("lora.targets", lora.targets, matrices)]
+    if saved is not None and saved.layers:
+        return [name for name in layers if name in saved.layers]
+    usual = peft.utils.TRANSFORMERS_MODELS_TO_LORA_TARGET_MODULES_MAPPING.get(module.config.model_type)
+    if usual is None:
+        raise ValueError(f"lora.targets: required for this kind of model, such as some of {listed(matrices)}")
+    return [name.removesuffix(".weight") for name in matrices if name.split(".")[-2] in usual]
+
+
+def adapted(module: Any, lora: Lora, targets: list[str], saved: SavedAdapter | None) -> Any:
+    """Add adapters to a module, and return peft's model around it."""
+    is_transposed = all(isinstance(module.get_submodule(name), transformers.pytorch_utils.Conv1D) for name in targets)
+    settings = {} if saved is None else saved.settings
+    config = peft.LoraConfig(
+        r=lora.rank, lora_alpha=lora.alpha, target_modules=targets, fan_in_fan_out=is_transposed, **settings
+    )
+    return peft.get_peft_model(module, config)

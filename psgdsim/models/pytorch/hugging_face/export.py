@@ -1,0 +1,230 @@
+"""Save a tuned model for `transformers` or `peft`, load it again with that library, and compare the outputs."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import json
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from psgdsim.base.lazy import np
+from psgdsim.base.log import logger
+from psgdsim.models import hub, weights
+from psgdsim.models.pytorch.hugging_face.adapters import name_in_file
+from psgdsim.models.pytorch.hugging_face.loading import collecting, peft, transformers
+from psgdsim.models.pytorch.hugging_face.tokenizer import check_tokenizer, ends_of_answers, save_tokenizer
+from psgdsim.models.pytorch.tensors import Tensor, to_numpy, to_tensor, torch
+
+if TYPE_CHECKING:
+    from psgdsim.models.pytorch.hugging_face.network import Pretrained
+
+_CARD: Final = """\
+An adapter cannot hold the settings of its base model, such as the names of the classes. Pass them when you load it:
+
+```python
+import peft
+
+settings = {keywords!r}
+model = peft.{auto}.from_pretrained({folder!r}, **settings)
+```
+
+Then call `transformers.pipeline(task, model, {reader}={folder!r})`.
+"""
+"""An adapter's `README.md`; the libraries would take a `config.json` in its folder for a whole model."""
+
+TOLERANCE: Final = 2e-4
+"""The largest difference between outputs, relative to the largest output; float32 sums in another order stay below."""
+
+_HEADS: Final = ("classifier", "score", "pre_classifier")
+"""The layers that peft expects in every adapter of a text classifier."""
+
+
+def save_merged(network: Pretrained, folder: Path) -> None:
+    """Save the whole model, with the adapters merged.
+
+    Raises:
+        ValueError: `transformers` loads another model from the folder.
+    """
+    module, auto = network.module, network.checkpoint.auto_class
+    with collecting([]):
+        expected = _prepared(network, network.merge_adapters)
+        if network.checkpoint.task.is_generative and (network.checkpoint.folder / hub.GENERATION).is_file():
+            module.generation_config = transformers.GenerationConfig()  # saving refuses some settings that load well
+        module.save_pretrained(folder)
+        _save_inputs(network, folder)
+        _check(network, folder, expected, auto.__name__, lambda: auto.from_pretrained(folder))
+
+
+def save_adapter(network: Pretrained, folder: Path) -> None:
+    """Save the adapters, and all that differs from the checkpoint in any other way.
+
+    Raises:
+        ValueError: an adapter cannot hold that, or `peft` loads another model from the folder.
+    """
+    checkpoint, (layers, biases) = network.checkpoint, _whole_layers(network)
+    # peft ignores adapters within a layer that is saved whole.
+    merged = [name for name in network.targets if any(_is_within(name, layer) for layer in layers)]
+    targets = [name for name in network.targets if name not in merged]
+
+    def merge() -> None:
+        for name in merged:
+            network.module.get_submodule(name).merge()
+
+    with collecting([]):
+        expected = _prepared(network, merge)
+        names = [name for name in network.parameters if ".lora_" in name and name.partition(".lora_")[0] in targets]
+        names += [*biases, *(name for layer in layers for name in network.arrays_of(layer))]
+        _save_settings(network, folder, targets, layers, has_biases=bool(biases))
+        arrays = {name_in_file(name, targets): to_numpy(network.tensor(name)) for name in names}
+        weights.save(folder / "adapter_model.safetensors", arrays)
+        _save_inputs(network, folder)
+        keywords, task = _base_keywords(network), checkpoint.task
+        auto = getattr(peft, f"AutoPeftModelFor{task.name}" if task.peft_type else "AutoPeftModel")
+        _check(network, folder, expected, auto.__name__, lambda: auto.from_pretrained(str(folder), **keywords))
+    reader = "image_processor" if network.problem.has_images else "tokenizer"  # or `pipeline` takes the base model's
+    card = _CARD.format(keywords=keywords, auto=auto.__name__, folder=folder.name, reader=reader)
+    (folder / "README.md").write_text(card, encoding="utf-8")
+    logger.info(f"load it as its README.md shows; the libraries take the settings and the {reader} of the base model")
+
+
+def _is_within(name: str, layer: str) -> bool:
+    return f"{name}.".startswith(f"{layer}.")
+
+
+def _whole_layers(network: Pretrained) -> tuple[list[str], list[str]]:
+    """Return the layers that an adapter must hold whole, and the biases that it must hold beside them."""
+    changed, is_classifier = network.changed(), network.checkpoint.task.peft_type == "SEQ_CLS"
+    heads = [name for name, _ in network.module.named_modules() if is_classifier and name.split(".")[-1] in _HEADS]
+    biases = [name for name in changed if name.endswith(".bias") and name.removesuffix(".bias") in network.targets]
+    layers = {*heads, *(name.rpartition(".")[0] for name in changed if name not in biases)}
+    layers -= {inner for inner in layers for outer in layers if inner != outer and _is_within(inner, outer)}
+    for layer in sorted(layers - {*heads}):
+        if not layer or network.is_tied(layer) or any(_is_within(target, layer) for target in network.targets):
+            raise ValueError(f"an adapter cannot hold the changes of {layer or 'the model'}; use hugging_face")
+    return sorted(layers), [name for name in biases if not any(_is_within(name, layer) for layer in layers)]
+
+
+def _save_settings(
+    network: Pretrained, folder: Path, targets: list[str], layers: list[str], *, has_biases: bool
+) -> None:
+    checkpoint, kind = network.checkpoint, type(network.module)
+    config = copy.copy(network.adapted.peft_config["default"])
+    config.target_modules, config.modules_to_save, config.inference_mode = targets, layers or None, True
+    config.bias = "lora_only" if has_biases and config.bias == "none" else config.bias
+    is_local = Path(checkpoint.name).is_dir()
+    config.base_model_name_or_path = str(Path(checkpoint.name).resolve()) if is_local else checkpoint.name
+    config.task_type, config.revision = checkpoint.task.peft_type, checkpoint.revision
+    config.save_pretrained(
+        str(folder), auto_mapping_dict={"base_model_class": kind.__name__, "parent_library": kind.__module__}
+    )
+
+
+def _base_keywords(network: Pretrained) -> dict[str, Any]:
+    """Return the arguments of `from_pretrained` that turn the checkpoint into the adapter's base model."""
+    checkpoint, config = network.checkpoint, network.module.config
+    own = checkpoint.own_config()
+    keys = [*checkpoint.changes, "pad_token_id", "id2label", *["problem_type"] * (checkpoint.task.predict == "number")]
+    keywords = {key: getattr(config, key) for key in keys if getattr(config, key, None) != getattr(own, key, None)}
+    if not checkpoint.task.is_generative and own.num_labels != config.num_labels:
+        keywords["ignore_mismatched_sizes"] = True
+    return keywords if own.dtype == getattr(torch, checkpoint.dtype) else keywords | {"dtype": checkpoint.dtype}
+
+
+def _save_inputs(network: Pretrained, folder: Path) -> None:
+    """Save what turns a user's texts or images into inputs, and the settings for generating text."""
+    is_generative = network.checkpoint.task.is_generative
+    if network.problem.has_images:
+        network.images.save(folder, network.problem)
+    else:
+        save_tokenizer(folder, network.problem, network.module.config, is_classifier=not is_generative)
+    if is_generative and (file := network.checkpoint.folder / hub.GENERATION).is_file():
+        shutil.copyfile(file, folder / hub.GENERATION)
+    if is_generative:
+        _stop_after_answers(folder / hub.GENERATION, network)
+
+
+def _stop_after_answers(file: Path, network: Pretrained) -> None:
+    """Let generation end where the training's answers did; a base model does not know its chat template's tokens."""
+    own = {"eos_token_id": getattr(network.module.config, "eos_token_id", None)}
+    stored = own | (json.loads(file.read_bytes()) if file.is_file() else {})
+    known = [] if stored["eos_token_id"] is None else np.ravel(stored["eos_token_id"]).tolist()
+    if added := [token for token in ends_of_answers(network.problem) if token not in known]:
+        file.write_text(json.dumps(stored | {"eos_token_id": known + added}, indent=2) + "\n", encoding="utf-8")
+        logger.info(f"generation also stops at the token {added[0]}, which ends the answers in the data")
+
+
+def _prepared(network: Pretrained, merge: Callable[[], None]) -> Tensor:
+    """Merge adapters, convert the model to its dtype, and return the outputs that the export must have in float32.
+
+    They are those of the unmerged model, plus the effect of rounding the merged matrices and a new head. A comparison
+    in bfloat16 would need a tolerance that hides a missing adapter.
+    """
+    module, dtype = network.module, getattr(torch, network.checkpoint.dtype)
+    with _in_float32(module):
+        trained = _outputs(network, module)
+        merge()
+        exact = _outputs(network, module)
+    for name, parameter in module.named_parameters():
+        parameter.data = parameter.data if ".lora_" in name else parameter.data.to(dtype)
+    if dtype == torch.float32:
+        return trained
+    with _in_float32(module):
+        rounding = _outputs(network, module) - exact
+    if most := float(rounding.abs().max()):
+        logger.info(f"rounding the weights to {network.checkpoint.dtype} changes the outputs by up to {most:.2g}")
+    return trained + rounding
+
+
+@contextlib.contextmanager
+def _in_float32(module: Any) -> Iterator[None]:
+    """Compute in float32 for a block; afterwards, all arrays have their own types again."""
+    kinds = [
+        (layer, name, each.dtype)
+        for layer in module.modules()
+        for name, each in (*layer.named_parameters(recurse=False), *layer.named_buffers(recurse=False))
+    ]
+    module.float()
+    yield
+    for layer, name, kind in kinds:
+        getattr(layer, name).data = getattr(layer, name).data.to(kind)
+
+
+def _outputs(network: Pretrained, module: Any) -> Tensor:
+    inputs = to_tensor(network.problem.inputs).to(network.device)
+    arguments = network.arguments(module.config, inputs.float() if inputs.is_floating_point() else inputs.long())
+    with torch.no_grad():
+        return module.eval()(**arguments).logits
+
+
+def _check(network: Pretrained, folder: Path, expected: Tensor, name: str, load: Callable[[], Any]) -> None:
+    """Raise `ValueError` unless the model that `load` returns, and its preprocessing, are those of training."""
+    problem = network.problem
+    try:
+        loaded = load()
+        got = _outputs(network, loaded.float().to(network.device))
+        checked = _check_inputs(network, folder)
+    except ValueError:
+        raise
+    except Exception as error:  # the libraries have no common class for that
+        raise ValueError(f"{name} fails on it: {type(error).__name__}: {error}".splitlines()[0]) from error
+    if got.shape != expected.shape or loaded.config.id2label != network.module.config.id2label:
+        raise ValueError(f"{name} loads a model with other classes or tokens from it")
+    difference, largest = float((got - expected).nan_to_num().abs().max()), expected.nan_to_num(0, 0, 0).abs().max()
+    if difference > TOLERANCE * largest + 1e-6 or not torch.equal(got.isnan(), expected.isnan()):
+        raise ValueError(f"{name} loads another model from it: the outputs differ by up to {difference:.3g}")
+    logger.info(
+        f"checked: {name} gives the trained model's outputs on {len(problem.inputs)} samples, within "
+        f"{difference:.1g}{checked}"
+    )
+
+
+def _check_inputs(network: Pretrained, folder: Path) -> str:
+    """Check the tokenizer or the image processor, and return the end of a sentence about it."""
+    if not network.problem.has_images:
+        check_tokenizer(folder, network.problem)
+        return "; AutoTokenizer gives the same tokens"
+    is_checked = network.images.check(lambda: transformers.AutoImageProcessor.from_pretrained(folder), network.problem)
+    return "; AutoImageProcessor gives the same pixels" * is_checked

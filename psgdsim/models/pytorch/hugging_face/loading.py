@@ -1,0 +1,168 @@
+"""Load a checkpoint of `transformers` for a task, and collect the warnings of the libraries."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import logging
+import re
+import warnings
+from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import closest
+from psgdsim.base.lazy import LazyModule
+from psgdsim.models import hub
+from psgdsim.models.base import Problem
+from psgdsim.models.pytorch.hugging_face.tasks import Task, check_encoder, check_vocabulary
+from psgdsim.models.pytorch.tensors import Tensor, torch
+
+transformers: Any = LazyModule("transformers")
+peft: Any = LazyModule("peft")
+
+_HANDLED: Final = re.compile(r"LOAD REPORT|fan_in_fan_out|is_decoder=True|tie_word_embeddings=True|`attention_mask`")
+"""Warnings about matters that psgdsim settles, or reports in its own words."""
+
+
+class Checkpoint(NamedTuple):
+    """A pretrained model and its task; see `hugging_face` for the rest."""
+
+    name: str
+    revision: str | None
+    task: Task
+    dtype: str
+    changes: Mapping[str, Any]
+
+    @property
+    def folder(self) -> Path:
+        """The folder with its files."""
+        return hub.folder_of(self.name, self.revision)
+
+    @property
+    def auto_class(self) -> Any:
+        """The class of `transformers` that loads it."""
+        return getattr(transformers, f"AutoModelFor{self.task.name}")
+
+    def load(self, problem: Problem) -> tuple[Any, set[str]]:
+        """Return the module, and the names of the arrays that the checkpoint lacks."""
+        module, found = self.auto_class.from_pretrained(
+            self.folder,
+            config=self._config(problem),
+            dtype=getattr(torch, self.dtype),
+            use_safetensors=True,
+            trust_remote_code=False,
+            ignore_mismatched_sizes=not self.task.is_generative,
+            output_loading_info=True,
+        )
+        return module, {*found["missing_keys"], *(each[0] for each in found["mismatched_keys"])}
+
+    def own_config(self) -> Any:
+        """Return the checkpoint's configuration, unchanged."""
+        if "auto_map" in (written := json.loads((self.folder / hub.CONFIG).read_bytes())) and (
+            written.get("model_type") not in transformers.CONFIG_MAPPING
+        ):
+            raise ValueError(f"{self.name} needs code of its own, which psgdsim never runs; wrap it with from_torch")
+        return transformers.AutoConfig.from_pretrained(self.folder, trust_remote_code=False)
+
+    def _config(self, problem: Problem) -> Any:
+        config = self.own_config()
+        check_encoder(config, problem)
+        known = [key for key in config.to_dict() if not key.startswith("_")]
+        for key, value in self.changes.items():
+            if key not in known:
+                close = closest(key, known)
+                raise ValueError(
+                    f"config: {self.name} has no {key!r}" + (f"; did you mean {close!r}?" if close else "")
+                )
+            setattr(config, key, float(value) if isinstance(getattr(config, key), float) else value)
+        if not self.task.is_generative:
+            _name_outputs(config, problem, is_regression=self.task.predict == "number")
+        if self.task.name == "SequenceClassification" and getattr(config, "pad_token_id", None) is None:
+            end = getattr(config, "eos_token_id", None) or 0  # a decoder finds the last token by the padding after it
+            config.pad_token_id = end[0] if isinstance(end, list) else end
+        length, longest = problem.inputs.shape[1], getattr(config, "max_position_embeddings", None) or -1
+        if not problem.has_images and 0 < longest < length:
+            raise ValueError(f"expected at most {longest} tokens per sample; got {length}")
+        if self.task.is_generative:
+            check_vocabulary(config, problem.num_outputs)
+        return config
+
+
+def _name_outputs(config: Any, problem: Problem, *, is_regression: bool) -> None:
+    """Give a configuration the data's classes; `pipeline` chooses its softmax by `problem_type`."""
+    names = problem.class_names if len(problem.class_names) == problem.num_outputs else range(problem.num_outputs)
+    config.id2label = dict(enumerate(map(str, names)))
+    config.label2id = {name: number for number, name in config.id2label.items()}
+    config.problem_type = "regression" if is_regression else "single_label_classification" if len(names) > 1 else None
+
+
+def sees_later_tokens(module: Any) -> bool:
+    """Return whether the first output depends on the second token; if not, that gradient is exactly 0."""
+    shifts = []
+
+    def shifted(_layer: Any, _inputs: Any, embedded: Tensor) -> Tensor:
+        shifts.append(torch.zeros_like(embedded, requires_grad=True))
+        return embedded + shifts[-1]
+
+    with torch.enable_grad(), module.get_input_embeddings().register_forward_hook(shifted):
+        first = module(input_ids=torch.tensor([[0, 1]]), use_cache=False).logits[0, 0].float()
+        slopes = torch.autograd.grad(first.square().sum(), shifts, allow_unused=True) if shifts else ()
+    return any(each is not None and bool((each.flatten(0, -2)[1:].abs() > 0).any()) for each in slopes)
+
+
+def keep_in_float32(module: Any, new: Collection[str]) -> None:
+    """Convert the layers with these parameters; in bfloat16, most of their updates would be rounded away."""
+    for layer in {module.get_submodule(name.rpartition(".")[0]) for name in new}:
+        is_plain = isinstance(layer, torch.nn.Linear | torch.nn.LayerNorm | torch.nn.Conv2d)
+        if is_plain and all(each.dtype != torch.float32 for each in layer.parameters()):
+            is_new = {id(each) for each in layer.parameters()} <= {id(module.get_parameter(name)) for name in new}
+            if is_new:  # an output layer may share its matrix with the embedding
+                layer.float().forward = functools.partial(_in_own_type, layer)
+
+
+def _in_own_type(layer: Any, inputs: Tensor) -> Tensor:
+    return type(layer).forward(layer, inputs.to(layer.weight.dtype)).to(inputs.dtype)
+
+
+def untie(module: Any) -> None:
+    """Give each layer its own copy of a shared matrix; the first keeps the parameter itself."""
+    seen = set()
+    for name, parameter in list(module.named_parameters(remove_duplicate=False)):
+        path, _, attribute = name.rpartition(".")
+        if id(parameter) in seen:
+            setattr(module.get_submodule(path), attribute, torch.nn.Parameter(parameter.detach().clone()))
+        seen.add(id(parameter))
+    module.config.tie_word_embeddings = False
+
+
+@contextlib.contextmanager
+def collecting(found: list[str]) -> Iterator[None]:
+    """Hide the libraries' progress bars, and add their warnings to a list instead of printing them."""
+
+    def add(text: object) -> None:
+        line = " ".join(str(text).split())
+        if not _HANDLED.search(line) and line not in found:
+            found.append(line)
+
+    class Collector(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            add(f"transformers: {record.getMessage()}")
+
+    bars, logger = transformers.utils.logging, logging.getLogger("transformers")
+    has_bars, before = bars.is_progress_bar_enabled(), (logger.handlers, logger.propagate, logger.level)
+    logger.handlers, logger.propagate = [Collector()], False
+    logger.setLevel(logging.WARNING)
+    bars.disable_progress_bar()
+    try:
+        with warnings.catch_warnings(record=True, action="ignore") as caught:
+            warnings.simplefilter("always", UserWarning)  # the other kinds are for programmers
+            yield
+        for each in caught or ():
+            add(each.message)
+    finally:
+        logger.handlers, logger.propagate = before[:2]
+        logger.setLevel(before[2])
+        if has_bars:
+            bars.enable_progress_bar()

@@ -1,0 +1,66 @@
+"""Pretrained models of Hugging Face's `transformers`, with the adapters of `peft`."""
+
+from __future__ import annotations
+
+import functools
+import importlib.util
+from dataclasses import replace
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from psgdsim.base.settings import DataPath
+from psgdsim.models import hub
+from psgdsim.models.base import Model, Problem, Setup, StateKept, register_model
+from psgdsim.models.modules import losses_of
+from psgdsim.models.pytorch.building import prepared, unprepared
+from psgdsim.models.pytorch.hugging_face.loading import Checkpoint
+from psgdsim.models.pytorch.hugging_face.network import Pretrained
+from psgdsim.models.pytorch.hugging_face.tasks import task_of
+
+
+@register_model("hugging_face")
+def hugging_face(
+    name: DataPath,
+    dtype: Literal["float32", "bfloat16"] = "float32",
+    config: dict[str, bool | int | float] | None = None,
+    state: StateKept = "auto",
+    *,
+    preprocess: bool = True,
+    device: str | None = None,
+    revision: Annotated[str, Field(min_length=1)] | None = None,
+) -> Model:
+    """Fine-tune a model of Hugging Face's `transformers` in PyTorch; needs `pip install -e ".[hugging-face]"`.
+
+    The data decides the task: data `text` trains a causal language model, a table's `text` column a text classifier,
+    and images an image classifier. A classifier gets a new head unless the checkpoint has one of the right size; with
+    `lora`, that head is trained, too. Only safetensors are read, and no code of the checkpoint is run.
+
+    Args:
+        name: a folder that `save_pretrained` wrote, or a name on the hub, such as `distilbert/distilgpt2`.
+        dtype: type of the pretrained parameters and of the arithmetic; adapters and a new head are float32.
+        config: numbers and flags to change in the model's `config.json`, such as `{resid_pdrop: 0}`.
+        state: how the running means of batch normalisation are handled, as for `resnet`.
+        preprocess: whether to resize images, and normalise them from [0, 1] as `preprocessor_config.json` says.
+        device: PyTorch's device, such as `cpu` or `cuda:1`; null for the best that it has.
+        revision: a commit, tag or branch on the hub; also for `data.tokenizer`, if that has the same name.
+    """
+
+    def prepare(model: Model, problem: Problem) -> Model:
+        if problem.has_batches:
+            raise ValueError(
+                "expected data without collate_fn; for such data, wrap the model with from_torch and loss="
+            )
+        if not all(map(importlib.util.find_spec, ("torch", "transformers", "peft"))):
+            raise ValueError(hub.MISSING_EXTRA)
+        task = task_of(problem)
+        loss, is_correct = losses_of(task.predict)
+        model = replace(
+            model, loss=loss, is_correct=is_correct, facts=replace(model.facts, is_language=task.is_generative)
+        )
+        checkpoint = Checkpoint(name, revision, task, dtype, config or {})
+        create = functools.partial(Pretrained, checkpoint, model.setup.tuning, preprocess=preprocess, device=device)
+        return prepared(model, problem, create)
+
+    setup = Setup(prepare=prepare, sources={name: lambda: hub.files_of(name, revision)})
+    return replace(unprepared(prepare, "class", state), setup=setup)

@@ -1,0 +1,101 @@
+"""The tokenizer of a run's data, in the form that `transformers` saves."""
+
+from __future__ import annotations
+
+import itertools
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.lazy import LazyModule
+from psgdsim.base.log import logger
+from psgdsim.models.base import Problem
+from psgdsim.models.pytorch.hugging_face.loading import transformers
+
+tokenizers: Any = LazyModule("tokenizers")
+
+_TEXT: Final = "Hello, World! It's 12.5 °C in Zürich.\n  and so on"
+
+
+def save_tokenizer(folder: Path, problem: Problem, config: Any, *, is_classifier: bool) -> None:
+    """Write the tokenizer that made the data, with its special tokens and its chat template.
+
+    It gets the generic class: a model's own class would rebuild it from its vocabulary, by that model's rules.
+    """
+    if problem.tokenizer is None:
+        logger.info("the run had no data.tokenizer, so the exported tokenizer turns a text into its UTF-8 bytes")
+    backend, own = _backend(problem), _of_transformers(problem.tokenizer)
+    special = {added.content for added in backend.get_added_tokens_decoder().values()}
+    roles = {} if own is None else {key: each for key, each in own.special_tokens_map.items() if str(each) in special}
+    for role in ("bos", "eos", "pad"):
+        number = getattr(config, f"{role}_token_id", None)
+        token = backend.id_to_token(number) if isinstance(number, int) and number >= 0 else None
+        if is_classifier and role == "pad" and token is not None:  # the model knows its padding by this number
+            roles["pad_token"] = token if token in special else tokenizers.AddedToken(token, single_word=True)
+        elif token in special:
+            roles.setdefault(f"{role}_token", token)
+    if "eos_token" in roles or problem.tokenizer is None:
+        roles.setdefault("pad_token", roles.get("eos_token", backend.id_to_token(0)))
+    if problem.ignores_template and getattr(own, "chat_template", None):
+        logger.info("the run had data.template: false, so the exported tokenizer has no chat template")
+    longest = getattr(config, "max_position_embeddings", None) if own is None else own.model_max_length
+    transformers.PreTrainedTokenizerFast(
+        tokenizer_object=backend,
+        model_max_length=problem.inputs.shape[1] if is_classifier else longest,
+        model_input_names=["input_ids", "attention_mask"],
+        chat_template=None if problem.ignores_template else getattr(own, "chat_template", None),
+        **roles,
+    ).save_pretrained(folder)
+
+
+def check_tokenizer(folder: Path, problem: Problem) -> None:
+    """Raise `ValueError` unless `AutoTokenizer` gives the tokens of the training for some texts."""
+    backend, loaded = _backend(problem), transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
+    texts = [backend.decode([each for each in row.T.ravel().tolist() if each >= 0]) for row in problem.inputs]
+    for text in (*texts, _TEXT):
+        try:
+            expected = backend.encode(text).ids
+        except Exception:  # noqa: S112 - a vocabulary without an unknown token; the library has no class for that
+            continue
+        if (got := loaded(text)["input_ids"]) != expected:
+            at = next(i for i, pair in enumerate(itertools.zip_longest(got, expected)) if pair[0] != pair[1])
+            raise ValueError(
+                f"AutoTokenizer reads {text[:40]!r} differently from token {at} on: {got[at : at + 4]} instead of "
+                f"{expected[at : at + 4]}; it applies this kind of model's own rules: train with that model's tokenizer"
+            )
+
+
+def ends_of_answers(problem: Problem) -> list[int]:
+    """Return the special tokens with which the answers of conversations end."""
+    special = {0} if problem.tokenizer is None else _backend(problem).get_added_tokens_decoder()
+    # A template may put a line break after that token; an answer that was cut has none.
+    tails = [row[row >= 0][-2:].tolist() for row in problem.targets] if problem.has_masks else []
+    return sorted({ends[-1] for tail in tails if (ends := [token for token in tail if token in special])})
+
+
+def _backend(problem: Problem) -> Any:
+    """Return the data's `tokenizers.Tokenizer`, or one whose tokens are the bytes."""
+    if problem.has_masks and (own := _of_transformers(problem.tokenizer)) is not None:  # as data `chat` loads it
+        return own.backend_tokenizer
+    if (found := problem.read_tokenizer()) is None:
+        vocabulary = {f"<0x{number:02X}>": number for number in range(256)}
+        found = tokenizers.Tokenizer(tokenizers.models.BPE(vocabulary, [], byte_fallback=True))
+        found.decoder = tokenizers.decoders.Sequence([tokenizers.decoders.ByteFallback(), tokenizers.decoders.Fuse()])
+    return found
+
+
+def _of_transformers(name: str | None) -> Any:
+    """Return the tokenizer as `transformers` loads it; None for bytes, and for a `tokenizer.json` without settings."""
+    if name is None:
+        return None
+    if Path(name).is_file():
+        if Path(name).name != "tokenizer.json":
+            return None
+        name = str(Path(name).parent)
+    if Path(name).is_dir() and not any(Path(name, file).exists() for file in ("tokenizer_config.json", "config.json")):
+        return None
+    try:
+        return transformers.AutoTokenizer.from_pretrained(name, trust_remote_code=False)
+    except Exception as error:
+        reason = str(error).strip().partition("\n")[0]
+        logger.warning(f"the exported tokenizer has no chat template; transformers cannot load {name}: {reason}")
+        return None

@@ -1,0 +1,1 @@
+"""The steps from a scenario to the objects of a run, which `experiment` takes."""

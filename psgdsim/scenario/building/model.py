@@ -1,0 +1,162 @@
+"""Load a scenario's data in the form that its model takes, and build the model for it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.lazy import np
+from psgdsim.data.base import Dataset, Partition
+from psgdsim.data.blocks.partition import per_worker
+from psgdsim.data.language.tokenizer_files import load_tokenizer
+from psgdsim.data.language.tokens import Vocabulary
+from psgdsim.data.source import Source
+from psgdsim.data.splits import fixed_permutation
+from psgdsim.data.streams import Streamed
+from psgdsim.models import hub, layers
+from psgdsim.models.base import Model, Problem
+from psgdsim.models.frozen import tuned
+from psgdsim.models.plain import plain
+from psgdsim.models.tuning import Tuning
+from psgdsim.scenario.building.earlier_run import with_earlier_run
+from psgdsim.scenario.checks import fitting_state, misfits_of_evaluation
+from psgdsim.scenario.schema import Evaluation, Scenario
+from psgdsim.scenario.spec import DataSpec, PartSpec
+
+
+def load_data(scenario: Scenario) -> Dataset:
+    """Return the data; as PyTorch's batches if the model has its own loss, or the data has no other form."""
+    return _pinned(scenario).load(scenario.seed, as_batches=scenario.model.build().facts.has_own_loss)
+
+
+def _pinned(scenario: Scenario) -> DataSpec:
+    """Return the data; if its tokenizer is that of a pinned model, at the same revision."""
+    data, (name, revision) = scenario.data, map(scenario.model.parameters.get, ("name", "revision"))
+    if scenario.model.kind != "hugging_face" or revision is None or data.parameters.get("tokenizer") != name:
+        return data
+    try:
+        return replace(data, parameters={**data.parameters, "tokenizer": str(hub.tokenizer_of(str(name), revision))})
+    except ValueError as error:
+        raise _refusal(scenario, error) from None
+
+
+def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
+    """Return the scenario's partition; data that comes divided among the workers replaces the default."""
+    spec = scenario.data.partition
+    if not dataset.has_worker_groups or spec.kind == "by_group":
+        return spec.build()  # type: ignore[no-any-return]
+    if spec.kind != "iid":
+        raise ScenarioError(
+            f"scenario {scenario.name!r}: data.partition: expected none, or by_group, with one Dataset per worker; got "
+            f"{spec.kind!r}. To divide the samples anew, pool them with ConcatDataset"
+        )
+    partition, groups = per_worker(), np.asarray(dataset.train_groups)
+    partition.split(groups, scenario.world_size, np.random.default_rng(0))  # refuses another number of workers
+    return partition
+
+
+def build_model(scenario: Scenario, dataset: Dataset) -> Model:
+    """Return the model, with parameters that can be sent in a message."""
+    try:
+        return _built(scenario, dataset)
+    except ValueError as error:
+        raise _refusal(scenario, error) from None
+
+
+def _built(scenario: Scenario, dataset: Dataset, later: tuple[Path, ...] = ()) -> Model:
+    """Build a model; `later` are the run folders that have led to it as `weights`."""
+    model: Model = scenario.model.build(scenario.seed)
+    if model.stateful_apply is not None and model.state == "auto":
+        model = replace(model, state=fitting_state(scenario))
+    if dataset.augment is not None or dataset.reader is not None:
+        redraw = None if dataset.reader is None else dataset.reader.redraw
+        model = replace(model, setup=replace(model.setup, augment=dataset.augment, redraw=redraw))
+
+    def build_earlier(spec: PartSpec, seed: int, folder: Path) -> Model:
+        if folder.resolve() in later:
+            raise ValueError("it has replaced the run that it began with")
+        changes = {"model": spec, "seed": seed, "evaluate": Evaluation()}
+        return _built(scenario.model_copy(update=changes), dataset, (*later, folder.resolve()))
+
+    tuning = with_earlier_run(model.setup.tuning, scenario.model, build_earlier)
+    if tuning is model.setup.tuning:
+        return _fitted(scenario, model, dataset)
+    model = _fitted(scenario, replace(model, setup=replace(model.setup, tuning=tuning)), dataset)
+    return replace(model, setup=replace(model.setup, tuning=replace(tuning, inherited={})))  # frees a copy
+
+
+def _for_tokens(model: Model, data: Dataset) -> Model:
+    """Return a language model as a classifier if the data has texts with one class each."""
+    inputs, targets = data.train_inputs, data.train_targets
+    if data.has_masks and len(data.input_shape) > 1 and model.setup.prepare is None:
+        raise ValueError("text to text needs an encoder-decoder model of hugging_face; set data.text_to_text: false")
+    if model.setup.as_classifier is None or inputs.dtype.kind not in "iu" or len(targets.shape) > 1:
+        return model
+    if targets.dtype.kind == "f":
+        raise ValueError("expected a class for each text, or data 'text'; got numbers to predict")
+    largest = 0 if isinstance(inputs, Streamed) else max(inputs.max(), data.test_inputs[:].max(initial=0))
+    classifier = model.setup.as_classifier(max(Vocabulary(data.tokenizer, Source()).size, int(largest) + 1))
+    facts = replace(model.facts, is_language=False, classifies_texts=True)
+    return replace(classifier, facts=facts, setup=model.setup)
+
+
+def _with_masks(model: Model) -> Model:
+    if model.loss is not layers.token_loss:
+        raise ValueError(
+            "expected a language model that can leave out targets: transformer, hugging_face, or a module with "
+            "predict='token'"
+        )
+    return replace(model, loss=layers.masked_token_loss)
+
+
+def _fitted(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
+    model = _prepared(scenario, _for_tokens(model, dataset), dataset)
+    return _with_masks(model) if dataset.has_masks and model.own_loss is None else model
+
+
+def _prepared(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
+    if model.setup.prepare is None:
+        if dataset.has_batches:
+            raise ValueError("expected a PyTorch model, from from_torch, for data with collate_fn")
+        model = plain(model, dataset.input_shape, dataset.num_outputs)
+        return model if model.setup.tuning == Tuning() else tuned(model, _problem(scenario, model, dataset))
+    model = model.setup.prepare(model, _problem(scenario, model, dataset))
+    for path, message in misfits_of_evaluation(scenario, model):
+        raise ScenarioError(f"scenario {scenario.name!r}: {'.'.join(map(str, path))}: {message}")
+    return model
+
+
+def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
+    """Return the files that the model reads, by their name in the scenario; those of the hub are downloaded."""
+    try:
+        return {name: find() for name, find in scenario.model.build().sources.items()}
+    except ValueError as error:
+        raise _refusal(scenario, error) from None
+
+
+def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
+    ids = np.arange(2) % len(data.train_inputs)
+    if model.facts.has_own_loss or data.has_batches:
+        parts = scenario.world_size * scenario.strategy.build().steps.accumulation
+        ids = fixed_permutation(len(data.train_inputs))[: math.ceil(scenario.global_rows / parts)]
+
+    def is_binary() -> bool:
+        return bool(np.isin(data.train_targets[:], (0, 1)).all())
+
+    def read_tokenizer() -> Any:
+        return None if data.tokenizer is None else load_tokenizer(data.tokenizer, Source())
+
+    inputs, targets = data.train_inputs[ids], data.train_targets[ids]
+    facts = data.num_outputs, data.has_images, scenario.seed, data.reader, data.drop_last
+    texts = data.class_names, data.tokenizer, read_tokenizer
+    return Problem(
+        inputs, targets, *facts, is_binary, *texts, data.pixel_moments, data.has_masks, data.ignores_template
+    )
+
+
+def _refusal(scenario: Scenario, error: ValueError) -> ScenarioError:
+    return ScenarioError(f"scenario {scenario.name!r}: model {scenario.model.kind!r}: {error}")

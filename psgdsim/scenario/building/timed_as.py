@@ -1,0 +1,186 @@
+"""Large models: the one whose clock a small model runs on (`timed_as`), and the time of a gradient by size."""
+
+from __future__ import annotations
+
+import functools
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from psgdsim.base.errors import CodecError
+from psgdsim.base.layout import matrix_shape
+from psgdsim.base.lazy import jax
+from psgdsim.codecs.oriented import for_layout
+from psgdsim.codecs.shapes import size_ratio
+from psgdsim.core.evaluation import Measures
+from psgdsim.core.task import Task
+from psgdsim.data.synthetic import none
+from psgdsim.models.sized import sized, transformer_shape
+from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.spec import PartSpec, read_spec
+
+FLOPS_PER_TOKEN: Final = 6
+"""The operations of a gradient per parameter and token (Kaplan et al., arXiv 2001.08361, section 2.1)."""
+
+FLOPS_OF_ATTENTION: Final = 12
+"""Those of attention per block, unit of width and pair of tokens (Chowdhery et al., arXiv 2204.02311, appendix B)."""
+
+UNLIKE: Final = 3
+"""A codec that compresses one model this many times more than the other gets a warning."""
+
+_sized = functools.lru_cache(maxsize=16)(sized)  # runs with the same model share its traced functions
+
+
+@dataclass(frozen=True)
+class LargeModel:
+    """The arguments of the `sized` model that sets a run's clock, and the size of the model that is trained.
+
+    Attributes:
+        codec: its codec, if that is not the small model's.
+    """
+
+    parameters: int
+    dtype: Any
+    layers: int
+    width: int
+    small_parameters: int
+    codec: PartSpec | None = None
+
+    def task(self, small: Task) -> Task:
+        """Return a task with this model, and the small one's blocks of samples, optimizer, codec and schedule."""
+        model = _sized(self.parameters, self.dtype, self.layers, self.width)
+        # Groups name the small model's arrays, and change no time.
+        optimizer = replace(small.optimizer, groups=()) if small.optimizer.groups else small.optimizer
+        dataset = replace(none(1).load(small.seed), drop_last=small.dataset.drop_last)
+        codec = small.codec if self.codec is None else self.codec.build()
+        return small.derived(model=model, optimizer=optimizer, codec=codec, dataset=dataset, measures=Measures())
+
+    def compression(self, small: Task) -> tuple[float, float] | None:
+        """Return how many times the codec compresses the small model, and this one; None without a codec."""
+        if small.codec.is_identity:
+            return None
+        try:
+            return _compression(small), _compression(self.task(small))
+        except (CodecError, ZeroDivisionError):
+            return None
+
+    def summary(self, small: Task) -> dict[str, Any]:
+        """Return the entry of `summary.json`."""
+        found = {name: value for name, value in vars(self).items() if name != "codec"}
+        if ratios := self.compression(small):
+            found["compression"] = dict(zip(("small", "large"), ratios, strict=True))
+        return found
+
+
+def _compression(task: Task) -> float:
+    return 1 / size_ratio(for_layout(task.codec, task.model.layout), task.backward.shapes)
+
+
+def width_of(task: Task) -> int:
+    """Return the width of a model: the highest rank that one of its matrices can have."""
+    shapes = (leaf.shape for leaf in jax.tree.leaves(task.backward.shapes))
+    return max((min(matrix_shape(shape)) for shape in shapes if len(shape) > 1), default=1)
+
+
+def with_rank_times(codec: Any, factor: float) -> Any:
+    """Return a codec's document with the rank of each `power_sgd` in it multiplied.
+
+    Example:
+        >>> with_rank_times({"kind": "error_feedback", "codec": {"kind": "power_sgd", "rank": 4}}, 32)["codec"]
+        {'kind': 'power_sgd', 'rank': 128}
+    """
+    if isinstance(codec, list):
+        return [with_rank_times(each, factor) for each in codec]
+    if not isinstance(codec, dict):
+        return codec
+    if codec.get("kind") == "power_sgd":
+        return codec | {"rank": max(1, round(codec["rank"] * factor))}
+    return {key: with_rank_times(value, factor) for key, value in codec.items()}
+
+
+def has_rank(codec: PartSpec) -> bool:
+    """Whether a codec's compression depends on the model's width through a rank."""
+    return bool(with_rank_times(codec.document(), 2) != codec.document())
+
+
+def large_model(scenario: Scenario, task: Task) -> LargeModel | None:
+    """Return the model of `timed_as`; None without that key, or if it describes the scenario's own model."""
+    given = scenario.timed_as
+    if given is None:
+        return None
+    leaves = jax.tree.leaves(task.backward.shapes)
+    own = sum(leaf.size for leaf in leaves)
+    is_own = given.parameters == own and all(leaf.dtype.name == given.dtype for leaf in leaves)
+    if is_own and given.layers is None and given.width is None and scenario.strategy.build().models.shard is None:
+        return None
+    layers, width = transformer_shape(given.parameters, given.layers, given.width)
+    codec = None
+    if given.scale_rank and has_rank(scenario.codec):
+        codec = read_spec(FAMILIES["codecs"], with_rank_times(scenario.codec.document(), width / width_of(task)))
+    return LargeModel(given.parameters, given.dtype, layers, width, own, codec)
+
+
+def describe(scenario: Scenario, large: LargeModel) -> str:
+    """Say which model the times belong to, which the losses, and what was assumed."""
+    unset = [f"timed_as.{key}" for key in ("layers", "width") if getattr(scenario.timed_as, key) is None]
+    assumed = f" (assumed, as in a transformer; set {' and '.join(unset)})" if unset else ""
+    return (
+        f"timed_as: times and bytes are those of {large.parameters:,} {large.dtype} parameters in {large.layers} "
+        f"layers of width {large.width}{assumed}; losses and accuracies are those of the small model, of "
+        f"{large.small_parameters:,} parameters"
+    )
+
+
+def describe_compression(scenario: Scenario, task: Task, large: LargeModel) -> str | None:
+    """Say how the codec treats the two models, if it has a rank or treats them very differently."""
+    if (ratios := large.compression(task)) is None:
+        return None
+    line = "timed_as: the codec compresses the small model {:.3g} times and the large one {:.3g} times".format(*ratios)
+    if large.codec is not None:
+        return f"{line}; its rank is {large.width / width_of(task):.3g} times as high there"
+    if max(ratios) < UNLIKE * min(ratios):
+        return None
+    advice = "; set timed_as.scale_rank: true" * has_rank(scenario.codec)
+    return f"{line}, so the losses say little about the messages that are timed{advice}"
+
+
+def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) -> tuple[Scenario, str | None]:
+    """Replace `compute: flops` by a constant where XLA cannot count, or tokens are given; say how it was found."""
+    compute = scenario.compute.build()
+    is_by_size = compute.tokens or compute.context or large or not task.model.facts.has_values
+    if compute.flop_rate is None or not is_by_size:
+        return scenario, None
+    rows = compute.rows or max(1, round(task.global_rows / scenario.world_size))
+    has_tokens = task.model.facts.is_language or task.model.facts.classifies_texts
+    tokens = compute.tokens or rows * (compute.context or (task.dataset.input_shape[0] if has_tokens else 1))
+    parameters = _num_parameters(task) if large is None else large.parameters
+    attention, of_attention = _attention(compute.context, parameters, task, large)
+    seconds = (FLOPS_PER_TOKEN * parameters + attention) * tokens / compute.flop_rate
+    constant = read_spec(FAMILIES["compute"], compute.as_constant(seconds, rows))
+    assumed = "" if compute.tokens else " (as in this scenario's batch; set compute.tokens)"
+    line = (
+        f"compute: a batch takes {seconds:.3g} s: {FLOPS_PER_TOKEN} operations for each of {parameters:,} parameters "
+        f"and {tokens:,} tokens{assumed}, {of_attention}, at {compute.flop_rate / 1e12:.3g} TFLOP/s"
+    )
+    return scenario.model_copy(update={"compute": constant}), line
+
+
+def _attention(context: int | None, parameters: int, task: Task, large: LargeModel | None) -> tuple[int, str]:
+    """Return the operations of attention per token, and the words for them."""
+    if context is None:
+        return 0, "without attention (set compute.context)"
+    given = task.model.facts.blocks if large is None else (large.layers, large.width)
+    layers, width = given or transformer_shape(parameters)
+    is_sized = large is not None or not task.model.facts.has_values
+    if is_sized and not 0.25 <= 12 * layers * width**2 / parameters <= 2:  # its layers are arrays, but not blocks
+        layers = max(1, round(parameters / (12 * width**2)))
+    operations = FLOPS_OF_ATTENTION * layers * width * context
+    share = operations / (FLOPS_PER_TOKEN * parameters)
+    fix = "; set its layers and width" if is_sized else ""
+    assumed = "" if (layers, width) == given else f" (assumed, as in a transformer of this size{fix})"
+    return operations, f"and {share:.0%} more for attention in {layers} blocks of width {width}{assumed}"
+
+
+def _num_parameters(task: Task) -> int:
+    frozen = 0 if task.model.setup.prepared is None else task.model.setup.prepared.num_frozen
+    return frozen + sum(int(leaf.size) for leaf in jax.tree.leaves(task.backward.shapes))

@@ -1,0 +1,94 @@
+"""The placement of ranks on real machines, and how it differs from the simulated network."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+from dataclasses import replace
+
+from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.scenario.cluster.hosts import Host, Hosts
+from psgdsim.scenario.schema import Scenario
+from psgdsim.topologies import Topology
+
+
+def place(scenario: Scenario, hosts: Hosts) -> tuple[Host, ...]:
+    """Return the machine of each rank; the groups of `hierarchical` and `leaders` stay whole if there is room for that.
+
+    Raises:
+        ScenarioError: the ranks do not fit, or a machine stands for a host that the scenario has not.
+    """
+    if any(host.stands_for for host in hosts.hosts):
+        hosts = replace(hosts, hosts=tuple(_with_ranks(scenario, hosts)))
+    in_order = hosts.place(scenario.num_ranks)
+    return in_order if hosts.is_pinned else _in_groups(scenario, hosts) or in_order
+
+
+def differences(scenario: Scenario, hosts: Hosts) -> Iterator[str]:
+    """Yield warnings about differences in placement that may make real times differ from simulated ones."""
+    yield from (f"{hosts.source}: {guess}" for guess in hosts.guesses)
+    real = [host.name for host in place(scenario, hosts)]
+    simulated = list(map(_network(scenario).by_host.host_of, range(scenario.num_ranks)))
+    advice = "compare `hosts` in the scenario"
+    if pair := _parted(real, simulated):
+        yield (
+            f"{hosts.source}: ranks {pair[0]} and {pair[1]} share {real[pair[0]]}, but no host in a simulation: "
+            f"{advice}"
+        )
+    if pair := _parted(simulated, real):
+        yield f"{hosts.source}: {_apart(pair, real)}, but on one host in a simulation: {advice}"
+    size = _group_size(scenario)
+    if pair := _parted([rank // size for rank in range(scenario.world_size)], real):
+        yield (
+            f"{hosts.source}: {_apart(pair, real)}, but in one group (strategy.group_size): give each machine a "
+            f"multiple of {size} ranks"
+        )
+
+
+def _parted(here: Sequence[Hashable], there: Sequence[Hashable]) -> tuple[int, int] | None:
+    """Return the first two ranks that have the same place in one list, but not in another."""
+    firsts: dict[Hashable, int] = {}
+    pairs = ((firsts.setdefault(where, rank), rank) for rank, where in enumerate(here))
+    return next(((first, rank) for first, rank in pairs if there[first] != there[rank]), None)
+
+
+def _apart(pair: tuple[int, int], names: Sequence[str]) -> str:
+    return f"ranks {pair[0]} and {pair[1]} are on {names[pair[0]]} and {names[pair[1]]}"
+
+
+def _network(scenario: Scenario) -> Topology:
+    return scenario.hosts.place(scenario.topology.build(), scenario.num_servers).build(scenario.num_ranks)
+
+
+def _group_size(scenario: Scenario) -> int:
+    size = scenario.strategy.parameters.get("group_size")
+    return size if isinstance(size, int) and size > 0 else 1
+
+
+def _in_groups(scenario: Scenario, hosts: Hosts) -> tuple[Host, ...] | None:
+    """Return the machine of each rank if each group finds room on one; a server is a group of its own."""
+    size, num = _group_size(scenario), scenario.world_size
+    room = [host.room for host in hosts.hosts]
+    places: list[Host] = []
+    for needed in [min(size, num - first) for first in range(0, num, size)] + [1] * scenario.num_servers:
+        index = next((index for index, left in enumerate(room) if left >= needed), None)
+        if index is None:
+            return None
+        room[index] -= needed
+        places += [hosts.hosts[index]] * needed
+    return tuple(places)
+
+
+def _with_ranks(scenario: Scenario, hosts: Hosts) -> Iterator[Host]:
+    """Yield the machines; one that stands for simulated hosts has their ranks."""
+    network = _network(scenario)
+    taken = {rank: host.name for host in hosts.hosts if isinstance(host.ranks, tuple) for rank in host.ranks}
+    for host in hosts.hosts:
+        where = f"{hosts.source}: {host.name}: stands_for"
+        for name in host.stands_for:
+            if name not in network.hosts:
+                raise ScenarioError(f"{where}: the scenario has no host {name!r}; {nearest(name, network.hosts)}")
+        ranks = [rank for rank in range(scenario.num_ranks) if network.hosts[network.host_of(rank)] in host.stands_for]
+        for rank in ranks:
+            if taken.setdefault(rank, host.name) != host.name:
+                raise ScenarioError(f"{where}: rank {rank} lives on {taken[rank]!r} already")
+        yield host.model_copy(update={"ranks": tuple(ranks)}) if host.stands_for else host

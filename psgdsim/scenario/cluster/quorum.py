@@ -1,0 +1,55 @@
+"""The membership with which a run begins, if its workers may leave and join."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Collection, Iterable
+
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.views.protocol import View
+from psgdsim.core.views.quorum import Quorum
+from psgdsim.core.views.rules import Elasticity, QuorumState
+from psgdsim.scenario.disturbances.faults import Fault, Kill
+from psgdsim.scenario.schema import Scenario
+
+
+def start_quorum(
+    scenario: Scenario, elasticity: Elasticity, faults: Iterable[Fault], saved: RunState | None = None
+) -> Quorum:
+    """Return the membership before the first view.
+
+    Args:
+        scenario: the scenario.
+        elasticity: the strategy's conditions.
+        faults: the faults that take effect.
+        saved: the checkpoint from which the workers start, if any. Those that are not in it join at once.
+    """
+    everyone, step = set(range(scenario.world_size)), 0 if saved is None else saved.step
+    state = QuorumState(len(everyone), elasticity, scenario.real.join_timeout, View(0, (), step), set(), committed=step)
+    if saved is not None:
+        state.from_step = dict.fromkeys(everyone.difference(saved.ranks), step + 1)
+    for fault in faults:
+        for rank in fault.ranks or ():
+            _keep_out(state, fault, rank, () if saved is None else saved.ranks)
+    state.members = everyone.difference(state.from_step, state.from_time)
+    state.awaited = state.from_step.keys() - state.gone
+    return Quorum(state)
+
+
+def _keep_out(state: QuorumState, fault: Fault, rank: int, saved: Collection[int]) -> None:
+    """Record when a worker may first take part: it joins late, or had crashed at a fixed step before a checkpoint."""
+    step, kill = fault.when.at_step, fault.effect(Kill)
+    if rank in fault.latecomers and rank not in saved:
+        if step is None:
+            state.from_step.pop(rank, None)
+            state.from_time[rank] = fault.begin
+        elif step > 1:
+            state.from_step[rank] = max(step, state.from_step.get(rank, 0))
+    elif kill and saved and step is not None and step <= state.committed + 1:
+        back = kill.restart_at_step
+        if back is not None and (back > state.committed or rank not in saved):
+            state.from_step[rank] = max(back, state.from_step.get(rank, 0))
+        elif fault.when.length == math.inf:
+            state.gone.add(rank)
+            state.from_step[rank] = sys.maxsize

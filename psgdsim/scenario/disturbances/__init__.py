@@ -1,0 +1,1 @@
+"""The families `fault` and `change`: what happens to ranks and links during a run."""

@@ -1,0 +1,121 @@
+"""The outages of a run's workers in a trace, and a report of how they were found."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from psgdsim.base.units import TIME, since
+from psgdsim.scenario.disturbances.availability import slots
+from psgdsim.scenario.disturbances.availability.formats import Row, read_trace
+
+REPLACE_AFTER: Final = 60.0
+"""The default for machines that are added and removed [s]. Without a delay, a spare would hide the preemption."""
+
+_NUMBER: Final = re.compile(r"[-+]?\d+([.,]\d+)?")
+
+
+class Outage(NamedTuple):
+    """A time during which a worker is down: its start [s], and its length [s], infinite if it never ends."""
+
+    start: float
+    length: float
+
+
+Outages = Mapping[int, Sequence[Outage]]
+"""The outages of some workers, by rank and in order. They neither touch nor overlap, and none is empty."""
+
+
+class Reading(NamedTuple):
+    """How to read a trace: the keys of the fault `availability`. An infinite `replace_after` means never."""
+
+    path: str
+    from_first_row: bool = False
+    offset: float = 0.0
+    time_unit: str | None = None
+    replace_after: float | None = None
+    workers_per_machine: int = 1
+
+
+def read_outages(reading: Reading, world_size: int) -> tuple[Outages, list[str]]:
+    """Return the outages in a file, whose rows may come in any order, and lines that say how it was read.
+
+    Raises:
+        ValueError: the file cannot be read or is not valid, or ends before the offset; the message begins with the key.
+    """
+    size, offset = math.ceil(world_size / reading.workers_per_machine), reading.offset
+    try:
+        trace = read_trace(reading.path, reading.time_unit)
+        begin = min((row.time for row in trace.rows), default=0.0) if reading.from_first_row or trace.has_dates else 0.0
+        rows = [row._replace(time=since(begin, row.time)) for row in trace.rows]
+        rows.sort(key=lambda row: (row.time, row.event == "fault_end"))
+        switches, rule = _mapped(rows, size, reading.replace_after)
+        down = slots.times_down(switches, size)
+    except ValueError as error:
+        raise ValueError(f"path: {error}") from None
+    first, end = (rows[0].time, rows[-1].time + trace.last_for) if rows else (0.0, 0.0)
+    if offset and offset >= end:
+        raise ValueError(f"offset: expected less than the trace's length, {_span(end)}; got {_span(offset)}")
+    shifted = [[(since(offset, max(offset, a)), _since(offset, b)) for a, b in own if b > offset] for own in down]
+    spans = [shifted[rank // reading.workers_per_machine] for rank in range(world_size)]
+    lines = [
+        f"{trace.form}; {_span(end)} long"
+        + (f"; the first row is at {_span(first)} (see from_first_row)" if first else "")
+        + (f"; the run starts at {_span(offset)}" if offset else ""),
+        rule + (f"; {reading.workers_per_machine} workers on each machine" if reading.workers_per_machine > 1 else ""),
+        *_statistics(spans, since(offset, end)),
+    ]
+    outages = {rank: [Outage(a, _since(a, b)) for a, b in own] for rank, own in enumerate(spans) if own}
+    return outages, [f"availability: {reading.path}: {lines[0]}", *(f"availability: {line}" for line in lines[1:])]
+
+
+def _mapped(rows: Sequence[Row], size: int, delay: float | None) -> tuple[Iterable[slots.Switch], str]:
+    """Return the switches of the run's slots, and the rule that gave them."""
+    if not rows:
+        return (), "the file has no rows"
+    if not rows[0].event:
+        rule = f"up to {max(row.number for row in rows)} machines, for {size} in the run; the highest ranks leave first"
+        return slots.by_count(rows, size), rule
+    events = {row.event for row in rows}
+    if delay is None and events <= {"up", "down"} and any(_NUMBER.fullmatch(row.machine) for row in rows):
+        return slots.of_machines(rows, slots.as_ranks(rows, size), size), "the file names ranks"
+    numbers = slots.by_name(rows)
+    switches, rule = slots.of_machines(rows, numbers, size), f"{len(numbers)} machines, for {size} in the run"
+    note = " (assumed; see replace_after)" if delay is None else ""
+    delay = delay or (REPLACE_AFTER if events & {"add", "remove"} else math.inf)
+    if delay == math.inf:
+        return switches, f"{rule}; ranks take them in the order of their names, and never change{note}"
+    rule = f"{rule}; a free machine replaces a lost one after {TIME.format(delay)}{note}"
+    return slots.replacing(switches, max(size, len(numbers)), size, delay), rule
+
+
+def _statistics(spans: Sequence[Sequence[tuple[float, float]]], length: float) -> list[str]:
+    """Describe the workers' outages up to the end of the trace, which is at `length` [s]."""
+    steps: Counter[float] = Counter({0.0: 0})
+    for start, end in (span for own in spans for span in own):
+        steps[start] -= 1
+        steps[end] += 1
+    times = sorted(time for time in steps if time <= length)
+    up, work, gaps = len(spans), 0.0, []
+    for time, until in zip(times, [*times[1:], length], strict=True):
+        up += steps[time]
+        work += up * (until - time)
+        gaps += [until - time] * (up == 0)
+    empty = f"periods with none up: {len(gaps)}" + (f", {_span(sum(gaps))} in all" if gaps else "")
+    mean = work / length if length else up
+    lines = [f"{mean:.4g} of {len(spans)} workers are up on average; {empty}; up for good after the trace's end: {up}"]
+    if absent := sum(own[:1] == [(0.0, math.inf)] for own in spans):
+        lines.append(f"{absent} of {len(spans)} workers are never up; see world_size and workers_per_machine")
+    return lines
+
+
+def _since(begin: float, time: float) -> float:
+    return time if time == math.inf else since(begin, time)
+
+
+def _span(seconds: float) -> str:
+    unit, size = next((each for each in (("d", 86400), ("h", 3600), ("min", 60)) if seconds >= 2 * each[1]), ("s", 1))
+    return f"{seconds / size:.5g} {unit}" if seconds >= 1000 * size else f"{seconds / size:.3g} {unit}"

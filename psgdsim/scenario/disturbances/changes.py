@@ -1,0 +1,243 @@
+"""The `change` family: changes to the network during a run.
+
+A change selects links by their names in the topology or by patterns: `host3.*` matches every link with that prefix, and
+`*` matches all links. If several changes affect a link, its bandwidth is the last absolute value (in the order of the
+scenario) times all factors, and its latency is the last value given.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from psgdsim.base.lazy import np
+from psgdsim.base.registry import Family
+from psgdsim.base.units import BANDWIDTH, TIME
+from psgdsim.scenario.disturbances.link_rows import links_matching, matching
+from psgdsim.topologies.base import Topology
+
+MATHIS_CONSTANT: Final = math.sqrt(1.5)
+"""The constant C of the formula in `loss`, for periodic losses and one acknowledgement per segment."""
+
+FIRST_WINDOW: Final = 10
+"""TCP's initial window: this many segments are always sent at once (RFC 6928)."""
+
+MAX_TIMEOUT: Final = 120.0
+"""Linux's upper limit for the doubling retransmission timer [s]."""
+
+
+MAX_LOSSY_HOSTS: Final = 256
+"""With loss, every ordered pair of hosts has its own rate limit, which the simulator models as a link."""
+
+
+class Effect(NamedTuple):
+    """The effect of a change on a link.
+
+    Args:
+        bandwidth: the new capacity [bit/s], or None to leave it unchanged.
+        latency: the new latency [s], or None to leave it unchanged.
+        factor: the factor on the bandwidth.
+    """
+
+    bandwidth: float | None = None
+    latency: float | None = None
+    factor: float = 1.0
+
+    def __str__(self) -> str:
+        parts = [
+            "" if self.bandwidth is None else BANDWIDTH.format(self.bandwidth),
+            "" if self.latency is None else f"latency {TIME.format(self.latency)}",
+            "" if self.factor == 1 else "down" if self.factor == 0 else f"x {self.factor:.3g}",
+        ]
+        return ", ".join(filter(None, parts)) or "as usual"
+
+
+AS_USUAL: Final = Effect()
+
+
+class Moment(NamedTuple):
+    """An effect that applies to the matching links from `time` [s] onwards."""
+
+    time: float
+    links: tuple[str, ...]
+    effect: Effect
+
+
+@dataclass(frozen=True)
+class Change:
+    """Base class of all network changes.
+
+    Args:
+        links: patterns of the affected links.
+    """
+
+    links: tuple[str, ...]
+
+    @property
+    def begin(self) -> float:
+        """The time of its first effect [s]."""
+        return 0.0
+
+    def check(self, topology: Topology, _num_ranks: int) -> None:
+        """Raise `ValueError` if a name does not exist; the message begins with the offending key."""
+        links_matching("links", self.links, topology)
+
+    def load(self, topology: Topology) -> None:
+        """Read the files that the change needs, before the run; raises `ValueError` as `check` does."""
+
+
+@dataclass(frozen=True)
+class Course(Change):
+    """A time series of bandwidths or latencies.
+
+    Args:
+        moments: returns the moments in time order. They may be endless, unless they come from a file, in which case
+            `links` is empty. Raises `ValueError` if the file is invalid.
+        key: the scenario key that names the links.
+        repeat: the period after which the series repeats [s].
+    """
+
+    moments: Callable[[], Iterable[Moment]]
+    key: str = "links"
+    repeat: float = math.inf
+
+    @property
+    def begin(self) -> float:
+        """The time of the first moment [s]; infinite if there is none."""
+        return next((moment.time for moment in self.moments()), math.inf)
+
+    def check(self, topology: Topology, _num_ranks: int) -> None:
+        """Raise `ValueError` if a pattern matches no link."""
+        links_matching(self.key, self.links, topology)
+
+    def load(self, topology: Topology) -> None:
+        """Read the file, if there is one, and check that the links it names exist."""
+        if not self.links:
+            named = dict.fromkeys(name for moment in self.moments() for name in moment.links)
+            links_matching("path", named, topology)
+
+    def unfold(self) -> Iterator[Moment]:
+        """Yield the moments, including all repetitions."""
+        yield from self.moments()
+        for round_ in itertools.count(1) if self.repeat < math.inf else ():
+            for moment in self.moments():
+                yield moment._replace(time=moment.time + round_ * self.repeat)
+
+
+@dataclass(frozen=True)
+class Jitter(Change):
+    """A random delay for every message that crosses one of the links.
+
+    Args:
+        draw: draws the delay [s].
+    """
+
+    draw: Callable[[np.random.Generator], float]
+
+
+@dataclass(frozen=True)
+class Loss(Change):
+    """Random loss of the segments that cross the links.
+
+    Args:
+        probability: the loss probability per segment and link.
+        segment: the segment size [byte].
+        timeout: the retransmission timeout [s]; a loss that is not detected otherwise costs this plus a round trip.
+    """
+
+    probability: float
+    segment: float
+    timeout: float
+
+    def check(self, topology: Topology, num_ranks: int) -> None:
+        """Raise `ValueError` if a pattern matches no link, or there are too many pairs of hosts."""
+        super().check(topology, num_ranks)
+        if (num := len(topology.hosts)) > MAX_LOSSY_HOSTS:
+            raise ValueError(
+                f"kind: 'loss' sets a limit between every two hosts, {num * (num - 1):,} for these {num}; expected at "
+                f"most {MAX_LOSSY_HOSTS} hosts, such as with more ranks on each (hosts.ranks_per_host)"
+            )
+
+    def _lost(self, num_links: int) -> float:
+        """Return the fraction of segments lost on a path across `num_links` lossy links."""
+        return 1 - (1 - self.probability) ** num_links
+
+    def window(self, num_links: int) -> float:
+        """Return the largest message that is sent in one window [byte]; larger ones are limited to `rate`."""
+        return self.segment * max(FIRST_WINDOW, MATHIS_CONSTANT / math.sqrt(self._lost(num_links)))
+
+    def rate(self, num_links: int, rtt: float) -> float:
+        """Return the highest rate of a connection [bit/s].
+
+        Args:
+            num_links: the number of lossy links on its path.
+            rtt: its round-trip time [s].
+        """
+        return math.inf if rtt == 0 else 8 * self.segment / rtt * MATHIS_CONSTANT / math.sqrt(self._lost(num_links))
+
+    def delay(self, num_links: int, rtt: float, nbytes: float, rng: np.random.Generator) -> float:
+        """Draw the delay of a message caused by lost segments in its last window [s].
+
+        A later segment reveals a loss within one round trip (RACK). If none does, the last segment is resent as a probe
+        after two round trips (TLP; both RFC 8985). If the probe is also lost, all lost segments are resent after a
+        timeout, which doubles for as long as nothing arrives (RFC 6298).
+
+        Note:
+            Linux waits longer before it probes a single-segment message, because the receiver may delay its
+            acknowledgement. The model omits this, so that a smaller message is never slower on average.
+        """
+        lost, shortest = self._lost(num_links), rtt + self.timeout
+        num_sent = math.ceil(min(nbytes, self.window(num_links)) / self.segment)
+        num_lost, total, timeout = rng.binomial(num_sent, lost), 0.0, shortest
+        while num_lost:
+            if rng.random() * num_sent >= num_lost:  # the last segment was not lost
+                total += rtt
+            elif total == 0 and rng.random() >= lost:
+                num_lost -= 1
+                total += 3 * rtt if num_lost else 2 * rtt
+            else:
+                total, timeout = total + timeout, min(2 * timeout, MAX_TIMEOUT)
+            num_sent, num_lost = num_lost, rng.binomial(num_lost, lost)
+            if num_lost < num_sent:
+                timeout = shortest
+        return total
+
+
+@dataclass(frozen=True)
+class Background(Change):
+    """Background traffic: messages that belong to no rank.
+
+    Args:
+        src: the sending host.
+        dst: the receiving host.
+        nbytes: the size of each message [byte].
+        gap: draws the time between the starts of two messages [s].
+        at: the earliest start of the first message [s].
+        until: the time after which no message starts [s].
+    """
+
+    src: str
+    dst: str
+    nbytes: float
+    gap: Callable[[np.random.Generator], float]
+    at: float
+    until: float
+
+    @property
+    def begin(self) -> float:
+        """The earliest start of the first message [s]."""
+        return self.at
+
+    def check(self, topology: Topology, _num_ranks: int) -> None:
+        """Raise `ValueError` if a host does not exist."""
+        for key, host in (("from", self.src), ("to", self.dst)):
+            matching(key, host, topology.hosts, "host")
+        if self.src == self.dst:
+            raise ValueError(f"to: expected another host than from; got {self.dst!r} twice")
+
+
+changes = Family("change", product=Change)
+register_change = changes.register

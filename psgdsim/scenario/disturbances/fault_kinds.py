@@ -1,0 +1,424 @@
+"""The kinds of faults: for each, a subclass of `Fault` and its registered factory."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+from pydantic import Field
+from typing_extensions import override
+
+from psgdsim.base.settings import Positive, Rank
+from psgdsim.base.units import Duration
+from psgdsim.scenario.disturbances.availability import Outages, Reading, read_outages
+from psgdsim.scenario.disturbances.change_kinds import Patterns, PositiveDuration, TracePath
+from psgdsim.scenario.disturbances.faults import (
+    NEVER,
+    Disconnect,
+    Draw,
+    Fault,
+    Kill,
+    Primitive,
+    Suspend,
+    Throttle,
+    When,
+    register_fault,
+)
+from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.common.attacks import Attack
+from psgdsim.strategies.common.averaging import can_add
+from psgdsim.strategies.common.byzantine import Falsification
+
+if TYPE_CHECKING:
+    from psgdsim.scenario.schema import Scenario
+
+Ranks = Annotated[tuple[Rank, ...], Field(min_length=1, max_length=100_000)]
+Step = Annotated[int, Field(ge=1)]
+
+
+def _when(
+    at: float | None,
+    at_step: int | None,
+    mtbf: float | None,
+    length: float | None,
+    mttr: float | None,
+    *,
+    length_key: str = "for",
+) -> When:
+    given = [key for key, value in (("at", at), ("at_step", at_step), ("mtbf", mtbf)) if value is not None]
+    if len(given) != 1:
+        raise ValueError(f"at: expected one of at, at_step and mtbf; got {' and '.join(given) or 'none of them'}")
+    if mttr is not None and mtbf is None:
+        raise ValueError(f"mttr: goes with mtbf; with {given[0]}, give {length_key}")
+    if mttr is not None and length is not None:
+        raise ValueError(f"mttr: expected either mttr or {length_key}; got both")
+    return When(at, at_step, mtbf, math.inf if length is None else length, mttr)
+
+
+def _one(rank: int | None, mtbf: float | None) -> tuple[int, ...] | None:
+    if rank is None and mtbf is None:
+        raise ValueError("rank: required, but with mtbf, where null means each rank on its own")
+    return None if rank is None else (rank,)
+
+
+@dataclass(frozen=True)
+class Crash(Fault):
+    """A rank stops immediately, and restarts after the repair."""
+
+    kind, search_weight = "crash", 3
+    restart_at_step: int | None = None
+
+    @property
+    @override
+    def effects(self) -> tuple[Primitive, ...]:
+        return (Kill(self.restart_at_step),)
+
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any]:
+        return {"rank": draw.ranks[0], "at": draw.at, "restart_after": draw.length}
+
+
+@register_fault(Crash.kind)
+def crash(
+    rank: Rank | None = None,
+    at: Duration | None = None,
+    at_step: Step | None = None,
+    restart_after: Duration | None = None,
+    mtbf: PositiveDuration | None = None,
+    mttr: PositiveDuration | None = None,
+    restart_at_step: Step | None = None,
+) -> Fault:
+    """Kill the process of a rank, with everything in its memory; ranks that wait for it get `PeerLost`.
+
+    Args:
+        rank: the rank; null, with `mtbf` only, for every rank independently.
+        at: time of the crash.
+        at_step: step at whose start the rank crashes, instead of `at`.
+        restart_after: time until the rank's program starts again from the beginning; null for never.
+        mtbf: mean time between failures, exponentially distributed, instead of `at` and `at_step`.
+        mttr: mean time to repair, exponentially distributed, instead of `restart_after`.
+        restart_at_step: with `at_step`, the step at which the worker returns, as with `join`, instead of
+            `restart_after`.
+    """
+    when = _when(at, at_step, mtbf, restart_after, mttr, length_key="restart_after")
+    if restart_at_step is None:
+        return Crash(when, _one(rank, mtbf))
+    if at_step is None or restart_at_step <= at_step or restart_after is not None:
+        raise ValueError(f"restart_at_step: expected a step after at_step, and no restart_after; got {restart_at_step}")
+    return Crash(replace(when, length=0.0), _one(rank, mtbf), restart_at_step)
+
+
+@dataclass(frozen=True)
+class Freeze(Fault):
+    """A rank stops answering."""
+
+    kind, search_weight = "freeze", 1
+    effects = (Suspend(),)
+
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any]:
+        return {"rank": draw.ranks[0], "at": draw.at, "for": draw.silence}
+
+
+@register_fault(Freeze.kind)
+def freeze(
+    rank: Rank | None = None,
+    at: Duration | None = None,
+    at_step: Step | None = None,
+    for_: PositiveDuration | None = None,
+    mtbf: PositiveDuration | None = None,
+    mttr: PositiveDuration | None = None,
+) -> Fault:
+    """Stop the process of a rank without a word, as when its machine hangs or vanishes; its connections stay open.
+
+    If the freeze ends within `real.heartbeat_timeout`, the rank continues. Otherwise it is lost at that timeout, as in
+    a `crash`, and starts again when the freeze ends.
+
+    Args:
+        rank: the rank; null, with `mtbf` only, for every rank independently.
+        at: start of the freeze.
+        at_step: step at whose start the rank freezes, instead of `at`.
+        for_: duration; null for the rest of the run.
+        mtbf: mean time between failures, exponentially distributed, instead of `at` and `at_step`.
+        mttr: mean duration, exponentially distributed, instead of `for`.
+    """
+    return Freeze(_when(at, at_step, mtbf, for_, mttr), _one(rank, mtbf))
+
+
+@dataclass(frozen=True)
+class Cut(Fault):
+    """Links go down, or ranks are separated from the rest."""
+
+    kind, rank_key, search_weight = "cut", "ranks", 1
+    patterns: tuple[str, ...] = ()
+
+    @property
+    @override
+    def effects(self) -> tuple[Primitive, ...]:
+        return (Disconnect(self.patterns),)
+
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any]:
+        return {"ranks": draw.ranks, "at": draw.at, "for": draw.silence}
+
+
+@register_fault(Cut.kind)
+def cut(
+    links: Patterns | None = None,
+    ranks: Ranks | None = None,
+    at: Duration | None = None,
+    at_step: Step | None = None,
+    for_: PositiveDuration | None = None,
+    mtbf: PositiveDuration | None = None,
+    mttr: PositiveDuration | None = None,
+) -> Fault:
+    """Cut links, or some ranks from all others; messages wait, as with TCP, and arrive after the cut.
+
+    Ranks that are separated for longer than `real.heartbeat_timeout` lose each other for good (`PeerLost`), as in real
+    mode.
+
+    Args:
+        links: the links, by name or pattern.
+        ranks: the ranks on one side, instead of `links`; messages within each side still pass.
+        at: start of the cut.
+        at_step: step at whose start, by the first rank, the cut begins, instead of `at`.
+        for_: duration; null for the rest of the run.
+        mtbf: mean time between failures, exponentially distributed, instead of `at` and `at_step`.
+        mttr: mean duration, exponentially distributed, instead of `for`.
+    """
+    if (links is None) == (ranks is None):
+        raise ValueError(f"links: expected either links or ranks; got {'neither' if links is None else 'both'}")
+    when = _when(at, at_step, mtbf, for_, mttr)
+    if links is None:
+        return Cut(when, tuple(dict.fromkeys(ranks or ())))
+    return Cut(when, None, (links,) if isinstance(links, str) else tuple(links))
+
+
+@dataclass(frozen=True)
+class Slow(Fault):
+    """A rank computes more slowly."""
+
+    kind, search_weight = "slow", 1
+    factor: float
+
+    @property
+    @override
+    def effects(self) -> tuple[Primitive, ...]:
+        return (Throttle(self.factor),)
+
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any]:
+        # Lasting slowdowns would multiply without bound.
+        return {"rank": draw.ranks[0], "at": draw.at, "factor": 8, "for": draw.length or draw.whole}
+
+
+@register_fault(Slow.kind)
+def slow(
+    factor: Positive,
+    rank: Rank | None = None,
+    at: Duration | None = None,
+    at_step: Step | None = None,
+    for_: PositiveDuration | None = None,
+    mtbf: PositiveDuration | None = None,
+    mttr: PositiveDuration | None = None,
+) -> Fault:
+    """Slow down a rank's computations for some time, including the current one.
+
+    Args:
+        factor: how many times longer computations take.
+        rank: the rank; null, with `mtbf` only, for every rank independently.
+        at: start of the slowdown.
+        at_step: step at whose start the slowdown begins, instead of `at`.
+        for_: duration; null for the rest of the run.
+        mtbf: mean time between failures, exponentially distributed, instead of `at` and `at_step`.
+        mttr: mean duration, exponentially distributed, instead of `for`.
+    """
+    return Slow(_when(at, at_step, mtbf, for_, mttr), _one(rank, mtbf), factor)
+
+
+@dataclass(frozen=True)
+class Join(Fault):
+    """A worker takes no part at first."""
+
+    kind, search_weight = "join", 1
+
+    @property
+    @override
+    def latecomers(self) -> tuple[int, ...]:
+        return self.ranks or ()
+
+    @staticmethod
+    @override
+    def drawn(draw: Draw) -> dict[str, Any] | None:
+        return {"rank": draw.ranks[0], "at": draw.at} if draw.is_elastic else None
+
+
+@register_fault(Join.kind)
+def join(rank: Rank, at: Duration | None = None, at_step: Step | None = None) -> Fault:
+    """Let a worker take no part at first, and join later; `world_size` counts it.
+
+    It needs a strategy without a server that has `on_peer_loss: drop` or `wait`. The worker copies the state of
+    another one. Under local steps, it joins when the next round begins.
+
+    Args:
+        rank: the worker.
+        at: time from which it may join.
+        at_step: its first step, instead of `at`; the others wait for it there.
+    """
+    if (at is None) == (at_step is None):
+        raise ValueError(f"at: expected either at or at_step; got {'neither' if at is None else 'both'}")
+    return Join(When(at, at_step, None, math.inf, None), (rank,))
+
+
+@dataclass(frozen=True)
+class Availability(Fault):
+    """Workers go down at the times in a file; `load` reads them into `rows`."""
+
+    kind = "availability"
+    down: Primitive
+    reading: Reading
+    rows: Outages | None = None
+    report: tuple[str, ...] = ()
+
+    @property
+    @override
+    def effects(self) -> tuple[Primitive, ...]:
+        return (self.down,)
+
+    @property
+    @override
+    def outages(self) -> Outages:
+        return self.rows or {}
+
+    @override
+    def load(self, world_size: int) -> Fault:
+        rows, report = read_outages(self.reading, world_size)
+        return replace(self, rows=rows, report=tuple(report))
+
+    @override
+    def lines(self) -> list[str]:
+        return list(self.report)
+
+    def __str__(self) -> str:
+        return "an outage in the availability trace"
+
+
+@register_fault(Availability.kind)
+def availability(
+    path: TracePath,
+    *,
+    down: Literal["crash", "freeze"] = "crash",
+    from_first_row: bool = False,
+    offset: Duration = 0.0,
+    time_unit: Literal["ns", "us", "ms", "s", "min", "h", "d"] | None = None,
+    replace_after: Duration | Literal["never"] | None = None,
+    workers_per_machine: Annotated[int, Field(ge=1)] = 1,
+) -> Fault:
+    """Take workers down and up again as a file says, such as a log of spot machines or of federated clients.
+
+    The file has counts of machines over time, or the events of single machines. With counts, the highest ranks leave
+    first. The last state holds after the file's end. The run prints how it read the file.
+
+    Args:
+        path: a table with the columns `t,worker,up`, `time,event,node` or `time,count`; or a trace of SkyPilot, Bamboo
+            or InfiniteHBD.
+        down: `crash`, the others learn of an outage at once; `freeze`, they learn of it by `real.heartbeat_timeout`,
+            and a shorter one only delays the worker.
+        from_first_row: whether the earliest row is time 0, for times such as seconds since 1970; always so with dates.
+        offset: the time in the trace at which the run starts.
+        time_unit: the unit of times that have none in the file; null for `ms` in Bamboo's format, `d` in
+            InfiniteHBD's, and `s` otherwise.
+        replace_after: with named machines, the time until a worker that lost its machine may take a free one; `never`
+            keeps each worker on one machine. Null for 1 min with `add` and `remove`, and `never` otherwise.
+        workers_per_machine: how many consecutive ranks share a machine of the trace.
+    """
+    if replace_after == 0:
+        raise ValueError("replace_after: expected more than 0 s, or never; got 0 s")
+    delay = math.inf if replace_after == "never" else replace_after
+    reading = Reading(path, from_first_row, offset, time_unit, delay, workers_per_machine)
+    return Availability(NEVER, None, Kill() if down == "crash" else Suspend(), reading)
+
+
+@dataclass(frozen=True)
+class Byzantine(Fault):
+    """Workers send wrong updates."""
+
+    kind, rank_key, is_honest = "byzantine", "ranks", False
+    falsification: Falsification
+
+    @override
+    def applied_to(self, strategy: Strategy) -> Strategy:
+        return self.falsification.by(frozenset(self.ranks or ()), strategy)
+
+    def __str__(self) -> str:
+        return f"byzantine {self._who} from step {self.falsification.first_step} on"
+
+    @override
+    def check_training(self, scenario: Scenario) -> None:
+        strategy, codec, last = scenario.strategy.build(), scenario.codec.build(), max(self.ranks or ())
+        if last >= scenario.world_size:
+            raise ValueError(f"ranks: expected workers, 0 to {scenario.world_size - 1}; got {last}")
+        if self.falsification.attack is not None:
+            _check_attack(self.falsification.attack, scenario)
+        elif not strategy.updates.is_encoded:
+            raise ValueError(
+                "byzantine workers need a strategy that passes its updates to the scenario's codec, such as "
+                f"all_reduce, parameter_server, local_sgd or fedavg; got {scenario.strategy.kind!r}"
+            )
+        elif strategy.updates.is_summed and can_add(codec, scenario.world_size) and not codec.is_summable:
+            raise ValueError(
+                f"byzantine workers need strategy.algorithm 'broadcast' with codec {scenario.codec.kind!r}, which all "
+                "ranks compute together otherwise"
+            )
+
+
+@register_fault(Byzantine.kind)
+def byzantine(
+    ranks: Ranks,
+    factor: Annotated[float, Field(ge=-1e30, le=1e30)] = -1.0,
+    noise: Annotated[float, Field(ge=0, le=1e30)] = 0.0,
+    at_step: Annotated[int, Field(ge=1, lt=2**31)] = 1,
+    attack: Attack | None = None,
+) -> Fault:
+    """Let workers send wrong updates, in simulations and in real mode: `factor u + noise z` instead of u.
+
+    u is the update that a worker passes to the codec: a gradient, the change of its model, or in gossip its parameters;
+    z is standard normal. The default flips the sign; `factor: 0` sends zeros, or only noise. Otherwise the workers
+    follow the protocol and know nothing about the others' updates. The strategy's `aggregation` is the defence.
+
+    An `attack` replaces this. `label_flip` changes the workers' training data. `alie`, `ipm` and `mimic` see the honest
+    updates of the same step, at no cost in messages: the faulty workers compute and send as usual, and the server
+    replaces their decoded updates before it aggregates. In a step without honest updates they stay as they are.
+
+    Args:
+        ranks: the faulty workers.
+        factor: factor on their updates.
+        noise: standard deviation of the noise added to each value.
+        at_step: the first faulty step, by the worker's own count; with `fedavg`, the round; with an `attack`, the
+            server's step.
+        attack: the attack, instead of `factor` and `noise`.
+    """
+    if attack is not None and (factor, noise) != (-1, 0):
+        raise ValueError("attack: expected either an attack, or factor and noise; got both")
+    if attack is not None and attack.relabel is not None and at_step > 1:
+        raise ValueError(f"at_step: expected 1 with wrong labels, which hold from the start; got {at_step}")
+    return Byzantine(NEVER, tuple(dict.fromkeys(ranks)), Falsification(factor, noise, at_step, attack))
+
+
+def _check_attack(attack: Attack, scenario: Scenario) -> None:
+    strategy, model = scenario.strategy.build(), scenario.model.build()
+    if attack.forge is not None and not strategy.updates.is_attackable:
+        raise ValueError(
+            "attack: it sees the honest updates, so it needs a strategy that takes an aggregation: fedavg, "
+            "bidirectional, or parameter_server with sync bsp, backup, k_sync or k_async; "
+            f"got {scenario.strategy.kind!r}"
+        )
+    if attack.relabel is not None and (model.is_correct is None or model.facts.is_language):
+        raise ValueError(f"attack: wrong labels need a model that classifies; got {scenario.model.kind!r}")
+    if attack.relabel is not None and strategy.models.is_bitwise:
+        raise ValueError(f"attack: with wrong labels, the workers of {scenario.strategy.kind!r} could not decode")

@@ -1,0 +1,257 @@
+"""The `fault` family: failures injected during a run.
+
+A fault occurs once (`at` a time, or `at_step`, when a rank begins a step) or repeatedly at random (`mtbf` and `mttr`,
+the mean time between failures and the mean time to repair).
+
+Each kind is a subclass of `Fault` in `fault_kinds`. It lists its primitive effects, which are all that the drivers
+know. Byzantine workers do not involve the driver: they are part of the strategy, so they behave the same in both modes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
+
+from psgdsim.base.lazy import np
+from psgdsim.base.registry import Family
+from psgdsim.base.units import TIME
+from psgdsim.scenario.disturbances.availability import Outages
+from psgdsim.scenario.disturbances.link_rows import links_matching
+from psgdsim.strategies.base import Strategy
+from psgdsim.topologies.base import Topology
+
+if TYPE_CHECKING:
+    from psgdsim.scenario.schema import Scenario
+
+
+@dataclass(frozen=True)
+class When:
+    """The start and duration of a fault.
+
+    Args:
+        at: the time at which it begins [s], or None.
+        at_step: the step at which it begins, or None.
+        mtbf: the mean of the exponential time from the start, or the last repair, to the next fault [s]; or None.
+        length: the duration [s]; infinite for a permanent fault.
+        mttr: the mean of an exponential duration [s], instead of `length`; or None.
+    """
+
+    at: float | None
+    at_step: int | None
+    mtbf: float | None
+    length: float
+    mttr: float | None
+
+    def draw_wait(self, rng: np.random.Generator) -> float:
+        """Draw the time until the next occurrence [s]."""
+        return math.inf if self.mtbf is None else float(rng.exponential(self.mtbf))
+
+    def draw_length(self, rng: np.random.Generator) -> float:
+        """Draw the duration of one occurrence [s]."""
+        return self.length if self.mttr is None else float(rng.exponential(self.mttr))
+
+    def __str__(self) -> str:
+        if self.at is not None:
+            return f"at {TIME.format(self.at)}"
+        if self.at_step is not None:
+            return f"at step {self.at_step}"
+        return f"every {TIME.format(self.mtbf or 0.0)} on average"
+
+
+NEVER: Final = When(None, None, None, math.inf, None)
+"""The timing of a fault that the driver never has to trigger."""
+
+
+@dataclass(frozen=True)
+class Kill:
+    """A rank loses its memory. It starts again when the fault ends, and takes part from `restart_at_step` if given."""
+
+    restart_at_step: int | None = None
+
+
+@dataclass(frozen=True)
+class Suspend:
+    """A rank stops answering, and is lost if that outlasts `real.heartbeat_timeout`."""
+
+
+@dataclass(frozen=True)
+class Throttle:
+    """A rank's computations take `factor` times as long."""
+
+    factor: float
+
+
+@dataclass(frozen=True)
+class Disconnect:
+    """No traffic crosses the links that match `links`; without any, none passes between the ranks and the rest."""
+
+    links: tuple[str, ...] = ()
+
+
+Primitive = Kill | Suspend | Throttle | Disconnect
+_P = TypeVar("_P", bound=Primitive)
+
+
+class Draw(NamedTuple):
+    """Random values from which `search_faults` lets a kind make a fault; times are written with their unit.
+
+    Attributes:
+        ranks: one or two workers.
+        at: the start.
+        length: a duration, or None for the rest of the run.
+        silence: the same, but half of the draws outlast `real.heartbeat_timeout`, however short the run is.
+        whole: the duration of the run without faults.
+        is_elastic: whether the strategy admits workers later.
+    """
+
+    ranks: list[int]
+    at: str
+    length: str | None
+    silence: str | None
+    whole: str
+    is_elastic: bool
+
+
+@dataclass(frozen=True)
+class Fault:
+    """A fault to inject.
+
+    Attributes:
+        kind: the name of its factory.
+        rank_key: the factory's parameter that names the ranks.
+        search_weight: how often `search_faults` draws this kind, relative to the other direct subclasses.
+        is_honest: whether all workers still send their true updates; see `applied_to`.
+        when: the start and duration.
+        ranks: the affected ranks, or None for all. Each has its own times, unless the fault disconnects them.
+    """
+
+    kind: ClassVar[str]
+    rank_key: ClassVar[str] = "rank"
+    search_weight: ClassVar[int] = 0
+    is_honest: ClassVar[bool] = True
+
+    when: When
+    ranks: tuple[int, ...] | None
+
+    @property
+    def effects(self) -> tuple[Primitive, ...]:
+        """The primitive effects, at most one of each type. They begin and end together."""
+        return ()
+
+    def effect(self, primitive: type[_P]) -> _P | None:
+        """Return the effect of this type, if there is one."""
+        return next((each for each in self.effects if isinstance(each, primitive)), None)
+
+    @property
+    def links(self) -> tuple[str, ...]:
+        """The patterns of the links that go down."""
+        return (self.effect(Disconnect) or Disconnect()).links
+
+    @property
+    def is_partition(self) -> bool:
+        """Whether it separates its ranks from the rest."""
+        return Disconnect() in self.effects
+
+    @property
+    def may_lose_ranks(self) -> bool:
+        """Whether a rank may lose its memory."""
+        return bool(self.effect(Kill) or self.effect(Suspend))
+
+    @property
+    def latecomers(self) -> tuple[int, ...]:
+        """The workers that take no part before `when`."""
+        return ()
+
+    @property
+    def needs_driver(self) -> bool:
+        """Whether only a simulated or emulated run can carry it out."""
+        return bool(self.effects or self.latecomers)
+
+    @property
+    def outages(self) -> Outages | None:
+        """The times for each worker, if they replace `when`."""
+        return None
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether it may end."""
+        return self.when.length < math.inf or self.when.mttr is not None or self.outages is not None
+
+    @property
+    def begin(self) -> float:
+        """The earliest time at which it may occur [s]."""
+        return self.when.at or min((own[0].start for own in (self.outages or {}).values() if own), default=0.0)
+
+    def load(self, _world_size: int, /) -> Fault:
+        """Return the fault with its file read; raise `ValueError` if that is not valid."""
+        return self
+
+    def lines(self) -> list[str]:
+        """Return what a user should know about how its file was read."""
+        return []
+
+    def applied_to(self, strategy: Strategy) -> Strategy:
+        """Return the strategy as the workers run it under this fault."""
+        return strategy
+
+    @staticmethod
+    def drawn(_draw: Draw, /) -> dict[str, Any] | None:
+        """Return the factory's parameters for a random fault, or None if the kind does not suit the run."""
+        return None
+
+    @property
+    def _who(self) -> str:
+        return f"rank{'s' if len(self.ranks) > 1 else ''} {', '.join(map(str, self.ranks))}" if self.ranks else "ranks"
+
+    def __str__(self) -> str:
+        return f"{self.kind} of {', '.join(self.links) or self._who} {self.when}"
+
+    def check(self, topology: Topology, num_ranks: int) -> None:
+        """Raise `ValueError` if a rank or link does not exist; the message begins with the offending key."""
+        if beyond := [rank for rank in self.ranks or () if rank >= num_ranks]:
+            raise ValueError(f"{self.rank_key}: expected ranks of 0 to {num_ranks - 1}; got {beyond[0]}")
+        links_matching("links", self.links, topology)
+        if self.is_partition:
+            _check_sides(self.rank_key, set(self.ranks or ()), topology.by_host, num_ranks)
+
+    def check_training(self, scenario: Scenario) -> None:
+        """Raise `ValueError` if the scenario's training does not allow this fault; the message is as in `check`."""
+        if self.latecomers:
+            _check_admission(self.rank_key, scenario)
+        elif (kill := self.effect(Kill)) and kill.restart_at_step is not None:
+            _check_admission("restart_at_step", scenario)
+
+
+faults = Family("fault", product=Fault)
+register_fault = faults.register
+
+
+def with_faults(strategy: Strategy, among: Iterable[Fault]) -> Strategy:
+    """Return a strategy as the workers run it under these faults."""
+    for fault in among:
+        strategy = fault.applied_to(strategy)
+    return strategy
+
+
+def _check_admission(key: str, scenario: Scenario) -> None:
+    if scenario.strategy.build().elasticity is None:
+        raise ValueError(
+            f"{key}: expected a strategy without a server that has on_peer_loss drop or wait; "
+            f"got {scenario.strategy.kind!r} without that"
+        )
+    if len({rank for spec in scenario.faults for rank in spec.build().latecomers}) >= scenario.world_size:
+        raise ValueError("rank: expected a worker that is there from the start; all of them join later")
+
+
+def _check_sides(key: str, inside: set[int], topology: Topology, num_ranks: int) -> None:
+    if len(inside) == num_ranks:
+        raise ValueError(f"{key}: expected some of the ranks, so that there is a rest; got all of them")
+    hosts = {topology.host_of(rank): rank for rank in inside}
+    for rank in range(num_ranks):
+        if rank not in inside and (host := topology.host_of(rank)) in hosts:
+            raise ValueError(
+                f"{key}: expected whole hosts; got rank {hosts[host]} without rank {rank}, which is on "
+                f"{topology.hosts[host]}, too"
+            )

@@ -1,0 +1,163 @@
+"""The families of parts that a scenario can name, both built in and from installed plugins."""
+
+from __future__ import annotations
+
+import importlib.util
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
+from functools import cache
+from pathlib import Path
+from types import ModuleType
+from typing import Final
+
+from psgdsim.base import edits
+from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.registry import Family, Part
+from psgdsim.codecs.base import codecs
+from psgdsim.core.compute_times import compute_times
+from psgdsim.core.metrics.base import metrics
+from psgdsim.core.optimizers import optimizers, schedules
+from psgdsim.data.base import datasets, partitions
+from psgdsim.models.base import models
+from psgdsim.scenario.disturbances import (
+    change_kinds,  # noqa: F401 - they register the built-in kinds
+    fault_kinds,  # noqa: F401 - they register the built-in kinds
+)
+from psgdsim.scenario.disturbances.changes import changes
+from psgdsim.scenario.disturbances.faults import faults
+from psgdsim.strategies.base import strategies
+from psgdsim.strategies.common.aggregation import aggregations
+from psgdsim.strategies.common.attacks import attacks
+from psgdsim.strategies.delay_compensation import delay_compensations
+from psgdsim.strategies.federated.selection import client_selections
+from psgdsim.topologies.base import topologies
+
+FAMILIES: Final[dict[str, Family]] = {
+    "models": models,
+    "datasets": datasets,
+    "partitions": partitions,
+    "strategies": strategies,
+    "delay_compensations": delay_compensations,
+    "aggregations": aggregations,
+    "client_selections": client_selections,
+    "codecs": codecs,
+    "optimizers": optimizers,
+    "schedules": schedules,
+    "topologies": topologies,
+    "compute": compute_times,
+    "changes": changes,
+    "faults": faults,
+    "attacks": attacks,
+    "metrics": metrics,
+}
+"""Every family, under the name that `psgdsim list` gives it."""
+
+BY_PRODUCT: Final[dict[type, Family]] = {family.product: family for family in FAMILIES.values()}
+"""The family for each product class; a parameter annotated with such a class is a nested spec."""
+
+BY_NAME: Final[dict[str, Family]] = {family.name: family for family in FAMILIES.values()}
+"""Every family, under the name that its parts have as `family`."""
+
+ENTRY_POINT_GROUP: Final = "psgdsim.plugins"
+
+_importing: Final = ContextVar("importing", default="")
+"""The module that is being imported for its objects."""
+
+
+def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool = False) -> None:
+    """Import a module that registers parts.
+
+    Args:
+        module: the module's name.
+        folder: a folder to search if the module is not installed; the working directory is also searched.
+        has_objects: whether it is imported for a model or data in it. It may then be a script: it sees no command-line
+            arguments, and must not start runs.
+
+    Raises:
+        PsgdsimError: it cannot be imported; the message names the reason.
+    """
+    try:
+        if not (has_objects and module == script_name()):
+            _find(module, (folder, Path()))
+            with _undone_on_error(), edits.importing(module), _as_library(module) if has_objects else nullcontext():
+                importlib.import_module(module)
+    except PsgdsimError:
+        raise
+    except (Exception, SystemExit) as error:
+        advice = "; is it installed, or beside the scenario?" if isinstance(error, ModuleNotFoundError) else ""
+        raise PsgdsimError(f"cannot import {module!r}: {type(error).__name__}: {error}{advice}") from error
+
+
+def registered_parts() -> list[Part]:
+    """Return the parts of all families that are not built in."""
+    return [part for family in FAMILIES.values() for part in family if not part.is_built_in]
+
+
+@contextmanager
+def _undone_on_error() -> Iterator[None]:
+    """Remove the parts that a module has registered before its import fails."""
+    before = set(registered_parts())
+    try:
+        yield
+    except BaseException:
+        for part in set(registered_parts()) - before:
+            if part.home not in sys.modules:
+                BY_NAME[part.family].forget(part.name)
+        raise
+
+
+@contextmanager
+def _as_library(module: str) -> Iterator[None]:
+    token, arguments, sys.argv = _importing.set(module), sys.argv, [module]
+    try:
+        yield
+    finally:
+        sys.argv = arguments
+        _importing.reset(token)
+
+
+def refuse_during_import() -> None:
+    """Raise `ScenarioError` if a script starts a run while it is imported for its objects; that might never end."""
+    if module := _importing.get():
+        raise ScenarioError(f'{module} starts a run when it is imported; move that under if __name__ == "__main__":')
+
+
+def script_name() -> str | None:
+    """Return the name by which another process imports the running script; None in a notebook, for example."""
+    main = vars(sys.modules["__main__"])
+    file = Path(main.get("__file__") or "")
+    name = getattr(main.get("__spec__"), "name", file.stem)
+    return name if file.suffix == ".py" and all(map(str.isidentifier, name.split("."))) and name != "__main__" else None
+
+
+def plugin_module(module: str) -> ModuleType | None:
+    """Return a plugin that has been imported; the running script stands for itself."""
+    return sys.modules.get("__main__" if module == script_name() else module)
+
+
+def _find(module: str, folders: Iterable[Path | None]) -> None:
+    """Append the module's folder to `sys.path`, so that the processes of a real run can import it too."""
+    top = module.partition(".")[0]
+    if module not in sys.modules:
+        importlib.invalidate_caches()  # its file may be newer than Python's listing of the folder
+    if top in sys.modules or importlib.util.find_spec(top) is not None:
+        return
+    for folder in folders:
+        if folder is not None and ((folder / f"{top}.py").is_file() or (folder / top).is_dir()):
+            sys.path.append(str(folder.resolve()))
+            return
+
+
+@cache
+def import_installed_plugins() -> None:
+    """Import the modules that installed packages name in the entry-point group `psgdsim.plugins`, once.
+
+    Raises:
+        PsgdsimError: one of them cannot be imported.
+    """
+    from importlib.metadata import entry_points
+
+    for entry_point in entry_points(group=ENTRY_POINT_GROUP):
+        import_plugin(entry_point.module)

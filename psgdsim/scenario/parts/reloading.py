@@ -1,0 +1,133 @@
+"""Import the user's modules again after an edit, so that the code that runs is that in the files.
+
+An edited module is dropped and imported into a new namespace. `importlib.reload` would reuse the old one, and so change
+the globals of functions that the user still holds, such as those of an object given as `model=`.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Collection, Iterable
+from types import ModuleType
+from typing import Final, NamedTuple
+
+from psgdsim.base import edits
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.log import logger
+from psgdsim.base.registry import Part
+from psgdsim.base.sources import place_of, top_of
+from psgdsim.scenario.parts.families import BY_NAME, import_plugin, registered_parts
+from psgdsim.scenario.parts.local_code import release
+
+
+class _Dropped(NamedTuple):
+    """A module that awaits its next import, and the parts that it had registered."""
+
+    module: ModuleType
+    parts: list[Part]
+
+
+_dropped: Final[dict[str, _Dropped]] = {}
+
+
+def prefer_plugins(plugins: Iterable[str]) -> None:
+    """Let plugins take their names back from notebook cells, as their first import does."""
+    tops = set(map(top_of, plugins))
+    for part in registered_parts() if tops else ():
+        if part.hidden is not None and top_of(part.hidden.home) in tops:
+            BY_NAME[part.family].restore(part.hidden)
+
+
+def drop_edited(plugins: Iterable[str], settings: object) -> set[str]:
+    """Forget the edited modules among some plugins and those that a raw scenario may need; return their names.
+
+    All are dropped before any is imported, because an edit may have moved a part from one to another.
+    """
+    parts = [part for part in registered_parts() if part.home]
+    homes = set(map(top_of, _homes_to_check(parts, settings)))
+    tops = set(map(top_of, plugins)) | {home for home in homes if not edits.is_gone(home)}
+    edited = {unit for top in tops for unit in edits.edited(top)}
+    for top in edited:
+        _keep_findable(top)
+        edits.remove_old_bytecode(top)
+    names = {name for name in list(sys.modules) if top_of(name) in edited}
+    for name in names:
+        _dropped[name] = _Dropped(sys.modules.pop(name), [part for part in parts if part.home == name])
+    for part in parts:
+        if part.home in names or _is_of_earlier_import(part):
+            BY_NAME[part.family].forget(part.name)
+    return names
+
+
+def _homes_to_check(parts: Collection[Part], settings: object) -> set[str]:
+    """Return the modules whose parts a scenario names, and those that may have got a new part.
+
+    The others are left alone, because checking a module reads all files of its package.
+    """
+    words = _words(settings) if parts else set()
+    named = {part.home for part in parts if part.name in words}
+    others = {part.home for part in parts} - named
+    return named | set(filter(edits.is_file_edited, others))
+
+
+def _words(settings: object) -> set[str]:
+    return set(re.findall(r"\w+", repr(settings)))
+
+
+def _is_of_earlier_import(part: Part) -> bool:
+    """Whether the user has reloaded a part's module, which has not registered it again."""
+    spec = edits.spec_of(part.home)
+    return spec is not None and spec is not part.origin and not getattr(spec, "_initializing", False)
+
+
+def _keep_findable(top: str) -> None:
+    """Put a module's folder on the search path; it may have been found in an earlier working directory."""
+    place = place_of(top)
+    if place is not None and place.exists() and str(place.parent) not in sys.path:
+        sys.path.append(str(place.parent))
+
+
+def import_dropped(fresh: Collection[str], settings: object) -> list[str]:
+    """Import the dropped modules that had registered parts, and say which modules have been reloaded.
+
+    Args:
+        fresh: the modules that have just been dropped. Others have failed before, and wait until they are needed.
+        settings: the raw scenario with its overrides. It needs the modules whose parts it names.
+
+    Returns:
+        The errors of the modules that it needs.
+    """
+    errors = []
+    for name, dropped in sorted(_dropped.items()):
+        is_needed = _is_needed(dropped, settings)
+        if is_needed or (dropped.parts and name in fresh):  # a helper comes back with the module that imports it
+            try:
+                import_plugin(name, has_objects=True)  # like a module of objects, it may be a script
+            except PsgdsimError as error:
+                if is_needed:
+                    errors.append(str(error))
+    _announce(fresh)
+    return errors
+
+
+def _is_needed(dropped: _Dropped, settings: object) -> bool:
+    """Whether a scenario names a part of a dropped module that no other code has registered since."""
+    missing = {part.name for part in dropped.parts if part.name not in BY_NAME[part.family]}
+    return bool(missing) and not missing.isdisjoint(_words(settings))
+
+
+def _announce(fresh: Collection[str]) -> None:
+    """Name the dropped modules that are back, except for helpers that a function has imported since."""
+    back = {name: _dropped.pop(name) for name in list(_dropped) if name in sys.modules}
+    for name, dropped in back.items():
+        _rebind(dropped.module, sys.modules[name])
+    if tops := {top_of(name) for name, dropped in back.items() if dropped.parts or name in fresh}:
+        logger.info(f"reloaded after an edit: {', '.join(sorted(tops))}")
+
+
+def _rebind(old: ModuleType, new: ModuleType) -> None:
+    """Let the variables of the notebook or script refer to a module's new version, as after `importlib.reload`."""
+    variables = vars(sys.modules["__main__"])
+    variables.update({name: new for name, value in variables.items() if value is old})
+    release()  # a local part may read the module through such a variable

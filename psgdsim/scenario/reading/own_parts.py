@@ -1,0 +1,49 @@
+"""The user's parts in a scenario: where they come from, and whether they are still the registered ones."""
+
+from __future__ import annotations
+
+from psgdsim.base import edits
+from psgdsim.base.registry import Part
+from psgdsim.base.sources import top_of
+from psgdsim.scenario.parts.families import plugin_module
+from psgdsim.scenario.parts.local_code import is_local
+from psgdsim.scenario.reading.objects import ANONYMOUS, objects_of
+from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.spec import PartSpec, is_outdated, specs_in
+
+
+def specs_of(scenario: Scenario) -> list[PartSpec]:
+    """Return all specs of a scenario, including nested ones."""
+    return list(specs_in([*dict(scenario).values(), scenario.evaluate.metrics]))
+
+
+def own_parts(scenario: Scenario) -> list[Part]:
+    """Return the registered parts of a scenario that are not built in, each once."""
+    parts = {spec.part for spec in specs_of(scenario) if not spec.part.is_built_in and spec.kind.isidentifier()}
+    return sorted(parts, key=lambda part: (part.family, part.name))
+
+
+def local_parts(scenario: Scenario) -> list[Part]:
+    """Return the parts of a scenario that a notebook cell or a script has defined."""
+    return list(filter(is_local, own_parts(scenario)))
+
+
+def unlisted_modules(scenario: Scenario) -> list[str]:
+    """Return the modules that have registered parts of a scenario, and are not among its `plugins`."""
+    return sorted({part.home for part in own_parts(scenario) if not is_local(part)} - {*scenario.plugins})
+
+
+def with_all_plugins(scenario: Scenario) -> Scenario:
+    """Return a scenario for processes that import nothing but its `plugins`."""
+    return scenario.model_copy(update={"plugins": (*scenario.plugins, *unlisted_modules(scenario))})
+
+
+def is_current(scenario: Scenario) -> bool:
+    """Whether the code of a scenario's parts and plugins is still that with which it was read."""
+    if any(map(is_outdated, own_parts(scenario))):
+        return False
+    for given in objects_of(scenario).values():
+        module, _, name = given.kind.rpartition(".")
+        if given.kind != ANONYMOUS and getattr(plugin_module(module), name, None) is not given.value:
+            return False
+    return not any(edits.edited(top_of(module)) for module in with_all_plugins(scenario).plugins)

@@ -1,0 +1,457 @@
+"""One-line warnings about scenarios that are valid but may not do what the user expects."""
+
+from __future__ import annotations
+
+import math
+import unicodedata
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+from psgdsim.base import trees
+from psgdsim.base.errors import CodecError, ScenarioError
+from psgdsim.base.lazy import np
+from psgdsim.base.units import TIME, horizon
+from psgdsim.base.wording import for_caller
+from psgdsim.codecs.oriented import for_layout
+from psgdsim.codecs.shapes import size_ratio
+from psgdsim.core.columns import RECORDED, RENAMED
+from psgdsim.core.task import Task
+from psgdsim.core.trace import Outcome
+from psgdsim.data.report import warnings
+from psgdsim.models import tuning
+from psgdsim.models.base import split_state
+from psgdsim.scenario.building.privacy import privacy_warnings
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.spec import PartSpec
+from psgdsim.scenario.sweep import count_settings
+from psgdsim.scenario.warnings.idle_keys import idle_keys
+from psgdsim.scenario.warnings.learning import has_batches_of_one, has_not_learnt
+from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast
+from psgdsim.strategies.federated.sharing import Sharing
+
+UNUSED: Final = "this has changed nothing"
+"""Part of the warning about faults and traces that begin after the end of a run."""
+
+MAX_LISTED: Final = 3
+"""The maximum number of items listed in one warning."""
+
+_EVALUATION: Final = "the training loss is"
+
+CheckBefore = Callable[[Experiment], str | None]
+CheckAfter = Callable[[Experiment, Outcome], str | None]
+
+
+def _is_one_of_many(experiment: Experiment) -> str | None:
+    sweep = experiment.scenario.sweep
+    if sweep is None:
+        return None
+    try:
+        num = f"{count_settings(sweep)} settings"
+    except ScenarioError:  # a file that only the sweep needs
+        num = "other settings"
+    return f"this is the scenario alone; {for_caller('`psgdsim sweep`', 'psgdsim.sweep')} runs it with {num}"
+
+
+def _names_almost_alike(experiment: Experiment) -> str | None:
+    """Warn about nearly identical names in a network file, which may be typos."""
+    if experiment.scenario.topology.kind != "custom":
+        return None
+    links = experiment.topology.build(experiment.num_ranks).links
+    known: dict[str, str] = {}
+    for name in dict.fromkeys(end for link in links for end in (link.src, link.dst) if end):
+        first = known.setdefault(unicodedata.normalize("NFKC", name).casefold().strip(" ."), name)
+        if first != name:
+            return f"topology: {first!r} and {name!r} are two places in the network; write them alike if they are one"
+    return None
+
+
+def _momentum_twice(experiment: Experiment) -> str | None:
+    """Warn if both the codec and the optimizer or strategy apply momentum."""
+    scenario = experiment.scenario
+    first = next(_momenta(scenario.codec, "codec"), None)
+    others = [*_momenta(scenario.optimizer, "optimizer"), *_momenta(scenario.strategy, "strategy")]
+    if first is None or not others:
+        return None
+    return (
+        f"momentum acts twice, by {first} and by {others[0]}: steps are many times as long as with one of them; set "
+        "either to 0"
+    )
+
+
+def _momenta(spec: PartSpec, path: str) -> Iterator[str]:
+    """Yield the paths in a spec and its nested specs that set a momentum."""
+    for name, value in spec.parameters.items():
+        if (name == "b1" or "momentum" in name) and isinstance(value, int | float) and value:
+            yield f"{path}.{name} ({value:g})"
+    for name, inner in _inside(spec):
+        yield from _momenta(inner, f"{path}.{name}")
+
+
+def _inside(spec: PartSpec) -> Iterator[tuple[str, PartSpec]]:
+    """Yield the specs nested in a spec, each with its relative path."""
+    for name, value in spec.parameters.items():
+        if isinstance(value, PartSpec):
+            yield name, value
+        elif isinstance(value, list | tuple | Mapping):
+            items = value.items() if isinstance(value, Mapping) else enumerate(value)
+            yield from ((f"{name}.{key}", each) for key, each in items if isinstance(each, PartSpec))
+
+
+def compute_of_any_batch(experiment: Experiment) -> str | None:
+    """Warn that a worker's share of the global batch takes the full compute time, unless `compute.rows` is set."""
+    scenario, compute = experiment.scenario, experiment.compute
+    is_shared = scenario.global_batch_size is not None and experiment.world_size > 1
+    if not is_shared or compute.rows is not None or compute.mean == 0:
+        return None
+    return (
+        f"compute: its time is taken for the {experiment.compute_rows:g} rows that each of {experiment.world_size} "
+        "workers has in a step, and with more workers for fewer rows; to have it scaled, say how many rows it was "
+        f"measured for, such as compute.rows={scenario.global_batch_size}"
+    )
+
+
+FEEDBACK: Final = frozenset({"error_feedback", "momentum_correction", "dgc", "fetch_sgd"})
+"""Codecs that add the compression error to the next update."""
+
+DIFFERENCES: Final = "ef21"
+"""The codec that encodes the difference from the receiver's copy, which already includes the compression error."""
+
+
+def _feedback_twice(experiment: Experiment) -> str | None:
+    """Warn if error feedback is applied twice, which makes the error grow from step to step."""
+    scenario, strategy = experiment.scenario, experiment.strategy
+    own = f"strategy.kind ({scenario.strategy.kind})"
+    pairs = [*_feedbacks(scenario.codec, "codec", own if strategy.updates.has_feedback else None)]
+    for name, inner in _inside(scenario.strategy):
+        pairs += _feedbacks(inner, f"strategy.{name}", own if strategy.updates.has_downlink_feedback else None)
+    if not pairs:
+        return None
+    return f"error feedback acts twice, by {pairs[0][0]} and by {pairs[0][1]}, so the error grows: leave one out"
+
+
+def _feedbacks(spec: PartSpec, path: str, outer: str | None) -> Iterator[tuple[str, str]]:
+    """Yield pairs of paths that both apply error feedback, the outer one first."""
+    place = f"{path}.kind ({spec.kind})"
+    if spec.kind in FEEDBACK and outer is not None:
+        yield outer, place
+    outer = place if spec.kind in {*FEEDBACK, DIFFERENCES} else outer
+    for name, inner in _inside(spec):
+        yield from _feedbacks(inner, f"{path}.{name}", outer)
+
+
+def _unequal_weights(experiment: Experiment) -> str | None:
+    """Warn that some strategies weight unequal blocks by their samples, and others weight them equally."""
+    partition, kind = experiment.scenario.data.partition, experiment.scenario.strategy.kind
+    if partition.kind != "quantity_skew" or experiment.world_size == 1 or experiment.strategy.steps.has_epochs:
+        return None
+    if partition.parameters["weighted"] == "ranks":
+        return (
+            f"data.partition: with quantity_skew, {kind} gives every worker the same weight, but fedavg weights by "
+            "rows; to compare them, set data.partition.weighted=rows"
+        )
+    if not experiment.strategy.updates.is_weighted:
+        return f"data.partition.weighted: {kind} has no weights: every worker counts the same, however few rows it has"
+    return None
+
+
+_CODECS_FOR_MATRICES: Final = frozenset({"power_sgd"})
+
+
+def lacking_matrices(scenario: Scenario) -> str | None:
+    """Return the kind of a part that is designed for matrices, if the model has only vectors."""
+    if scenario.model.kind != "sized" or scenario.model.parameters.get("width"):
+        return None
+    kind = min(_CODECS_FOR_MATRICES & {*_kinds(scenario.strategy), *_kinds(scenario.codec)}, default=None)
+    return scenario.strategy.kind if scenario.strategy.build().needs.matrices else kind
+
+
+def _vectors_for_matrices(experiment: Experiment) -> str | None:
+    """Warn that methods designed for matrices compress vectors far less."""
+    kind = lacking_matrices(experiment.scenario)
+    return kind and f"model: its arrays are vectors, of which {kind} sends more than of matrices: set model.width"
+
+
+MOST_SENT: Final = 0.9
+"""A codec for matrices that sends more than this share of a model's bytes compresses next to nothing."""
+
+
+def _next_to_no_compression(experiment: Experiment) -> str | None:
+    """Warn if PowerSGD finds few matrices that are larger than their factors."""
+    scenario = experiment.scenario
+    inner = [(f"strategy.{name}", spec) for name, spec in _inside(scenario.strategy) if spec.part.family == "codec"]
+    for path, spec in [] if _vectors_for_matrices(experiment) else [("codec", scenario.codec), *inner]:
+        kind = min(_CODECS_FOR_MATRICES & {*_kinds(spec)}, default=None)
+        if kind and (share := _share_sent(spec, experiment.task)) > MOST_SENT:
+            return (
+                f"{path}: {kind} sends {100 * share:.3g} % of the model's bytes, as it compresses only matrices with "
+                "many more inputs and outputs than its rank: lower the rank, or check the model's layout"
+            )
+    return None
+
+
+def _share_sent(codec: PartSpec, task: Task) -> float:
+    try:
+        return size_ratio(for_layout(codec.build(), task.model.layout), task.backward.shapes)
+    except CodecError:  # a downlink's; the run reports it
+        return 0.0
+
+
+def _kinds(spec: PartSpec) -> Iterator[str]:
+    yield spec.kind
+    for _, inner in _inside(spec):
+        yield from _kinds(inner)
+
+
+def _state_not_averaged(experiment: Experiment) -> str | None:
+    if not experiment.task.model.has_shared_state or experiment.strategy.models.averages_state:
+        return None
+    return (
+        f"model: its state is shared, but strategy {experiment.scenario.strategy.kind!r} does not just average it, so "
+        "evaluations may be wrong or NaN: use state recomputed"
+    )
+
+
+def _batches_of_one(experiment: Experiment) -> str | None:
+    if not has_batches_of_one(experiment):
+        return None
+    return (
+        "batch_size: a worker has one sample per batch, and the model has running statistics; batch normalisation of a "
+        "dense layer then gives 0 for every sample and nothing is learnt: raise the batch size, or use layer norm"
+    )
+
+
+def _clients_without_a_batch(experiment: Experiment) -> str | None:
+    sizes = experiment.strategy.steps.batches(experiment.task, experiment.world_size)
+    num = sum(not own for own in sizes)
+    if not num:
+        return None
+    return (
+        f"drop_last: {num} of {len(sizes)} clients have fewer samples than one batch, and never train; lower "
+        "batch_size to include them"
+    )
+
+
+def _buckets_without_stages(experiment: Experiment) -> str | None:
+    strategy, task = experiment.scenario.strategy, experiment.task
+    has_buckets = experiment.strategy.updates.is_in_pieces and strategy.parameters.get("bucket_size") is not None
+    if not has_buckets or task.backward.has_stages or experiment.large is not None:
+        return None
+    return (
+        "strategy.bucket_size: this model computes its gradient in one call; a simulation assumes that its arrays are "
+        "ready from the last to the first, by their multiplications, and real mode sends them without overlap"
+    )
+
+
+def _numbered_state_is_averaged(experiment: Experiment) -> str | None:
+    """Warn that the patterns of local layers miss state that is only numbered, as in `resnet` and equinox."""
+    local, task = experiment.scenario.strategy.parameters.get("local_parameters"), experiment.task
+    if not (local and task.model.has_shared_state and experiment.scenario.strategy.kind == "fedavg"):
+        return None
+    state = split_state(task.backward.shapes)[1]
+    are_numbered = all(name.partition("/")[2].partition("/")[0].isdecimal() for name in state)
+    if not are_numbered or state.keys() - Sharing(local).shared(task.backward.shapes):
+        return None
+    return (
+        f"strategy.local_parameters: the model's state is not named after its layers ({tuning.listed(state, 2)}), "
+        "so all of it is averaged; add the pattern 'state' to keep it on the clients, as in FedBN"
+    )
+
+
+def _exceeds_device(experiment: Experiment) -> str | None:
+    """Warn if the model's state alone is larger than a device's memory."""
+    device = experiment.compute.device
+    if device is None or device.memory is None or experiment.memory.total <= device.memory:
+        return None
+    return (
+        f"compute: parameters, gradients and optimizer state take {experiment.memory.total / 1e9:,.4g} GB on each "
+        f"device, which has {device.memory / 1e9:.4g} GB, and activations come on top; divide them among more devices "
+        "with strategy.shard, or choose a larger device"
+    )
+
+
+CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
+    _names_almost_alike,
+    _is_one_of_many,
+    _momentum_twice,
+    _feedback_twice,
+    compute_of_any_batch,
+    _unequal_weights,
+    _vectors_for_matrices,
+    _next_to_no_compression,
+    _state_not_averaged,
+    _batches_of_one,
+    _clients_without_a_batch,
+    _buckets_without_stages,
+    _numbered_state_is_averaged,
+    slow_broadcast,
+    _exceeds_device,
+)
+"""Checks before a run. Each returns a warning that names the key and the fix, or None."""
+
+
+def warnings_before(experiment: Experiment) -> Iterator[str]:
+    """Yield the warnings about an experiment before it runs."""
+    yield from warnings(experiment.task.dataset)
+    yield from (f"model: {line}" for line in experiment.task.model.setup.warnings)
+    yield from experiment.assumptions
+    yield from idle_keys(experiment.scenario)
+    yield from privacy_warnings(experiment.scenario, experiment.task)
+    for check in CHECKS_BEFORE:
+        if (line := check(experiment)) is not None:
+            yield line
+
+
+def divergence(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Return a warning if a run completed with a diverged model, otherwise None."""
+    where = next(_nonfinite_results(outcome), None)
+    if where is None:
+        return None
+    rows = (row for report in outcome.reports for row in report.rows)
+    odd = [(row["step"], row["rank"]) for row in rows if not _is_finite(row.get("loss"))]
+    if where == _EVALUATION and not odd and experiment.task.model.has_shared_state:
+        return "the evaluation is NaN, but the training is not: a shared variance may be negative; use state recomputed"
+    since = f", since step {min(odd)[0]} of rank {min(odd)[1]}" if odd else ""
+    advice = (
+        "for on_nonfinite: skip leaves out what is not finite, but not what is only too large"
+        if experiment.scenario.on_nonfinite == "skip"
+        else "or leave out updates that are not finite with on_nonfinite: skip"
+    )
+    return f"the training has diverged: {where} NaN or infinity{since}; lower optimizer.learning_rate, {advice}"
+
+
+def _nonfinite_results(outcome: Outcome) -> Iterator[str]:
+    """Yield a description of everything that is not finite at the end of a run."""
+    for i, model in enumerate(outcome.models):
+        for name, leaf in trees.named_leaves(model):
+            if not _is_finite(leaf):
+                yield f"{name}{f' of model {i}' if len(outcome.models) > 1 else ''} has"
+    for report in outcome.reports:
+        if report.rows and not _is_finite(report.rows[-1].get("loss")):
+            yield f"the loss of rank {report.rank} is"
+    finals = [row for row in outcome.evals if row["step"] == outcome.evals[-1]["step"]]  # one for each model
+    if not all(_is_finite(row["train_loss"]) for row in finals):
+        yield _EVALUATION
+
+
+def _is_finite(value: Any) -> bool:
+    return value is None or (math.isfinite(value) if isinstance(value, float) else bool(np.isfinite(value).all()))
+
+
+def _unused_codec(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Warn if the codec was never used, as can happen with a user-defined strategy."""
+    scenario = experiment.scenario
+    has_coded = experiment.task.has_coded or any(report.seconds["encode"] for report in outcome.reports)
+    if has_coded:
+        return None
+    kind = scenario.strategy.kind
+    if experiment.strategy.updates.is_postprocessed:
+        return f"the postprocessor was never applied: strategy {kind!r} never calls task.encode"
+    if not experiment.task.codec.is_identity:
+        return f"codec: {scenario.codec.kind!r} was never used: strategy {kind!r} never calls task.encode"
+    if scenario.on_nonfinite == "skip":
+        return f"on_nonfinite: skip had no effect: strategy {kind!r} never calls task.encode"
+    return None
+
+
+def _unused_codec_rate(experiment: Experiment, outcome: Outcome) -> str | None:
+    if experiment.scenario.codec_rate is None or not (outcome.engine and outcome.time):
+        return None
+    has_coded = any(report.seconds["encode"] for report in outcome.reports)
+    return None if has_coded else "codec_rate has no effect without a codec: nothing was encoded"
+
+
+def _after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Warn about events scheduled after the end of the run, such as a trace with absolute timestamps."""
+    late = [
+        f"{place} ({spec.kind}) {'has no row that holds' if math.isinf(begin) else f'begins at {begin:.12g} s'}"
+        for place, spec, begin in _dated(experiment)
+        if begin > horizon(outcome.time)
+    ]
+    if not late or not outcome.engine:  # real mode ignores all of these
+        return None
+    listed = "; ".join([*late[:MAX_LISTED], *["..."] * (len(late) > MAX_LISTED)])
+    advice = "; a trace with the times of a clock needs from_first_row: true" if "trace" in listed else ""
+    return f"the run ended at {outcome.time:.6g} s, so {UNUSED}: {listed}{advice}"
+
+
+def _dated(experiment: Experiment) -> Iterator[tuple[str, PartSpec, float]]:
+    """Yield the path, spec and start time [s] of each part that starts at a given time."""
+    scenario = experiment.scenario
+    yield "compute", scenario.compute, experiment.compute.begin(experiment.world_size)
+    for i, (spec, change) in enumerate(zip(scenario.changes, experiment.changes, strict=True)):
+        yield f"changes.{i}", spec, change.begin
+    for i, (spec, fault) in enumerate(zip(scenario.faults, experiment.faults, strict=True)):
+        yield f"faults.{i}", spec, fault.begin
+
+
+def _arriving_together(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Warn that identical workers always use the server's link simultaneously, whereas real ones drift apart."""
+    strategy, workers = experiment.strategy, outcome.reports[: experiment.world_size]
+    is_free = strategy.num_servers and not strategy.is_lock_step and len(workers) > 1
+    if not (is_free and outcome.engine and experiment.scenario.compute.kind == "constant"):
+        return None
+    firsts = [round(report.rows[0]["time"], 9) for report in workers if report.rows]
+    are_alike = len(set(firsts)) < len(firsts)
+    shares = [
+        workers[0].seconds["compute"] / (outcome.time or 1),
+        max((each.utilisation for each in outcome.links), default=0),
+    ]
+    if not are_alike or min(shares) < 0.1 or not any(outcome.reports[-1].staleness):
+        return None
+    return (
+        "compute: with a constant time the workers stay in step, and share the server's link; real ones take turns, "
+        "and can be twice as fast: give it a spread, such as "
+        f"compute={{kind: lognormal, median: {TIME.format(experiment.compute.mean)}, sigma: 0.05}}"
+    )
+
+
+def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Say where the values are that a user-defined strategy has recorded under one of psgdsim's names."""
+    if experiment.scenario.strategy.part.module.startswith("psgdsim."):  # spares reading millions of rows
+        return None
+    columns = set[str]().union(*outcome.rows)
+    moved = [f"{name} is in {RECORDED}{name}" for name in sorted({*RENAMED, "members"}) if RECORDED + name in columns]
+    return f"steps.csv: the strategy records names that psgdsim uses too; its {', '.join(moved)}" if moved else None
+
+
+def _estimated_codec_time(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Say that the time of codecs is an estimate, if they have taken any."""
+    device = experiment.codec_device
+    if device is None or not outcome.engine or not any(report.seconds["encode"] for report in outcome.reports):
+        return None
+    return (
+        f"compute: a codec's time is estimated from {device.rate / 1e12:.3g} TFLOP/s, "
+        f"{device.memory_bandwidth / 1e9:.4g} GB/s of memory bandwidth and {TIME.format(device.launch_time)} per "
+        "launch; set codec_rate if you have measured it"
+    )
+
+
+def _guessed_redundancy(experiment: Experiment, outcome: Outcome) -> str | None:
+    if not experiment.has_undeclared_redundancy(outcome):
+        return None
+    return (
+        "strategy: its workers compute several blocks at once, so a step counts at most one global batch of samples; "
+        "declare how many workers compute each sample, with Strategy(steps=Steps(redundancy=...))"
+    )
+
+
+CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
+    divergence,
+    has_not_learnt,
+    _unused_codec,
+    _unused_codec_rate,
+    _after_the_end,
+    _arriving_together,
+    _renamed_columns,
+    _estimated_codec_time,
+    _guessed_redundancy,
+)
+"""Checks after a successful run. Each returns a warning or None."""
+
+
+def warnings_after(experiment: Experiment, outcome: Outcome) -> Iterator[str]:
+    """Yield the warnings about a run that did not fail."""
+    for check in CHECKS_AFTER:
+        if outcome.error is None and (line := check(experiment, outcome)) is not None:
+            yield line

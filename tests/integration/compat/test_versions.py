@@ -1,0 +1,207 @@
+"""Runs of earlier versions are named, recomputed on request, and never passed off as new."""
+
+from __future__ import annotations
+
+import csv
+import importlib
+import json
+import shutil
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+
+import psgdsim
+from psgdsim._version import LAST_CORRECTION, __version__
+from psgdsim.cli import main
+from psgdsim.comparisons import plot
+from psgdsim.planning.shortlist import Entry
+from psgdsim.report import plot_loss
+from psgdsim.runs import worker
+from psgdsim.runs.results import provenance
+from psgdsim.runs.sweeps.executors import Executor
+from psgdsim.runs.sweeps.workers import request
+from psgdsim.sweeps import load_sweep
+
+SCENARIO = {
+    "name": "upgrade",
+    "world_size": 1,
+    "model": {"kind": "quadratic", "dim": 2},
+    "data": {"kind": "none"},
+    "batch_size": 1,
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce"},
+    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+    "compute": {"kind": "constant", "time": "250 ms"},
+    "max_steps": 4,
+}
+RIGHT, WRONG = 1.0, 3.0
+MIX = f"the runs mix versions of psgdsim: 0.1.0 (1 run), {__version__} (1 run)"
+
+
+class InProcess:
+    """A sweep's worker without a process of its own."""
+
+    def run(self, job, mode, out):
+        return worker._run(worker.Request(**json.loads(request(job, mode, out)))).error
+
+    def stop(self):
+        pass
+
+
+@pytest.fixture(autouse=True)
+def _in_process(monkeypatch, tmp_path):
+    executor = Executor(1, lambda _lock: InProcess())
+    for module in ("psgdsim.runs.sweeps.run", "psgdsim.planning.command"):
+        monkeypatch.setattr(importlib.import_module(module), "use_executor", lambda _name: nullcontext(executor))
+    monkeypatch.chdir(tmp_path)
+
+
+def backdate(run: Path, **changes: float) -> None:
+    """Make a run look like one of release 7c463f5."""
+    summary, identity = (json.loads((run / name).read_text()) for name in ("summary.json", "fingerprint.json"))
+    summary["versions"]["psgdsim"] = "0.1.0"
+    del identity["version"]
+    (run / "summary.json").write_text(json.dumps(summary | changes))
+    (run / "fingerprint.json").write_text(json.dumps(identity))
+
+
+def files(folder: Path) -> dict[Path, bytes]:
+    return {file.relative_to(folder): file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+
+
+def sweep(settings, **options):
+    said = []
+    done = psgdsim.sweep(SCENARIO, settings, out="runs", announce=said.append, **options)
+    return done, "\n".join(said)
+
+
+def command(capsys, *arguments):
+    capsys.readouterr()
+    with pytest.raises(SystemExit) as ended:
+        main(list(arguments))
+    assert not ended.value.code
+    return capsys.readouterr()
+
+
+@pytest.fixture
+def old():
+    """The one run of a sweep of the previous version, with a wrong time."""
+    folder = sweep({"seed": [0]})[0].runs[0].folder
+    backdate(folder, time_s=WRONG)
+    return folder
+
+
+@pytest.fixture
+def _mixed(old):
+    sweep({"seed": [0, 1]})
+
+
+@pytest.mark.usefixtures("old")
+def test_a_sweep_reuses_an_outdated_run_and_says_so_once(capsys):
+    done, said = sweep({"seed": [0, 1]})
+    assert done.table["time_s"].tolist() == [WRONG, RIGHT]
+    assert said.count("0.1.0 (1 run)") == said.count("recompute_old=True") == 1
+    assert not capsys.readouterr().err
+
+
+def test_recomputing_keeps_the_old_run_where_it_does_not_count(old, capsys):
+    before = files(old)
+    Path("upgrade.yaml").write_text(json.dumps(SCENARIO))
+    command(capsys, "sweep", "upgrade.yaml", "--set", "seed=0,1", "--out", "runs", "--recompute-old")
+    assert files(Path("runs/outdated", old.name)) == before
+    found = psgdsim.compare("runs")
+    assert (found.rows[0].num, found.rows[0].measures["time [s]"].mean, found.remarks) == (2, RIGHT, ())
+    assert sweep({"seed": [0, 1]}, recompute_old=True)[1] == "2 of 2 runs are there already"
+
+
+def test_an_interrupted_recomputation_loses_nothing(old, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    before = files(old)
+    with monkeypatch.context() as patch:
+        patch.setattr(importlib.import_module("psgdsim.runs.sweeps.run"), "run_all", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            sweep({"seed": [0]}, recompute_old=True)
+    assert sweep({"seed": [0]})[0].table["time_s"].tolist() == [RIGHT]
+    backdate(old)
+    sweep({"seed": [0]}, recompute_old=True)
+    assert files(Path("runs/outdated", old.name)) == before
+    assert len(list(Path("runs/outdated").iterdir())) == 2
+
+
+@pytest.mark.usefixtures("old")
+def test_new_runs_share_their_training_with_each_other_but_not_with_an_outdated_run():
+    runs = sweep({"compute.time": "250 ms,1 s,2 s"})[0].runs
+    assert [run.summary.get("values_from") for run in runs] == [None, None, runs[1].folder.name]
+
+
+def test_a_plan_warns_and_recomputes_and_continues_no_outdated_run(monkeypatch):
+    def plan(**options):
+        scenario = SCENARIO | {"model": {"kind": "quadratic", "dim": 2, "curvature": [1, 0.01]}, "max_steps": 8}
+        return psgdsim.plan(scenario, metric="train_loss", target=1e-9, seeds=1, out="plan", **options)
+
+    def continued():
+        return [file.parent for file in Path("plan").glob("*/summary.json") if "continued_from" in file.read_text()]
+
+    monkeypatch.setattr("psgdsim.planning.candidates.entries", lambda *_: [Entry("all-reduce")])
+    monkeypatch.setattr("psgdsim.planning.figure.save", lambda *_: None)
+    plan()
+    later = continued()
+    assert later
+    backdate(Path("plan", psgdsim.load_run(later[0]).summary["continued_from"]))
+    shutil.rmtree(later[0])
+    assert "recompute_old=True" in str(plan())
+    assert "continued_from" not in psgdsim.load_run(later[0]).summary
+    assert "recompute_old=True" not in str(plan(recompute_old=True))
+
+
+@pytest.mark.usefixtures("_mixed")
+def test_compare_names_a_mix_once_and_keeps_its_output_parseable(capsys):
+    forms = ["--json", *(f"--format={form}" for form in ("csv", "text", "markdown", "latex"))]
+    outputs = [command(capsys, "compare", "runs", form) for form in forms]
+    assert [(each.err.count(MIX), MIX in each.out) for each in outputs] == [(1, False)] * len(forms)
+    assert json.loads(outputs[0].out)[0]["runs"] == 2
+    assert [row["runs"] for row in csv.DictReader(outputs[1].out.splitlines())] == ["2"]
+
+
+@pytest.mark.usefixtures("_mixed")
+def test_plot_and_report_name_a_mix_once(capsys):
+    assert command(capsys, "plot", "runs", "--kind", "loss").err.count(MIX) == 1
+    assert command(capsys, "report", "runs").err.count(MIX) == 1
+    assert Path("report.html").read_text(encoding="utf-8").count(MIX) == 1
+
+
+@pytest.mark.usefixtures("_mixed")
+def test_python_functions_name_a_mix_on_standard_error(capsys, monkeypatch):
+    monkeypatch.setattr("psgdsim.base.log._public.handlers", [])  # pytest adds its own
+    assert psgdsim.compare("runs").remarks[0].startswith(MIX)
+    plot("runs", kind="loss")
+    plot_loss({run.folder.name: run for run in load_sweep("runs").runs})
+    assert capsys.readouterr().err.count(MIX) == 3
+
+
+def test_of_two_equal_simulations_the_current_one_counts(old):
+    psgdsim.run(SCENARIO, out="new")
+    assert psgdsim.compare(old, "new").rows[0].measures["time [s]"].mean == RIGHT
+
+
+def test_a_run_that_began_with_an_earlier_version_stays_outdated():
+    backdate(psgdsim.run(SCENARIO | {"checkpoint": {"every": "2 steps"}}, out="run").folder)
+    for steps in (6, 8):
+        run = psgdsim.resume("run", overrides=f"max_steps={steps}")
+        assert provenance.is_outdated(run)
+    assert f"0.1.0 resumed with {__version__} (1 run)" in psgdsim.compare("run").remarks[0]
+
+
+def test_the_releases_that_share_a_version_are_told_apart(old):
+    archive = Path(__file__).parents[2] / "support" / "sweeps_and_checkpoints_of_0_1_0.tar.xz"
+    shutil.unpack_archive(archive, "early", filter="data")
+    assert psgdsim.compare("early/sweep").remarks == ()
+    assert "0.1.0 (1 run), 0.1.0 before 7c463f5 (2 runs)" in psgdsim.compare("early/sweep", old).remarks[0]
+
+
+@pytest.mark.parametrize(("version", "is_outdated"), [("0.1.0", True), (LAST_CORRECTION, False), ("0.100.0", False)])
+def test_versions_are_ordered_by_their_numbers(version, is_outdated, tmp_path):
+    assert provenance.is_outdated(psgdsim.RunResult(tmp_path, {"versions": {"psgdsim": version}})) == is_outdated

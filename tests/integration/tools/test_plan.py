@@ -1,0 +1,121 @@
+"""A whole plan, against the runs that it speaks of."""
+
+from __future__ import annotations
+
+import csv
+import shutil
+from pathlib import Path
+
+import pytest
+
+import psgdsim
+from psgdsim.report.html import report
+from psgdsim.report.plots.dispatch import plot
+from psgdsim.sweeps import load_sweep
+
+PROBLEM = {
+    "model": {"kind": "softmax_regression"},
+    "world_size": 2,
+    "optimizer": {"kind": "sgd", "learning_rate": 0.3},
+    "compute": {"kind": "constant", "time": "5 ms"},
+    "strategy": {"kind": "all_reduce"},
+    "max_steps": 48,
+    "evaluate": {"every": "4 steps"},
+}
+METHODS = [
+    {"name": "local SGD", "strategy": {"kind": "local_sgd", "period": 4}},
+    {"name": "server", "strategy": {"kind": "parameter_server", "sync": "async"}},
+    {"name": "unfit", "strategy": {"kind": "gradient_coding", "stragglers": 5}},
+]
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("timed_as", [None, {"parameters": 3000, "layers": 2, "width": 30}], ids=["own", "timed_as"])
+def test_the_winner_takes_the_time_that_the_plan_says_and_the_plan_resumes(timed_as, tiny, tmp_path):
+    settings = tiny | PROBLEM | {"timed_as": timed_as, "sweep": {"settings": METHODS}}
+    arguments = {"over": {"topology.bandwidth": "100 kbit/s,1 Mbit/s,100 Mbit/s"}, "seeds": 2, "out": tmp_path / "plan"}
+    arguments["wider"] = ["model={kind: mlp, hidden: [12]}"] * bool(timed_as)
+    found = psgdsim.plan(settings, metric="f1", **arguments)
+    assert [set(points) for points in found.points] == [{"all-reduce", "local SGD", "server"}] * 3
+    assert found.ranges[0].method == "local SGD"
+    assert timed_as or len(str(found).splitlines()) <= 15
+    assert (found.points[0]["local SGD"].wider is not None) == ("breaks even" in str(found)) == bool(timed_as)
+    assert "left out: unfit: " in str(found)
+    assert "<svg" in (found.folder / "plan.svg").read_text()
+    assert b"/FontFile2" in (found.folder / "plan.pdf").read_bytes()
+
+    compared = psgdsim.compare(found.folder)
+    for part, points in zip(compared.parts, found.points, strict=True):
+        times = {compared.rows[i].settings["method"]: compared.rows[i].measures[compared.by].mean for i in part}
+        assert [*times] == [*points]
+        assert [*times.values()] == pytest.approx([sum(each.times) / len(each.times) for each in points.values()])
+    for index, part in enumerate(compared.parts):
+        assert [compared.rows[i].settings["method"] for i in part[1:] if not compared.behind[i]] == [
+            method for method in found.methods(index) if method in (*found.rivals(index), *found.undecided(index))
+        ]
+    assert not any("repeat the" in remark for remark in compared.remarks)
+    assert "answer: 100 kbit/s" in report(found.folder, out=tmp_path / "plan.html").read_text()
+
+    assert plot(found.folder).get_xlabel().startswith("bandwidth")
+
+    winner = next(iter(found.points[2].values()))
+    run = psgdsim.run(found.folder / "winner.yaml", out=tmp_path / "winner").summary
+    assert run["ended_by"] == "target"
+    assert (run["time_s"], run["bytes"]["total"]) == pytest.approx((winner.times[0], winner.nbytes[0]))
+    with (found.folder / "plan.csv").open(newline="") as file:
+        firsts = [row for row in csv.DictReader(file) if row["place"] == row["run"] == "1"]
+    assert float(firsts[2]["time_s"]) == winner.times[0]
+
+    runs = {file: file.stat().st_mtime_ns for file in found.folder.glob("*/summary.json")}
+    assert any("continued_from" in file.read_text() for file in runs)
+    assert psgdsim.plan(settings, metric="f1", **arguments).points == found.points
+    assert {file: file.stat().st_mtime_ns for file in found.folder.glob("*/summary.json")} == runs
+
+
+@pytest.mark.real
+def test_compare_and_report_rank_by_bytes_if_the_plan_does(tiny, tmp_path):
+    settings = tiny | PROBLEM | {"max_steps": 16, "sweep": {"settings": METHODS[:2]}}
+    settings["topology"] = {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"}
+    found = psgdsim.plan(settings, minimise="bytes", target=0.2, seeds=1, out=tmp_path / "plan", jobs=1)
+    compared = psgdsim.compare(found.folder)
+    sent = {row.settings["method"]: 1e6 * row.measures[compared.by].mean for row in compared.rows}
+    assert [*sent] == [*found.points[0]]
+    assert [*sent.values()] == pytest.approx([each.nbytes[0] for each in found.points[0].values()])
+    assert "the best first by bytes to" in report(found.folder, out=tmp_path / "plan.html").read_text()
+    assert "arrives at the first evaluation" in str(found)
+
+
+@pytest.mark.real
+def test_a_plan_says_where_runs_fail_and_where_faults_come_too_late(tiny, tmp_path):
+    own = {"kind": "local_sgd", "period": 4, "on_peer_loss": "drop"}
+    faults = [{"kind": "crash", "rank": 0, "at": "1 h"}, {"kind": "crash", "rank": 1, "at": "10 ms"}]
+    settings = tiny | PROBLEM | {"strategy": own, "faults": faults, "sweep": {"settings": [{"name": "all-reduce"}]}}
+    settings["sweep"]["settings"][0]["strategy"] = {"kind": "all_reduce", "on_peer_loss": "drop"}
+    settings |= {"max_steps": 8, "optimizer": {"kind": "sgd", "learning_rate": 0.03}}
+    found = psgdsim.plan(settings, {"faults.0.at": "1 ms,1 h"}, seeds=1, out=tmp_path / "plan", jobs=1)
+    notes = "\n".join(found.notes)
+    assert "failed at 1 ms: all-reduce, your local_sgd: " in notes
+    assert "this has changed nothing: faults.0 (crash)" in notes
+    assert "the scenario as written " in notes
+    assert "with one seed" in notes
+
+
+@pytest.mark.real
+def test_a_plan_of_an_earlier_release_opens_and_continues(tmp_path, monkeypatch):
+    """The archive has a scenario, and its plan over two latencies as 7c463f5 wrote it, without the plots."""
+    shutil.unpack_archive(Path(__file__).parents[2] / "support" / "plan_of_7c463f5.tar.xz", tmp_path, filter="data")
+    monkeypatch.chdir(tmp_path)
+    assert any("plan.csv has its answer" in remark for remark in psgdsim.compare("plan").remarks)
+    with Path("plan/plan.csv").open(newline="") as file:
+        before = list(csv.DictReader(file))
+    runs = {file: file.read_bytes() for file in Path("plan").glob("*/summary.json")}
+
+    over = {"topology.latency": "1 ms,1 s"}
+    found = psgdsim.plan("s.yaml", over, metric="train_loss", target=0.004, seeds=1, out="plan", jobs=1)
+    with Path("plan/plan.csv").open(newline="") as file:
+        after = list(csv.DictReader(file))
+    assert [*after[0]][: len(before[0])] == [*before[0]]
+    assert [float(row["time_s"]) for row in after] == pytest.approx([float(row["time_s"]) for row in before])
+    completed = {file: text for file, text in runs.items() if b'"status": "completed"' in text}
+    assert {file: file.read_bytes() for file in completed} == completed
+    assert any(file.parent.name in load_sweep(found.folder).table["folder"] for file in completed)
