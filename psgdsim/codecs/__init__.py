@@ -3,6 +3,7 @@
 from psgdsim.codecs.alternating import sgq as sgq
 from psgdsim.codecs.alternating import tqn as tqn
 from psgdsim.codecs.base import Codec as Codec
+from psgdsim.codecs.base import CodecFacts as CodecFacts
 from psgdsim.codecs.base import Reduction as Reduction
 from psgdsim.codecs.base import carry_over as carry_over
 from psgdsim.codecs.base import codecs as codecs

@@ -117,6 +117,31 @@ class Reduction:
     max_ranks: int | None = None
 
 
+@dataclass(frozen=True, kw_only=True)
+class CodecFacts:
+    """What a codec declares about its method; checks, warnings and plans rely on this.
+
+    A factory declares only what it adds itself. psgdsim asks the codecs among its parameters separately.
+
+    Args:
+        has_feedback: whether it adds the compression error to the next update. A run warns if the strategy or an outer
+            codec does so too.
+        sends_differences: whether it encodes the difference from the receiver's copy, which already includes the
+            compression error. A run warns if an inner codec has feedback.
+        needs_matrices: whether it compresses vectors much less than matrices. A run warns if the model has few.
+        rank_key: the factory's parameter that sets the rank of a low-rank approximation; `timed_as.scale_rank`
+            multiplies it.
+        suits_state: whether it keeps variances positive, or can be configured to, so that a model may have
+            `state: shared`.
+    """
+
+    has_feedback: bool = False
+    sends_differences: bool = False
+    needs_matrices: bool = False
+    rank_key: str | None = None
+    suits_state: bool = False
+
+
 @dataclass(frozen=True)
 class Codec:
     """A gradient codec: three pure functions that jax can compile.
@@ -138,6 +163,7 @@ class Codec:
         is_oriented: whether the codec takes the last axis of an array for its outputs. Arrays that a model's `Layout`
             declares otherwise then reach it as matrices `(inputs, outputs)`. A codec that contains another one passes
             this on.
+        facts: what it declares about its method; see `CodecFacts`.
     """
 
     init: Callable[[PyTree], State]
@@ -151,6 +177,11 @@ class Codec:
     is_structured: bool = False
     is_ragged: bool = False
     is_oriented: bool = False
+    facts: CodecFacts = CodecFacts()
+
+    def declaring(self, **facts: Any) -> Codec:
+        """Return this codec with some fields of `CodecFacts` set, as in `codec.declaring(has_feedback=True)`."""
+        return replace(self, facts=replace(self.facts, **facts))
 
 
 codecs = Family("codec", product=Codec)
@@ -227,6 +258,7 @@ def leafwise(codec: Codec) -> Codec:
         is_structured=codec.is_structured,
         is_ragged=codec.is_ragged,
         is_oriented=codec.is_oriented,
+        facts=codec.facts,
     )
 
 
@@ -301,6 +333,7 @@ def flat(codec: Codec) -> Codec:
         unpack=_as_vector(codec.unpack),
         reduction=None if codec.reduction is None else _flat_reduction(codec.reduction),
         is_ragged=codec.is_ragged,
+        facts=codec.facts,
     )
 
 

@@ -83,10 +83,10 @@ def cast(
         return values.astype(like.dtype)
 
     if math.isinf(form.most):
-        return leafwise(
-            stateless(shorten, lambda payload, like: payload.astype(like.dtype), is_summable=not stochastic)
-        )
-    return leafwise(stateless(encode, decode))
+        of_array = stateless(shorten, lambda payload, like: payload.astype(like.dtype), is_summable=not stochastic)
+    else:
+        of_array = stateless(encode, decode)
+    return leafwise(of_array).declaring(suits_state=True)
 
 
 @partial(lazy_jit, static=("form",))

@@ -28,7 +28,7 @@ def ef21(codec: Codec) -> Codec:
     Args:
         codec: a contraction for the difference, such as `top_k`.
     """
-    return _differences(codec, 1.0)
+    return _differences(codec, 1.0).declaring(sends_differences=True)
 
 
 @register_codec("diana")
@@ -87,4 +87,5 @@ def _differences(codec: Codec, alpha: float) -> Codec:
         is_summable=codec.is_identity,
         is_identity=False,
         reduction=None,
+        facts=replace(codec.facts, suits_state=False),
     )

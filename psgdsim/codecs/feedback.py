@@ -68,6 +68,7 @@ def error_feedback(codec: Codec) -> Codec:
         decode=decode,
         is_identity=False,
         reduction=None if codec.reduction is None else _compensated(codec.reduction),
+        facts=replace(codec.facts, has_feedback=True, suits_state=False),
     )
 
 

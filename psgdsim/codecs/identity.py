@@ -17,4 +17,4 @@ def identity() -> Codec:
         A summable codec.
     """
     codec = stateless(lambda update, _key: update, lambda payload, _like: payload, is_summable=True)
-    return dataclasses.replace(codec, is_identity=True)
+    return dataclasses.replace(codec, is_identity=True).declaring(suits_state=True)

@@ -12,7 +12,7 @@ from psgdsim.base import trees
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Payload, PyTree
-from psgdsim.codecs.base import Codec, register_codec
+from psgdsim.codecs.base import Codec, CodecFacts, register_codec
 
 DEFAULT: Final = "default"
 """The pattern for arrays that match no other pattern."""
@@ -74,6 +74,7 @@ def layers(layers: Annotated[dict[str, Codec], Field(min_length=1)]) -> Codec:
         is_structured=True,
         is_ragged=any(codec.is_ragged for codec in patterns.values()),
         is_oriented=any(codec.is_oriented for codec in patterns.values()),
+        facts=CodecFacts(suits_state=True),  # a pattern can give the state a codec of its own
     )
 
 

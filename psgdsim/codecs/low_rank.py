@@ -60,7 +60,8 @@ def power_sgd(rank: Count = 2) -> Codec:
             return payload, state
         return (payload["left"] @ payload["right"].T).reshape(like.shape), state
 
-    return leafwise(Codec(init, encode, decode, reduction=_reduction(rank), is_structured=True, is_oriented=True))
+    of_matrix = Codec(init, encode, decode, reduction=_reduction(rank), is_structured=True, is_oriented=True)
+    return leafwise(of_matrix).declaring(needs_matrices=True, rank_key="rank")
 
 
 def _num_columns(like: PyTree, rank: int) -> int:

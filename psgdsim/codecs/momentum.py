@@ -146,6 +146,7 @@ def momentum_correction(
         decode=decode,
         is_identity=False,
         reduction=None,
+        facts=replace(codec.facts, has_feedback=True, suits_state=False),
     )
 
 

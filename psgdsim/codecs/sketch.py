@@ -179,4 +179,4 @@ def fetch_sgd(
     def finish(update: jax.Array, state: Any, totals: Any, _world_size: Any) -> tuple[jax.Array, Any]:
         return decode(totals[0], state, update)
 
-    return flat(Codec(init, encode, decode, reduction=Reduction((add_up,), finish)))
+    return flat(Codec(init, encode, decode, reduction=Reduction((add_up,), finish))).declaring(has_feedback=True)

@@ -103,11 +103,15 @@ class Partition:
             and no block empty.
         has_rates: whether a step samples each block in proportion to its size, rather than equally.
         needs_labels: whether `split` reads the targets, not only their number.
+        skews_sizes: whether its purpose is blocks of unequal sizes; a run warns if the strategy weights them equally.
+        keeps_groups: whether each group of samples stays in one block, so that it suits one `Dataset` per worker.
     """
 
     split: Callable[[np.ndarray, int, np.random.Generator], list[np.ndarray]]
     has_rates: bool = False
     needs_labels: bool = True
+    skews_sizes: bool = False
+    keeps_groups: bool = False
 
 
 datasets = Family("dataset", product=DatasetPart)

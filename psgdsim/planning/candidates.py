@@ -9,11 +9,11 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.planning.methods import Variant, merged, of_sweep
-from psgdsim.planning.shortlist import FEDERATED, Entry, entries
+from psgdsim.planning.shortlist import Entry, entries, is_federated
 from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.building.timed_as import has_rank
+from psgdsim.scenario.codec_facts import has_rank
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.sweep import Setting
@@ -86,7 +86,7 @@ class Candidates:
         """Return the keys of the scenario's strategy that another one may inherit."""
         spec = self._base.strategy
         keys = {*settings_of(self._base)["strategy"]} - spec.chosen
-        keys |= {"client_fraction", "local_epochs"} if spec.kind in FEDERATED else set()  # their defaults differ
+        keys |= {"client_fraction", "local_epochs"} if is_federated(self._base) else set()  # their defaults differ
         keys |= {"on_peer_loss"} if self._experiment.strategy.recovery.tolerates_loss else set()
         keys -= set() if "algorithm" in spec.parameters else {key for group in _EXCHANGE for key in group}
         keys -= {"accumulation"} if self._experiment.strategy.steps.accumulation == 1 else set()  # `halos` has another

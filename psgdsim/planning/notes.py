@@ -12,7 +12,7 @@ from psgdsim.planning.answer import Plan
 from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.search import Search
-from psgdsim.planning.shortlist import FEDERATED, MIN_ROUNDS, longest_period
+from psgdsim.planning.shortlist import MIN_ROUNDS, is_federated, longest_period
 from psgdsim.planning.trials import Trial
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.warnings.rules import UNUSED
@@ -67,7 +67,7 @@ def cautions(plan: Plan, base: Scenario, steps: int, wider: Mapping[str, str]) -
         when = f"after {fmean(baseline.steps):.0f} of {steps} steps"
         yield f"warning: {plan.baseline} arrives {when}, and early steps say little about a large run"
     yield _about_bands(plan, wider)
-    if base.sweep is None and base.strategy.kind not in FEDERATED and longest_period(steps) < 128:
+    if base.sweep is None and not is_federated(base) and longest_period(steps) < 128:
         yield f"periods end at {longest_period(steps)}; longer ones need more max_steps, for {MIN_ROUNDS} rounds"
 
 

@@ -6,8 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from psgdsim.scenario import Scenario
-
-FEDERATED: Final = frozenset({"fedavg", "fedbuff", "fedasync"})
+from psgdsim.strategies.base import Strategy
 
 MIN_ROUNDS: Final = 24
 """With `timed_as`, periods are shortened until a run has this many rounds, because a large run has hundreds."""
@@ -18,7 +17,6 @@ FRAGMENTS: Final = 4
 SIGNED_RATE: Final = 0.003
 """DeMo's first learning rate, unless the scenario's optimizer is one like Adam."""
 
-_ADAPTIVE: Final = frozenset({"adam", "adamw", "lion", "rmsprop"})
 _ALL_REDUCE: Final = {"kind": "all_reduce"}
 _IDENTITY: Final = {"kind": "identity"}
 
@@ -36,7 +34,13 @@ class Entry(NamedTuple):
 
 def entries(base: Scenario, steps: int) -> list[Entry]:
     """Return the shortlist for a scenario and its number of steps; the first entry is the baseline."""
-    return list(_federated(base) if base.strategy.kind in FEDERATED else _usual(base, steps))
+    return list(_federated(base) if is_federated(base) else _usual(base, steps))
+
+
+def is_federated(base: Scenario) -> bool:
+    """Whether a scenario's workers are clients that train on their own data, which rules out the other methods."""
+    strategy: Strategy = base.strategy.build()
+    return strategy.steps.has_epochs
 
 
 def longest_period(steps: int) -> int:
@@ -94,8 +98,12 @@ def _streaming(period: int) -> dict[str, Any]:
 def _demo(base: Scenario) -> Iterator[Entry]:
     """DeMo steps by signs, so it takes plain SGD at a learning rate that suits Adam."""
     own = base.optimizer.document()
-    keys = ("schedule", *(("learning_rate", "groups") if own["kind"] in _ADAPTIVE else ()))
-    optimizer = {"kind": "sgd", "learning_rate": SIGNED_RATE} | {key: own[key] for key in keys if key in own}
+    built = base.optimizer.build()
+    optimizer = {"kind": "sgd", "learning_rate": SIGNED_RATE}
+    if "schedule" in own:
+        optimizer["schedule"] = own["schedule"]
+    if built.is_like_adam:
+        optimizer |= {"learning_rate": built.learning_rate, "groups": own["groups"]}
     chunk = 64 if base.timed_as is None else 32  # a small model's matrices must fill it, like the large one's
     for share in (32, 128, 512):
         strategy = {"kind": "demo", "k": chunk**2 // share, "chunk": chunk}
@@ -103,7 +111,9 @@ def _demo(base: Scenario) -> Iterator[Entry]:
 
 
 def _federated(base: Scenario) -> Iterator[Entry]:
-    own, fedavg = base.strategy.parameters, {"kind": "fedavg"}
+    fedavg = {"kind": "fedavg"}
+    # A user's strategy need not have these keys.
+    own = {"local_epochs": 1, "client_fraction": 1.0, **base.strategy.parameters}
     key = "local_steps" if own.get("local_steps") else "local_epochs"
 
     def work(method: str, amount: int, *, is_reserve: bool = False) -> Entry:

@@ -11,7 +11,8 @@ from psgdsim.base.log import log_progress
 from psgdsim.planning.methods import Variant, merged, neighbour
 from psgdsim.planning.search import MAX_LEADERS, Search
 from psgdsim.planning.trials import Arm, Trial, Trials
-from psgdsim.scenario.building.timed_as import has_rank, width_of, with_rank_times
+from psgdsim.scenario.building.timed_as import width_of
+from psgdsim.scenario.codec_facts import has_rank, with_rank_times
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.yaml.writer import as_yaml
 
@@ -107,5 +108,5 @@ class _Wider:
         own = self._search.trials.scenario(variant, 0)
         if not (own.timed_as and own.timed_as.scale_rank and has_rank(own.codec)):
             return variant
-        codec = as_yaml(with_rank_times(own.codec.document(), self._factor))
+        codec = as_yaml(with_rank_times(own.codec, self._factor).document())
         return replace(variant, setting=merged(variant.setting, {"codec": codec}))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from pydantic import BaseModel
 
@@ -13,6 +13,7 @@ from psgdsim.core.metrics.measures import Measures
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.core.privacy import EPSILON
 from psgdsim.models.sized import transformer_shape
+from psgdsim.scenario.codec_facts import own_facts
 from psgdsim.scenario.yaml.document import Path
 
 if TYPE_CHECKING:
@@ -66,10 +67,6 @@ def _broken_stop_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
         )
 
 
-KEEP_STATE: Final = ("identity", "cast", "layers")
-"""Codecs that keep variances positive, or can be configured to."""
-
-
 def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     """Yield the offending path and the message for each problem."""
     optimizer, strategy = scenario.optimizer.build(), scenario.strategy.build()
@@ -79,7 +76,7 @@ def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
             f"{scenario.optimizer.kind!r} is evaluated at an average in its state: expected a strategy that reports "
             f"it, such as all_reduce, coded_shuffle or gradient_coding; got {scenario.strategy.kind!r}",
         )
-    if strategy.needs.sgd and scenario.optimizer.kind != "sgd":
+    if strategy.needs.sgd and not optimizer.is_plain_sgd:
         yield (
             ("optimizer",),
             f"expected sgd with strategy {scenario.strategy.kind!r}, which keeps its moments by itself; got "
@@ -129,11 +126,12 @@ def _misfits_of_large_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     large = scenario.timed_as
     if large is None:
         return
+    compute = scenario.compute
     reasons = {
         f"model {scenario.model.kind!r}, which does not learn": not scenario.model.build().has_values,
         f"strategy {scenario.strategy.kind!r}, whose messages depend on values": scenario.strategy.build().needs_values,
         f"codec {scenario.codec.kind!r}, whose message sizes depend on values": scenario.codec.build().pack,
-        "compute 'measured', which times the small model; use flops or constant": scenario.compute.kind == "measured",
+        f"compute {compute.kind!r}, which times the small model; use flops or constant": compute.build().is_measured,
     }
     yield from ((("timed_as",), f"expected null with {reason}") for reason, holds in reasons.items() if holds)
     layers, width = transformer_shape(large.parameters, large.layers, large.width)
@@ -222,6 +220,6 @@ def _against_sharing(scenario: Scenario) -> list[str]:
     reasons = {
         "servers that each have a shard cannot tell it from the parameters": scenario.strategy.build().is_sharded,
         f"it is not that of the average at which {optimizer.kind!r} is evaluated": optimizer.build().to_average,
-        f"codec {codec.kind!r} would distort it": codec.kind not in KEEP_STATE,
+        f"codec {codec.kind!r} would distort it": not own_facts(codec).suits_state,
     }
     return [reason for reason, holds in reasons.items() if holds]

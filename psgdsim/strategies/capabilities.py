@@ -23,7 +23,7 @@ class Steps:
         period: the number of steps after which its messages repeat; `plan` ends its trials at multiples of it.
         num_blocks: `(world_size) -> int`, the number of blocks that the samples of a step are divided into.
         has_epochs: whether each worker iterates over its own samples in batches, the last of which may be smaller.
-            batch_size may then exceed the number of samples.
+            batch_size may then exceed the number of samples. `plan` and `explain` treat such a strategy as federated.
         depends_on_time: whether times can change the values in a run without faults, as through the order of arrivals
             or a timeout. If not, a sweep trains once for all networks and compute times.
         accumulation: the number of micro-batches per batch; the scenario's key of that name sets it.
@@ -167,7 +167,7 @@ class Needs:
     """A strategy's requirements on the rest of the scenario.
 
     Args:
-        sgd: it keeps its own optimizer moments, so the scenario's optimizer must be `sgd`.
+        sgd: it keeps its own optimizer moments, so the scenario's optimizer must be `sgd`, or declare `is_plain_sgd`.
         values: its programs branch on numbers (`Node.read`), which the model `sized` does not have.
         stages: it computes gradients stage by stage, which rules out dropout and model state.
         plain_ring: it has rings in chunks, which rule out network models that treat each message by itself.

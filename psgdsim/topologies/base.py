@@ -135,12 +135,14 @@ class TopologyPart:
         max_hosts: the maximum number of hosts, or None for any number.
         limit: if `max_hosts` is None, the largest number of hosts that may be built; None if the topology's size grows
             only linearly with the hosts.
+        has_written_names: whether the user wrote the names of hosts and switches; a run warns if two are almost alike.
     """
 
     build: Callable[[int], Topology]
     multicast: Multicast
     max_hosts: int | None = None
     limit: int | None = None
+    has_written_names: bool = False
 
 
 topologies = Family("topology", product=TopologyPart)

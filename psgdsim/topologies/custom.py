@@ -62,7 +62,8 @@ def custom(
     network = _network(hosts, links, switches, file, Defaults(bandwidth, latency))
     graph = Graph((*network.hosts, *network.switches), network.rows, network.source)
     graph.check_connected(network.hosts)
-    return TopologyPart(functools.partial(_topology, network, graph, multicast), multicast, len(network.hosts))
+    build = functools.partial(_topology, network, graph, multicast)
+    return TopologyPart(build, multicast, len(network.hosts), has_written_names=True)
 
 
 def _network(

@@ -66,6 +66,11 @@ class ComputeTime:
     context: int | None = None
     device: Accelerator | None = None
 
+    @property
+    def is_measured(self) -> bool:
+        """Whether its time is found by running the model, rather than from a count of operations."""
+        return self.resolve is not None and self.flop_rate is None
+
     def as_constant(self, seconds: float, rows: int) -> dict[str, Any]:
         """Return the settings of the `constant` that replaces this model, once the time of `rows` samples is known."""
         device = self.device and self.device.model_dump(mode="json")

@@ -50,7 +50,7 @@ def adam(
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
     transform = chained(lambda _: optax.adam(1.0, b1=b1, b2=b2, eps=eps), clip_norm, weight_decay)
-    return Optimizer(learning_rate, in_float32(transform), schedule)
+    return Optimizer(learning_rate, in_float32(transform), schedule, is_like_adam=True)
 
 
 @register_optimizer("adamw")
@@ -87,7 +87,8 @@ def adamw(
         mask = partial(_decayed, no_decay) if no_decay else None
         return optax.chain(optax.scale_by_adam(b1, b2, eps), arrays.decay(weight_decay, mask), optax.scale(-1.0))
 
-    return Optimizer(learning_rate, in_float32(chained(direction, clip_norm)), schedule, is_structured=bool(no_decay))
+    transform = in_float32(chained(direction, clip_norm))
+    return Optimizer(learning_rate, transform, schedule, is_structured=bool(no_decay), is_like_adam=True)
 
 
 def _decayed(no_decay: str | Sequence[str], params: Params) -> Any:
@@ -206,7 +207,8 @@ def rmsprop(
         scaled = (optax.scale_by_stddev if centered else optax.scale_by_rms)(alpha, eps, eps_in_sqrt=False)
         return optax.chain(scaled, optax.sgd(1.0, momentum=momentum or None))
 
-    return Optimizer(learning_rate, in_float32(chained(direction, clip_norm, weight_decay)), schedule)
+    transform = in_float32(chained(direction, clip_norm, weight_decay))
+    return Optimizer(learning_rate, transform, schedule, is_like_adam=True)
 
 
 @register_optimizer("adagrad", gives_way=True)

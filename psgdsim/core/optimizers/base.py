@@ -47,6 +47,8 @@ class Optimizer:
         to_average: `(opt_state) -> direction` from the parameters to the average of iterates that is evaluated instead
             of them, at learning rate 1; None if there is none.
         groups: set by psgdsim, from the key that every optimizer has.
+        is_plain_sgd: whether it steps against the gradient and keeps no moments, as `Needs.sgd` requires.
+        is_like_adam: whether its learning rate also suits Adam; `plan` then keeps it for methods that step by signs.
     """
 
     learning_rate: float
@@ -55,6 +57,8 @@ class Optimizer:
     is_structured: bool = False
     to_average: Callable[[Any], Any] | None = None
     groups: tuple[Group, ...] = ()
+    is_plain_sgd: bool = False
+    is_like_adam: bool = False
 
     def for_layout(self, layout: Layout) -> optax.GradientTransformation:
         """Return the transformation for a model's arrays, with the settings of `groups`."""

@@ -32,7 +32,7 @@ def sgd(
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
     transform = chained(lambda _: optax.sgd(1.0), clip_norm, weight_decay)
-    return Optimizer(learning_rate, transform, schedule)
+    return Optimizer(learning_rate, transform, schedule, is_plain_sgd=True)
 
 
 @register_optimizer("momentum")
@@ -116,4 +116,4 @@ def lion(
     def direction(arrays: Arrays) -> optax.GradientTransformation:
         return optax.chain(optax.scale_by_lion(b1, b2), arrays.decay(weight_decay), optax.scale(-1.0))
 
-    return Optimizer(learning_rate, in_float32(chained(direction, clip_norm)), schedule)
+    return Optimizer(learning_rate, in_float32(chained(direction, clip_norm)), schedule, is_like_adam=True)

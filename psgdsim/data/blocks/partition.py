@@ -59,7 +59,7 @@ def by_group() -> Partition:
             loads[owners[group]] += sizes[group]
         return _by_owner(owners[groups], num_blocks)
 
-    return Partition(split)
+    return Partition(split, keeps_groups=True)
 
 
 def per_worker() -> Partition:

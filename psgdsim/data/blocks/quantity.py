@@ -37,4 +37,4 @@ def quantity_skew(
         parts = np.split(generator.permutation(num_rows), ends[:-1])
         return [np.sort(part).astype(np.int32) for part in parts]
 
-    return Partition(split, has_rates=weighted == "rows", needs_labels=False)
+    return Partition(split, has_rates=weighted == "rows", needs_labels=False, skews_sizes=True)

@@ -10,8 +10,6 @@ from psgdsim.real.launchers import namespaces
 from psgdsim.scenario.disturbances.faults import Kill
 from psgdsim.scenario.schema import Scenario
 
-KERNEL_CHANGES: Final = ("bandwidth_trace", "periodic", "link_down")
-
 MAX_KERNEL_RANKS: Final = 64
 """There is a routing rule for each sender and link, and every packet goes through the list."""
 
@@ -47,8 +45,8 @@ def check(scenario: Scenario, *, has_hosts: bool) -> None:
 def _check_kernel(scenario: Scenario) -> None:
     instead = f"use {for_caller('--emulate user', 'real.emulate=user')}"
     for i, change in enumerate(scenario.changes):
-        if change.kind not in KERNEL_CHANGES:
-            expected = f"expected one of {', '.join(KERNEL_CHANGES)} on the kernel's links"
+        if not change.build().sets_only_bandwidths:
+            expected = "expected a change of bandwidths on the kernel's links, such as bandwidth_trace or link_down"
             raise ScenarioError(f"changes.{i}: {expected}; got {change.kind!r}: {instead}")
     if scenario.num_ranks > MAX_KERNEL_RANKS:
         expected = f"expected at most {MAX_KERNEL_RANKS} ranks on the kernel's links"

@@ -21,6 +21,12 @@ Build = Callable[[PartSpec, int, Path], Model]
 """`(spec, seed, folder) -> model`, builds the model of the run in a folder for the present data."""
 
 
+def is_pretrained(spec: PartSpec) -> bool:
+    """Whether a model is the checkpoint that its key `name` names, as with `hugging_face` and parts that return it."""
+    name = spec.parameters.get("name")
+    return isinstance(name, str) and name in spec.build().setup.sources
+
+
 def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
     """Return a model's tuning with all that the run in its `weights` began with; any other tuning as it is.
 
@@ -35,14 +41,15 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
         data = parse((folder / weights.SCENARIO).read_text(encoding="utf-8"), weights.SCENARIO).data
         keys = {"legacy_loading": True, **data["model"]}  # only runs of 0.4 and earlier lack the key
         has_frozen = bool(counts.get("frozen") or keys.get("lora") or keys.get("trainable"))
-        is_default_start = data["model"].get("weights") is None and keys["kind"] == "hugging_face"
-        if not has_frozen and (is_default_start or spec.build().setup.prepare is None):  # no buffers of its own
+        if not has_frozen and spec.build().setup.prepare is None:  # no buffers of its own
             return tuning
         hashes = _json(folder / "fingerprint.json").get("inputs", {})
         stored = _spec_of(keys, spec, hashes)
+        if not has_frozen and keys.get("weights") is None and is_pretrained(stored):  # its buffers are the checkpoint's
+            return tuning
         _check_inputs(stored, hashes)
         earlier = build(stored, data["seed"], folder)
-        if stored.kind != "hugging_face":  # a checkpoint does not depend on the data, but random numbers do
+        if not is_pretrained(stored):  # a checkpoint does not depend on the data, but random numbers do
             _check_counts(earlier, counts)
     except (OSError, LookupError, TypeError, ValueError, PsgdsimError) as error:
         if not has_frozen:  # at most constant buffers are missing, and the run lists them
@@ -71,10 +78,13 @@ def _spec_of(keys: dict[str, Any], present: PartSpec, hashes: dict[str, str]) ->
     kind = keys["kind"]
     part = models[kind] if kind != present.kind and kind in models else present.part
     parameters = {key: value for key, value in keys.items() if key != "kind"}
-    if kind == present.kind == "hugging_face":  # the same checkpoint may be elsewhere now, and the device another
+    if kind == present.kind and is_pretrained(
+        present
+    ):  # the same checkpoint may be elsewhere now, and the device another
         name = present.parameters["name"]
         is_moved = name != keys["name"] and hashes.get(keys["name"]) == _hash(present.build(), name)
-        parameters |= {key: present.parameters[key] for key in ("device", *("name", "revision") * is_moved)}
+        taken = ("device", "name", "revision") if is_moved else ("device",)
+        parameters |= {key: value for key, value in present.parameters.items() if key in taken}
     return PartSpec(part, dict(parameters_model(part).model_validate(parameters)))
 
 

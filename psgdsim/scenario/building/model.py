@@ -22,7 +22,7 @@ from psgdsim.models.base import Model, Problem
 from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
-from psgdsim.scenario.building.earlier_run import with_earlier_run
+from psgdsim.scenario.building.earlier_run import is_pretrained, with_earlier_run
 from psgdsim.scenario.checks import fitting_state, misfits_of_evaluation
 from psgdsim.scenario.schema import Evaluation, Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
@@ -35,8 +35,10 @@ def load_data(scenario: Scenario) -> Dataset:
 
 def _pinned(scenario: Scenario) -> DataSpec:
     """Return the data; if its tokenizer is that of a pinned model, at the same revision."""
-    data, (name, revision) = scenario.data, map(scenario.model.parameters.get, ("name", "revision"))
-    if scenario.model.kind != "hugging_face" or revision is None or data.parameters.get("tokenizer") != name:
+    data = scenario.data
+    name = scenario.model.parameters.get("name")
+    revision = scenario.model.parameters.get("revision")
+    if not is_pretrained(scenario.model) or revision is None or data.parameters.get("tokenizer") != name:
         return data
     try:
         return replace(data, parameters={**data.parameters, "tokenizer": str(hub.tokenizer_of(str(name), revision))})
@@ -47,8 +49,9 @@ def _pinned(scenario: Scenario) -> DataSpec:
 def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
     """Return the scenario's partition; data that comes divided among the workers replaces the default."""
     spec = scenario.data.partition
-    if not dataset.has_worker_groups or spec.kind == "by_group":
-        return spec.build()  # type: ignore[no-any-return]
+    given: Partition = spec.build()
+    if not dataset.has_worker_groups or given.keeps_groups:
+        return given
     if spec.kind != "iid":
         raise ScenarioError(
             f"scenario {scenario.name!r}: data.partition: expected none, or by_group, with one Dataset per worker; got "

@@ -83,6 +83,5 @@ def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
             "model: epsilon does not cover its running means, which evaluations and exports recompute from all "
             "clients' samples; use group or layer normalisation"
         )
-    attacks = [spec.parameters.get("attack") for spec in scenario.faults if spec.kind == "byzantine"]
-    if any(attack is not None and attack.build().forge is not None for attack in attacks):
+    if any(spec.build().sees_honest_updates for spec in scenario.faults):
         yield "faults: epsilon does not hold against attackers that see the honest updates, as those of `attack` do"

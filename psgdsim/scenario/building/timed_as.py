@@ -15,6 +15,7 @@ from psgdsim.core.evaluation import Measures
 from psgdsim.core.task import Task
 from psgdsim.data.synthetic import none
 from psgdsim.models.sized import sized, transformer_shape
+from psgdsim.scenario.codec_facts import has_rank, with_rank_times
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec, read_spec
@@ -82,27 +83,6 @@ def width_of(task: Task) -> int:
     return max((min(matrix_shape(shape)) for shape in shapes if len(shape) > 1), default=1)
 
 
-def with_rank_times(codec: Any, factor: float) -> Any:
-    """Return a codec's document with the rank of each `power_sgd` in it multiplied.
-
-    Example:
-        >>> with_rank_times({"kind": "error_feedback", "codec": {"kind": "power_sgd", "rank": 4}}, 32)["codec"]
-        {'kind': 'power_sgd', 'rank': 128}
-    """
-    if isinstance(codec, list):
-        return [with_rank_times(each, factor) for each in codec]
-    if not isinstance(codec, dict):
-        return codec
-    if codec.get("kind") == "power_sgd":
-        return codec | {"rank": max(1, round(codec["rank"] * factor))}
-    return {key: with_rank_times(value, factor) for key, value in codec.items()}
-
-
-def has_rank(codec: PartSpec) -> bool:
-    """Whether a codec's compression depends on the model's width through a rank."""
-    return bool(with_rank_times(codec.document(), 2) != codec.document())
-
-
 def large_model(scenario: Scenario, task: Task) -> LargeModel | None:
     """Return the model of `timed_as`; None without that key, or if it describes the scenario's own model."""
     given = scenario.timed_as
@@ -116,7 +96,8 @@ def large_model(scenario: Scenario, task: Task) -> LargeModel | None:
     layers, width = transformer_shape(given.parameters, given.layers, given.width)
     codec = None
     if given.scale_rank and has_rank(scenario.codec):
-        codec = read_spec(FAMILIES["codecs"], with_rank_times(scenario.codec.document(), width / width_of(task)))
+        scaled = with_rank_times(scenario.codec, width / width_of(task))
+        codec = read_spec(FAMILIES["codecs"], scaled.document())  # validates the new ranks
     return LargeModel(given.parameters, given.dtype, layers, width, own, codec)
 
 

@@ -62,7 +62,8 @@ def _from_rows(
     if path is None:
         moments()
     links = tuple(dict.fromkeys(link for _, link, _ in rows))
-    return Course(links, moments, "rows", math.inf if repeat is None else repeat)
+    period = math.inf if repeat is None else repeat
+    return Course(links, moments, "rows", period, has_latencies=quantity == "latency")
 
 
 @register_change("bandwidth_trace")

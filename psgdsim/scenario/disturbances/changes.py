@@ -81,6 +81,11 @@ class Change:
         """The time of its first effect [s]."""
         return 0.0
 
+    @property
+    def sets_only_bandwidths(self) -> bool:
+        """Whether it changes nothing but the bandwidths of links, so that `real.emulate: kernel` can follow it."""
+        return False
+
     def check(self, topology: Topology, _num_ranks: int) -> None:
         """Raise `ValueError` if a name does not exist; the message begins with the offending key."""
         links_matching("links", self.links, topology)
@@ -98,11 +103,18 @@ class Course(Change):
             `links` is empty. Raises `ValueError` if the file is invalid.
         key: the scenario key that names the links.
         repeat: the period after which the series repeats [s].
+        has_latencies: whether a moment may set a latency.
     """
 
     moments: Callable[[], Iterable[Moment]]
     key: str = "links"
     repeat: float = math.inf
+    has_latencies: bool = False
+
+    @property
+    def sets_only_bandwidths(self) -> bool:
+        """Whether no moment sets a latency."""
+        return not self.has_latencies
 
     @property
     def begin(self) -> float:

@@ -351,6 +351,12 @@ class Byzantine(Fault):
     kind, rank_key, is_honest = "byzantine", "ranks", False
     falsification: Falsification
 
+    @property
+    @override
+    def sees_honest_updates(self) -> bool:
+        attack = self.falsification.attack
+        return attack is not None and attack.forge is not None
+
     @override
     def applied_to(self, strategy: Strategy) -> Strategy:
         return self.falsification.by(frozenset(self.ranks or ()), strategy)

@@ -192,6 +192,11 @@ class Fault:
         """Return what a user should know about how its file was read."""
         return []
 
+    @property
+    def sees_honest_updates(self) -> bool:
+        """Whether faulty workers know the updates of the others, which a privacy budget does not cover."""
+        return False
+
     def applied_to(self, strategy: Strategy) -> Strategy:
         """Return the strategy as the workers run it under this fault."""
         return strategy

@@ -21,6 +21,7 @@ from psgdsim.data.report import warnings
 from psgdsim.models import tuning
 from psgdsim.models.base import split_state
 from psgdsim.scenario.building.privacy import privacy_warnings
+from psgdsim.scenario.codec_facts import kinds_for_matrices, own_facts
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
@@ -55,7 +56,7 @@ def _is_one_of_many(experiment: Experiment) -> str | None:
 
 def _names_almost_alike(experiment: Experiment) -> str | None:
     """Warn about nearly identical names in a network file, which may be typos."""
-    if experiment.scenario.topology.kind != "custom":
+    if not experiment.topology.has_written_names:
         return None
     links = experiment.topology.build(experiment.num_ranks).links
     known: dict[str, str] = {}
@@ -111,13 +112,6 @@ def compute_of_any_batch(experiment: Experiment) -> str | None:
     )
 
 
-FEEDBACK: Final = frozenset({"error_feedback", "momentum_correction", "dgc", "fetch_sgd"})
-"""Codecs that add the compression error to the next update."""
-
-DIFFERENCES: Final = "ef21"
-"""The codec that encodes the difference from the receiver's copy, which already includes the compression error."""
-
-
 def _feedback_twice(experiment: Experiment) -> str | None:
     """Warn if error feedback is applied twice, which makes the error grow from step to step."""
     scenario, strategy = experiment.scenario, experiment.strategy
@@ -133,43 +127,52 @@ def _feedback_twice(experiment: Experiment) -> str | None:
 def _feedbacks(spec: PartSpec, path: str, outer: str | None) -> Iterator[tuple[str, str]]:
     """Yield pairs of paths that both apply error feedback, the outer one first."""
     place = f"{path}.kind ({spec.kind})"
-    if spec.kind in FEEDBACK and outer is not None:
+    facts = own_facts(spec)
+    if facts.has_feedback and outer is not None:
         yield outer, place
-    outer = place if spec.kind in {*FEEDBACK, DIFFERENCES} else outer
+    if facts.has_feedback or facts.sends_differences:
+        outer = place
     for name, inner in _inside(spec):
         yield from _feedbacks(inner, f"{path}.{name}", outer)
 
 
 def _unequal_weights(experiment: Experiment) -> str | None:
     """Warn that some strategies weight unequal blocks by their samples, and others weight them equally."""
-    partition, kind = experiment.scenario.data.partition, experiment.scenario.strategy.kind
-    if partition.kind != "quantity_skew" or experiment.world_size == 1 or experiment.strategy.steps.has_epochs:
+    spec = experiment.scenario.data.partition
+    partition = spec.build()
+    if not partition.skews_sizes or experiment.world_size == 1 or experiment.strategy.steps.has_epochs:
         return None
-    if partition.parameters["weighted"] == "ranks":
+    kind = experiment.scenario.strategy.kind
+    has_key = "weighted" in spec.parameters
+    if not partition.has_rates:
+        fix = "set data.partition.weighted=rows" if has_key else "let it return Partition(has_rates=True)"
         return (
-            f"data.partition: with quantity_skew, {kind} gives every worker the same weight, but fedavg weights by "
-            "rows; to compare them, set data.partition.weighted=rows"
+            f"data.partition: with {spec.kind}, {kind} gives every worker the same weight, but fedavg weights by "
+            f"rows; to compare them, {fix}"
         )
     if not experiment.strategy.updates.is_weighted:
-        return f"data.partition.weighted: {kind} has no weights: every worker counts the same, however few rows it has"
+        path = "data.partition.weighted" if has_key else "data.partition"
+        return f"{path}: {kind} has no weights: every worker counts the same, however few rows it has"
     return None
 
 
-_CODECS_FOR_MATRICES: Final = frozenset({"power_sgd"})
-
-
 def lacking_matrices(scenario: Scenario) -> str | None:
-    """Return the kind of a part that is designed for matrices, if the model has only vectors."""
-    if scenario.model.kind != "sized" or scenario.model.parameters.get("width"):
+    """Return the kind of a part that is designed for matrices, if the model has no values and declares no width."""
+    facts = scenario.model.build().facts
+    if facts.has_values or facts.blocks is not None:
         return None
-    kind = min(_CODECS_FOR_MATRICES & {*_kinds(scenario.strategy), *_kinds(scenario.codec)}, default=None)
-    return scenario.strategy.kind if scenario.strategy.build().needs.matrices else kind
+    if scenario.strategy.build().needs.matrices:
+        return scenario.strategy.kind
+    return min([*kinds_for_matrices(scenario.strategy), *kinds_for_matrices(scenario.codec)], default=None)
 
 
 def _vectors_for_matrices(experiment: Experiment) -> str | None:
     """Warn that methods designed for matrices compress vectors far less."""
     kind = lacking_matrices(experiment.scenario)
-    return kind and f"model: its arrays are vectors, of which {kind} sends more than of matrices: set model.width"
+    if kind is None or any(leaf.ndim > 1 for _, leaf in trees.named_leaves(experiment.task.backward.shapes)):
+        return None
+    fix = ": set model.width" if "width" in experiment.scenario.model.parameters else ""
+    return f"model: its arrays are vectors, of which {kind} sends more than of matrices{fix}"
 
 
 MOST_SENT: Final = 0.9
@@ -177,11 +180,11 @@ MOST_SENT: Final = 0.9
 
 
 def _next_to_no_compression(experiment: Experiment) -> str | None:
-    """Warn if PowerSGD finds few matrices that are larger than their factors."""
+    """Warn if a codec such as PowerSGD finds few matrices that are larger than their factors."""
     scenario = experiment.scenario
     inner = [(f"strategy.{name}", spec) for name, spec in _inside(scenario.strategy) if spec.part.family == "codec"]
     for path, spec in [] if _vectors_for_matrices(experiment) else [("codec", scenario.codec), *inner]:
-        kind = min(_CODECS_FOR_MATRICES & {*_kinds(spec)}, default=None)
+        kind = min(kinds_for_matrices(spec), default=None)
         if kind and (share := _share_sent(spec, experiment.task)) > MOST_SENT:
             return (
                 f"{path}: {kind} sends {100 * share:.3g} % of the model's bytes, as it compresses only matrices with "
@@ -195,12 +198,6 @@ def _share_sent(codec: PartSpec, task: Task) -> float:
         return size_ratio(for_layout(codec.build(), task.model.layout), task.backward.shapes)
     except CodecError:  # a downlink's; the run reports it
         return 0.0
-
-
-def _kinds(spec: PartSpec) -> Iterator[str]:
-    yield spec.kind
-    for _, inner in _inside(spec):
-        yield from _kinds(inner)
 
 
 def _state_not_averaged(experiment: Experiment) -> str | None:
@@ -246,7 +243,7 @@ def _buckets_without_stages(experiment: Experiment) -> str | None:
 def _numbered_state_is_averaged(experiment: Experiment) -> str | None:
     """Warn that the patterns of local layers miss state that is only numbered, as in `resnet` and equinox."""
     local, task = experiment.scenario.strategy.parameters.get("local_parameters"), experiment.task
-    if not (local and task.model.has_shared_state and experiment.scenario.strategy.kind == "fedavg"):
+    if not (local and task.model.has_shared_state and experiment.strategy.models.is_personal):
         return None
     state = split_state(task.backward.shapes)[1]
     are_numbered = all(name.partition("/")[2].partition("/")[0].isdecimal() for name in state)
@@ -389,7 +386,8 @@ def _arriving_together(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn that identical workers always use the server's link simultaneously, whereas real ones drift apart."""
     strategy, workers = experiment.strategy, outcome.reports[: experiment.world_size]
     is_free = strategy.num_servers and not strategy.is_lock_step and len(workers) > 1
-    if not (is_free and outcome.engine and experiment.scenario.compute.kind == "constant"):
+    is_constant = experiment.compute.is_steady and not experiment.compute.ranks
+    if not (is_free and outcome.engine and is_constant):
         return None
     firsts = [round(report.rows[0]["time"], 9) for report in workers if report.rows]
     are_alike = len(set(firsts)) < len(firsts)
