@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import gc
 import json
 import shutil
 from pathlib import Path
@@ -24,6 +23,13 @@ torch = pytest.importorskip("torch")
 nn = torch.nn
 
 POWER_SGD = {"kind": "power_sgd", "rank": 4}
+
+KEPT_GROUPS = []
+"""Process groups that must outlive their test, because no other owner can free one safely.
+
+The callbacks of PowerSGD's hook hold the group, and gloo's thread drops them: as the last owner it would join itself,
+which aborts the process. DDP would free the group while it holds the GIL, for which that thread may be waiting.
+"""
 
 
 class Block(nn.Module):
@@ -92,6 +98,7 @@ def bytes_of_the_hook(module, folder, monkeypatch):
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
     monkeypatch.setattr(distributed, "all_reduce", lambda it, **keys: sizes.append(it.nbytes) or all_reduce(it, **keys))
     distributed.init_process_group("gloo", store=distributed.FileStore(str(folder / "store"), 1), rank=0, world_size=1)
+    KEPT_GROUPS.append(distributed.group.WORLD)
     try:
         parallel = nn.parallel.DistributedDataParallel(module)
         state = hook.PowerSGDState(None, matrix_approximation_rank=4, start_powerSGD_iter=2, min_compression_rate=1)
@@ -99,9 +106,6 @@ def bytes_of_the_hook(module, folder, monkeypatch):
         for _ in range(3):
             sizes.clear()
             parallel(torch.ones(2, 1, 8, 8)).sum().backward()
-        # As the group's last owner, DDP would free it while holding the GIL, for which gloo's thread may be waiting.
-        del parallel
-        gc.collect()
     finally:
         distributed.destroy_process_group()
     return sum(sizes)
