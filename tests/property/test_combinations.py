@@ -1,6 +1,7 @@
 """No mode, shortcut or combination changes the answer: laws over scenarios drawn from the registries.
 
 `pytest tests/property/test_combinations.py --combinations 200` draws more; `--combinations 200..400` continues.
+A row's id is its seed, and naming it repeats it: `pytest "FILE::test_a_combination_keeps_every_law[123456]"`.
 """
 
 from __future__ import annotations
@@ -15,9 +16,10 @@ from typing import Any
 
 import numpy as np
 import pytest
-from combinations import draw
+from combinations import draw, plain_scenario
 from ignored_keys import OF_SCENARIO, ignored_keys
 from run_folders import assert_same_results, retimed
+from survival import may_fail
 
 import psgdsim
 from psgdsim.cli import main
@@ -31,15 +33,14 @@ from psgdsim.scenario.reading.objects import WithObjects
 from psgdsim.sim import run as engines
 from psgdsim.strategies import Postprocessor, postprocessed
 
-SCRIPTED = {"PeerLost", "RankFailed"}
-"""The errors with which a crash or a cut may end a run."""
-
 
 class Case:
     """A drawn scenario and its plain run."""
 
-    def __init__(self, seed: int, folder: Path) -> None:
-        self.seed, self.folder, self.scenario = seed, folder, draw(seed)
+    def __init__(self, scenario: dict[str, Any], folder: Path) -> None:
+        self.scenario = scenario
+        self.seed = scenario["seed"]
+        self.folder = folder
         print(json.dumps(self.scenario))  # shown if a law fails
         self.plain = self.run("plain")
 
@@ -54,10 +55,9 @@ class Case:
 
     @property
     def is_excused(self) -> bool:
-        """Whether the run failed because of its faults, or because it diverged."""
+        """Whether the run failed from a loss that it need not survive, or because it diverged."""
         error = self.plain.summary["error"]
-        is_disturbed = "faults" in self.scenario or "changes" in self.scenario
-        return (is_disturbed and error["type"] in SCRIPTED) or "NaN or infinity" in error["message"]
+        return may_fail(self.scenario, error) or "NaN or infinity" in error["message"]
 
 
 def _assert_same_course(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
@@ -203,15 +203,12 @@ def _check_python(case: Case) -> None:
     source = WithObjects(case.scenario, {})
     [alone] = baseline._plan(source, [job_with(source, {}, "sim")], "sim", 2).values()
     one = psgdsim.run(alone.resolved, out=case.folder / "alone")
-    assert (one.summary["samples"], one.summary["bytes"]["total"]) == (2 * case.scenario["batch_size"], 0)
+    batch_size = case.scenario.get("batch_size") or case.scenario["global_batch_size"]
+    assert one.summary["samples"] == 2 * batch_size
+    assert one.summary["bytes"]["total"] == 0
 
 
-def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    case = Case(combination, tmp_path)
-    if case.plain.error is not None:
-        assert case.is_excused, case.plain.error
-        return
+def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     _check_recording(case)
     _check_engines(case, monkeypatch)
     _check_resume(case)
@@ -221,6 +218,20 @@ def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsy
     _check_keys(case)
     _check_tools(case, capsys)
     _check_python(case)
+
+
+def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    case = Case(draw(combination), tmp_path)
+    if case.plain.error is None:
+        _check_laws(case, monkeypatch, capsys)
+    else:
+        assert case.is_excused, case.plain.error
+
+
+def test_one_worker_keeps_every_law(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    _check_laws(Case(plain_scenario(1) | {"seed": 0}, tmp_path), monkeypatch, capsys)
 
 
 @pytest.mark.parametrize(

@@ -1,192 +1,167 @@
-"""Small ordinary scenarios drawn from the registries, so that a new part joins the combinations test by itself."""
+"""Small scenarios that combine drawn parts with drawn values of all other keys."""
 
 from __future__ import annotations
 
 import contextlib
 import random
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
+
+from drawn_parts import LEARNING_RATE, OPTIONAL, QUANTITIES, PartDrawer, UndrawableError, schema_of
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.runs import dry_run
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.catalogue import parameters_schema
-from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.spec import FAMILY_KEY
 
-QUANTITIES = {
-    "time": ["1 ms", "5 ms", "20 ms"],
-    "bandwidth": ["10 Mbit/s", "1 Gbit/s"],
-    "size": ["200 B", "2 KiB"],
-}
-GIVEN = {
-    ("text", "path"): str(Path(__file__).parents[2] / "LICENSE"),
-    ("text", "context"): 8,
-    ("chat", "path"): str(Path(__file__).parents[2] / "scenarios" / "pretrained" / "help_desks.jsonl"),
-    ("chat", "length"): 96,
-    ("none", "num_samples"): 600,
-}
-LEARNING_RATE = 0.01
+Settings = dict[str, Any]
+"""Values by dotted key; None removes a key."""
+
 LARGE = {"parameters": 100_003, "layers": 3, "width": 32}
-GROUP = {"params": "vectors", "learning_rate": 0.02, "weight_decay": 0.1}
-OPTIONAL = 0.25
-"""The probability that an optional parameter is set."""
+MANY_WORKERS = 66
+"""Beyond 64 ranks the default trace changes, and rings are computed as a whole."""
 
-RARE = {"resnet": 0.1, "cnn": 0.3, "transformer": 0.3, "measured": 0.0}
-"""The weights of parts that compile slowly, or are not the same in every run."""
+COMMON = {"bucket_size": 0.45, "shard": 0.3, "chunk": 0.35, "channels": 0.2}
+"""The share of the strategies with such a parameter that get it. Each selects another way of simulating."""
 
-NEEDS_DOWNLOAD = {"cifar10", "hugging_face", "mnist", "fashion_mnist"}
-OWN_DRAW = {"weights", "trainable", "lora", "download"}
-"""Parameters that are drawn apart, or never."""
+COMPANIONS = {
+    "channels": "chunk",
+    "outer_learning_rate": "period",
+    "outer_momentum": "period",
+    "timeout": "quorum",
+    "weights": "edges",
+}
+"""Parameters of strategies that need another one which is no mode."""
 
-BY_NAME = {family.name: family for family in FAMILIES.values()}
+SECTIONS: list[tuple[float, dict[str, list[Any]]]] = [
+    (0.3, {"codec_rate": ["1 MB/s", "100 MB/s"], "server_rate": ["1 MB/s"], "on_nonfinite": ["fail", "skip"]}),
+    (
+        0.4,
+        {
+            "hosts.ranks_per_host": [2, 3],
+            "hosts.servers": ["beside"],
+            "hosts.loopback.bandwidth": ["10 MB/s", "1 GB/s"],
+            "hosts.loopback.latency": ["10 us"],
+            "hosts.loopback.per_rank": [True],
+            "hosts.kinds": [[{"count": 1, "speed": 0.5}]],
+        },
+    ),
+    (
+        0.4,
+        {
+            "network.tcp": ["linux", "nccl", "gloo", "cm02", "lv08"],
+            "network.model": ["fifo", "ideal"],
+            "network.message_overhead.nbytes": ["66 B"],
+            "network.message_overhead.cpu": ["50 us"],
+        },
+    ),
+    (
+        0.15,
+        {
+            "network.tcp.window": ["4 KiB"],
+            "network.tcp.slow_start": [True],
+            "network.tcp.mtu": [1500],
+            "network.tcp.streams": [2],
+            "network.tcp.bandwidth_factor": [0.9],
+            "network.tcp.latency_factor": [2.0],
+            "network.tcp.gamma": [8192],
+            "network.tcp.weight_s": [20537],
+            "network.tcp.cross_traffic": [True],
+            "network.tcp.pause_every": ["4 KiB"],
+            "network.tcp.chunks_in_flight": [2],
+        },
+    ),
+    (
+        0.5,
+        {
+            "evaluate.every": ["3 steps", *QUANTITIES["time"]],
+            "evaluate.max_rows": [16],
+            "evaluate.per_worker": [True],
+            "evaluate.at_start": [True],
+            "evaluate.keep_best": ["train_loss"],
+        },
+    ),
+    (
+        0.3,
+        {
+            "real.heartbeat_timeout": ["10 ms", "100 ms"],
+            "real.join_timeout": ["1 min"],
+            "real.startup_time": ["5 ms", "30 ms"],
+            "real.coordinator_latency": ["2 ms"],
+        },
+    ),
+]
+"""Groups of plain keys, each with the share of the scenarios that draw from it. These set half of its keys."""
 
+TIMED_AS = {"timed_as.dtype": ["bfloat16"], "timed_as.scale_rank": [True]}
+CHECKPOINT = {
+    "checkpoint.keep": [1, 3],
+    "checkpoint.restart": [True, True, False],
+    "checkpoint.write_rate": ["1 MB/s"],
+    "checkpoint.read_rate": ["1 MB/s"],
+}
+STOP_RULES: list[Settings] = [
+    {"max_time": "30 ms"},
+    {"max_time": "1 s"},
+    {"epochs": 1},
+    {"target_accuracy": 0.2, "evaluate.every": "2 steps"},
+    {"target": {"metric": "train_loss", "value": 2.0}, "evaluate.every": "2 steps"},
+    {"target": {"metric": "train_loss", "patience": 1}, "evaluate.every": "2 steps"},
+]
+FINE_TUNINGS: list[Settings] = [
+    {"model.weights": "zeros"},
+    {"model.trainable": ["*bias"]},
+    {"model.lora": {"rank": 1}},
+    {"model.lora": {"rank": 1, "freeze_a": True}},
+]
 
-class UndrawableError(Exception):
-    """A parameter needs something that cannot be made up, such as a file."""
-
-
-class Drawer:
-    def __init__(self, seed: int) -> None:
-        self.random = random.Random(seed)
-
-    def kind(self, family: str) -> str:
-        """Return the name of a built-in part; those that tests register come and go."""
-        parts = [part for part in BY_NAME[family] if part.module.startswith("psgdsim.")]
-        names = sorted({part.name for part in parts} - NEEDS_DOWNLOAD)
-        return self.random.choices(names, [RARE.get(name, 1.0) for name in names])[0]
-
-    def part(self, family: str, kind: str | None = None, depth: int = 0) -> dict[str, Any]:
-        if depth > 2:
-            raise UndrawableError
-        kind = kind or self.kind(family)
-        schema, spec = parameters_schema(BY_NAME[family][kind]), {"kind": kind}
-        for name, field in schema.get("properties", {}).items():
-            is_size = field.get("type") in ("integer", "array") and (family == "model" or "period" in name)
-            if (kind, name) in GIVEN:
-                spec[name] = GIVEN[kind, name]
-            elif name == "learning_rate":
-                spec[name] = LEARNING_RATE
-            elif (family, name) == ("optimizer", "groups"):
-                spec[name] = [GROUP] if self.random.random() < OPTIONAL else []
-            elif name in schema.get("required", ()) or is_size:
-                spec[name] = self.value(field, depth)
-            elif "samples" not in name and name not in OWN_DRAW and self.random.random() < OPTIONAL:
-                with contextlib.suppress(UndrawableError):
-                    spec[name] = self.value(field, depth)
-        return spec
-
-    def value(self, field: dict[str, Any], depth: int) -> Any:
-        choice, kind = self.random.choice, field.get("type")
-        if FAMILY_KEY in field:
-            return self.part(field[FAMILY_KEY], depth=depth + 1)
-        if "anyOf" in field:
-            return self.value(choice([each for each in field["anyOf"] if each.get("type") != "null"]), depth)
-        if "enum" in field:
-            return choice(field["enum"])
-        if field.get("format") in QUANTITIES:
-            return choice(QUANTITIES[field["format"]])
-        if kind == "boolean":
-            return choice([False, True])
-        if kind == "integer":
-            return int(min(max(choice([1, 2, 3, 4, 8]), field.get("minimum", 0)), field.get("maximum", 8)))
-        if kind == "number":
-            return max(choice([0.1, 0.3, 0.5]), field.get("minimum", 0.0), 2 * field.get("exclusiveMinimum", 0.0))
-        if kind == "array" and "items" in field:
-            return [self.value(field["items"], depth) for _ in range(max(field.get("minItems", 1), choice([1, 2])))]
-        raise UndrawableError
-
-    def candidates(self, key: str) -> Iterator[Any]:
-        """Yield values for one key of a scenario; each kind gets several tries, or choosy parts would be rare."""
-        family = {"compute": "compute model", "faults": "fault", "changes": "change"}.get(key, key)
-        for _ in range(6):
-            kind = self.kind(family)
-            for _ in range(8):
-                with contextlib.suppress(UndrawableError):
-                    part = self.part(family, kind)
-                    yield [part] if key in ("faults", "changes") else part
-
-    def problems(self) -> Iterator[dict[str, Any]]:
-        while True:
-            kind = self.kind("model")
-            for _ in range(30):
-                with contextlib.suppress(UndrawableError):
-                    yield {"model": self.part("model", kind), "data": self.part("dataset")}
-
-    def stop_rule(self) -> dict[str, Any]:
-        targets = [{"target_accuracy": 0.2}, {"target": {"metric": "train_loss", "value": 2.0}}]
-        targets.append({"target": {"metric": "train_loss", "patience": 1}})
-        rules = [{}, {}, {"max_time": "30 ms"}, self.random.choice(targets) | {"evaluate": {"every": "2 steps"}}]
-        return {"max_steps": self.random.choice([5, 7]), **self.random.choice(rules)}
-
-    def evaluations(self, evaluate: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        for _ in range(4):
-            flags = {key: self.random.random() < 0.5 for key in ("per_worker", "at_start")}
-            yield {"evaluate": evaluate | flags | {"metrics": [self.kind("metric")], "keep_best": "train_loss"}}
-
-    def timed_evaluations(self, evaluate: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        yield {"evaluate": evaluate | {"every": self.random.choice(QUANTITIES["time"])}}
-
-    def churn(self, scenario: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        late = {"kind": "join", "rank": scenario["world_size"] - 1, "at_step": 3}
-        for policy, faults in self.random.sample([("drop", [late]), ("wait", [])], 2):
-            crash = {"kind": "crash", "rank": 0, "at_step": 4, "restart_after": "1 ms"}
-            strategy = scenario["strategy"] | {"on_peer_loss": policy}
-            yield {"strategy": strategy, "faults": [*scenario.get("faults", []), *faults, crash]}
-
-    def restarts(self, scenario: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        ranks = self.random.choice([[0], range(scenario["world_size"])])
-        crashes = [{"kind": "crash", "rank": rank, "at_step": 4, "restart_after": "50 ms"} for rank in ranks]
-        saved = {"every": self.random.choice(["2 steps", "8 ms"]), "write_rate": "1 MB/s", "read_rate": "1 MB/s"}
-        yield {"faults": [*scenario.get("faults", []), *crashes], "checkpoint": saved, "real": {"startup_time": "5 ms"}}
-
-    def federations(self, strategy: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        clip, noise = self.random.choice([0.1, {"quantile": 0.5}]), self.random.choice(["noise", "epsilon"])
-        private, personal = {"privacy": {"clip": clip, noise: 2}}, {"local_parameters": ["*bias"]}
-        options = [private, personal, private | personal]
-        return ({"strategy": strategy | each} for each in self.random.sample(options, len(options)))
-
-    def coded_parts(self, strategy: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Yield `direct` with any codec, which one algorithm in ten would rarely draw."""
-        direct = strategy | {"algorithm": "direct"}
-        return ({"strategy": direct, "codec": codec} for codec in self.candidates("codec"))
-
-    def shards(self, scenario: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        shard, large = {"stage": self.random.choice([2, 3]), "group": 2}, {"timed_as": LARGE}
-        strategy = scenario["strategy"] | {"shard": shard}
-        return iter([{"strategy": strategy}, {"strategy": strategy} | large])
-
-    def fine_tunings(self, model: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        options = [
-            {"weights": "zeros"},
-            {"trainable": ["*bias"]},
-            {"lora": {"rank": 1}},
-            {"lora": {"rank": 1, "freeze_a": True}},
-        ]
-        return ({"model": model | each} for each in self.random.sample(options, len(options)))
+_OF_REAL_MODE = ("processes", "host", "port", "replicas", "adopt_every", "restarts", "emulate", "record")
+NOT_DRAWN = {
+    "execution": "the laws run each scenario with both values",
+    "plugins": "only built-in parts are drawn",
+    "sweep": "a run ignores it",
+    "include": "the reader resolves it, before there is a scenario",
+    **{f"real.{key}": "only real mode reads it" for key in _OF_REAL_MODE},
+}
+"""The keys of a scenario that no draw sets, each with the reason."""
 
 
-def is_accepted(scenario: dict[str, Any], *, is_thorough: bool = True) -> bool:
+def with_value(settings: dict[str, Any], key: str, value: Any) -> dict[str, Any]:
+    """Return a copy of nested settings with a value at a dotted key; None removes the key."""
+    first, _, rest = key.partition(".")
+    if rest:
+        inner = settings.get(first)
+        value = with_value(inner if isinstance(inner, dict) else {}, rest, value)
+    if value is None:
+        return {name: each for name, each in settings.items() if name != first}
+    return settings | {first: value}
+
+
+def is_valid(scenario: dict[str, Any]) -> bool:
+    """Return whether a scenario loads; unlike `is_accepted`, this reads no data and traces no model."""
+    try:
+        from_dict(scenario)
+    except PsgdsimError:
+        return False
+    return True
+
+
+def is_accepted(scenario: dict[str, Any]) -> bool:
     """Return whether `psgdsim check` accepts a scenario."""
     try:
         resolved = from_dict(scenario)
-        if is_thorough and dry_run.is_needed(resolved):
+        if dry_run.is_needed(resolved):
             dry_run.dry_run(resolved)
     except PsgdsimError:
         return False
     return True
 
 
-def draw(seed: int) -> dict[str, Any]:
-    """Return a scenario that `psgdsim check` accepts. It grows key by key, each with the first value that fits."""
-    drawer = Drawer(seed)
-    chance, choice = drawer.random.random, drawer.random.choice
-    scenario = {
-        "name": f"combination-{seed}",
-        "seed": seed,
-        "world_size": 66 if chance() < 0.04 else choice([1, 2, 3, 4, 4, 6]),
-        "batch_size": choice([1, 2, 4]),
+def plain_scenario(world_size: int) -> dict[str, Any]:
+    """Return the scenario from which every draw starts."""
+    return {
+        "name": "combination",
+        "world_size": world_size,
+        "batch_size": 2,
         "model": {"kind": "quadratic", "dim": 6, "noise": 0.1},
         "data": {"kind": "none", "num_samples": 600},
         "optimizer": {"kind": "sgd", "learning_rate": LEARNING_RATE},
@@ -194,36 +169,180 @@ def draw(seed: int) -> dict[str, Any]:
         "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
         "compute": {"kind": "shifted_exponential", "shift": "2 ms", "mean": "1 ms"},
         "max_steps": 5,
-        "trace": choice([None, "off", "steps", "full"]),
+        "trace": None,
     }
 
-    def grow(changes: Iterator[dict[str, Any]]) -> None:
-        fitting = (each for each in changes if is_accepted(scenario | each))
-        scenario.update(next(fitting, {}))
 
-    grow({"strategy": each} for each in drawer.candidates("strategy"))
-    grow(drawer.problems())
-    shares = {"codec": 0.7, "optimizer": 0.7, "topology": 0.5, "compute": 0.5, "faults": 0.35, "changes": 0.15}
-    if scenario["world_size"] > 64:  # a large mesh takes long, and only a plain ring gets the shortcut
-        shares["topology"] = 0.0
-    for key, share in shares.items():
-        if chance() < share:
-            grow({key: each} for each in drawer.candidates(key))
-    grow(iter([drawer.stop_rule()]))
-    if chance() < 0.4:
-        grow(drawer.evaluations(scenario.get("evaluate", {})))
-    if chance() < 0.2:
-        grow(iter([{"timed_as": LARGE | {"scale_rank": seed % 2 == 1}}]))
-    last = [
-        (0.3, lambda: drawer.fine_tunings(scenario["model"])),
-        (0.5, lambda: drawer.churn(scenario)),
-        (0.7, lambda: drawer.federations(scenario["strategy"])),
-        (0.3, lambda: drawer.restarts(scenario)),
-        (0.4, lambda: drawer.coded_parts(scenario["strategy"])),
-        (0.5, lambda: drawer.shards(scenario)),
-        (0.3, lambda: drawer.timed_evaluations(scenario.get("evaluate", {}))),
-    ]
-    for share, changes in last:
-        if chance() < share:
-            grow(changes())
-    return scenario
+class Draw:
+    """A scenario that grows step by step. Each step takes the first of its proposals that fits all earlier ones."""
+
+    def __init__(self, seed: int, fits: Callable[[dict[str, Any]], bool], world_size: int | None = None) -> None:
+        self._random = random.Random(seed)
+        self._fits = fits
+        self._world_size = world_size or self._draw_world_size()
+        self._parts = PartDrawer(self._random, self._world_size)
+        self.scenario = plain_scenario(self._world_size) | {"name": f"combination-{seed}", "seed": seed}
+
+    def _draw_world_size(self) -> int:
+        if self._happens(0.03):
+            return MANY_WORKERS
+        return self._random.choice([2, 3, 4, 4, 6])
+
+    def _happens(self, share: float) -> bool:
+        return self._random.random() < share
+
+    def _shuffled(self, values: list[Any]) -> list[Any]:
+        return self._random.sample(values, len(values))
+
+    def _grow(self, proposals: Iterable[Settings]) -> bool:
+        """Apply the first proposal that fits, and return whether there was one."""
+        for proposal in proposals:
+            scenario = self.scenario
+            for key, value in proposal.items():
+                scenario = with_value(scenario, key, value)
+            if self._fits(scenario):
+                self.scenario = scenario
+                return True
+        return False
+
+    def _grow_half_of(self, choices: dict[str, list[Any]]) -> None:
+        for key, values in choices.items():
+            if self._happens(0.5):
+                self._grow([{key: self._random.choice(values)}])
+
+    def _specs(self, family: str) -> Iterator[dict[str, Any]]:
+        """Yield specs of a family; each kind gets several tries, or choosy parts would be rare."""
+        for _ in range(6):
+            kind = self._parts.kind(family)
+            for optional in [OPTIONAL] * 16 + [OPTIONAL / 3] * 8:
+                with contextlib.suppress(UndrawableError):
+                    yield self._parts.part(family, kind, optional=optional)
+
+    def _add_part(self, key: str, family: str) -> None:
+        self._grow({key: spec} for spec in self._specs(family))
+
+    def _add_event(self, key: str, family: str) -> None:
+        earlier = self.scenario.get(key, [])
+        self._grow({key: [*earlier, spec]} for spec in self._specs(family))
+
+    def add_strategy_parameter(self, kind: str, name: str) -> bool:
+        """Set a parameter of a strategy, and return whether that was possible."""
+        return self._grow({"strategy": spec} for spec in self._strategies_with(kind, name))
+
+    def _strategies_with(self, kind: str, name: str) -> Iterator[dict[str, Any]]:
+        """Yield the present strategy with a parameter in each of its modes, and then the plainest ones."""
+        fields = schema_of("strategy", kind)["properties"]
+        modes = [{key: value} for key, field in fields.items() for value in field.get("enum", ())]
+        names = [each for each in fields if each in (name, COMPANIONS.get(name))]
+        for attempt in range(8):
+            with contextlib.suppress(UndrawableError):
+                base = self.scenario["strategy"]
+                if attempt > 1 or base["kind"] != kind:
+                    base = self._parts.part("strategy", kind, optional=0.0)
+                wanted = {each: self._parts.parameter("strategy", kind, each) for each in names}
+                yield from (base | mode | wanted for mode in [{}, *self._shuffled(modes)])
+
+    def _vary_strategy(self) -> None:
+        kind = self.scenario["strategy"]["kind"]
+        names = list(schema_of("strategy", kind)["properties"])
+        self.add_strategy_parameter(kind, self._random.choice(names))
+        for name in self._shuffled([name for name in COMMON if name in names]):
+            if self._happens(COMMON[name]):
+                self.add_strategy_parameter(kind, name)
+
+    def _problems(self) -> Iterator[Settings]:
+        for _ in range(20):
+            kind = self._parts.kind("model")
+            for _ in range(30):
+                with contextlib.suppress(UndrawableError):
+                    yield {"model": self._parts.part("model", kind), "data": self._parts.part("dataset")}
+
+    def _add_basics(self) -> None:
+        choice = self._random.choice
+        self.scenario["batch_size"] = choice([1, 2, 4])
+        self.scenario["max_steps"] = choice([5, 7])
+        self.scenario["trace"] = choice([None, "off", "steps", "full"])
+        self._add_part("strategy", "strategy")
+        self._grow(self._problems())
+        self._vary_strategy()
+
+    def _add_global_batch(self) -> None:
+        samples = 2 * self._world_size + self._random.choice([0, 1])
+        self._grow([{"batch_size": None, "global_batch_size": samples}])
+
+    def _add_timed_as(self) -> None:
+        if self._grow([{"timed_as": LARGE}]):
+            self._grow_half_of(TIMED_AS)
+
+    def _add_topology(self) -> None:
+        # A large mesh takes long, and only a plain ring gets the shortcut.
+        if self._world_size < MANY_WORKERS:
+            self._add_part("topology", "topology")
+
+    def _add_direct_codec(self) -> None:
+        """Combine `direct` with any codec, which one algorithm in ten would rarely draw."""
+        if self._grow([{"strategy.algorithm": "direct"}]):
+            self._add_part("codec", "codec")
+
+    def _add_federation(self) -> None:
+        clip = self._random.choice([0.1, {"quantile": 0.5}])
+        private = {"strategy.privacy": {"clip": clip, self._random.choice(["noise", "epsilon"]): 2}}
+        personal = {"strategy.local_parameters": ["*bias"]}
+        self._grow(self._shuffled([private, personal, private | personal]))
+
+    def _crashes(self, ranks: Iterable[int], restart_after: str) -> list[dict[str, Any]]:
+        """Return the faults so far and a crash of some ranks. One at a time may hit a collective halfway."""
+        when = self._random.choice([{"at_step": 4}, {"at": "12 ms"}, {"at": "150 ms"}])
+        crashes = [{"kind": "crash", "rank": rank, "restart_after": restart_after} | when for rank in ranks]
+        return [*self.scenario.get("faults", []), *crashes]
+
+    def _add_churn(self) -> None:
+        faults = self._crashes([0], "1 ms")
+        late = {"kind": "join", "rank": self._world_size - 1, "at_step": 3}
+        dropping = {"strategy.on_peer_loss": "drop", "faults": faults}
+        waiting = {"strategy.on_peer_loss": "wait", "faults": faults}
+        self._grow(self._shuffled([dropping | {"faults": [*faults, late]}, dropping, waiting]))
+
+    def _add_checkpoint(self) -> None:
+        if self._grow([{"checkpoint.every": self._random.choice(["2 steps", "8 ms", "1 epoch"])}]):
+            self._grow_half_of(CHECKPOINT)
+
+    def _add_restart(self) -> None:
+        ranks = self._random.choice([[0], [self._world_size - 1], range(self._world_size)])
+        if self._grow([{"faults": self._crashes(ranks, "50 ms")}]):
+            self._add_checkpoint()
+
+    def whole(self) -> dict[str, Any]:
+        """Take each step with its probability, and return the scenario."""
+        self._add_basics()
+        steps: list[tuple[float, Callable[[], object]]] = [
+            (0.4, self._add_timed_as),
+            (0.15, self._add_global_batch),
+            (0.2, lambda: self._add_part("data.partition", "partition")),
+            (0.6, lambda: self._add_part("codec", "codec")),
+            (0.6, lambda: self._add_part("optimizer", "optimizer")),
+            (0.5, self._add_topology),
+            (0.5, lambda: self._add_part("compute", "compute model")),
+            (0.35, lambda: self._add_event("faults", "fault")),
+            (0.2, lambda: self._add_event("changes", "change")),
+            (0.3, lambda: self._grow({"evaluate.metrics": [self._parts.kind("metric")]} for _ in range(4))),
+            (0.25, lambda: self._grow(self._shuffled(FINE_TUNINGS))),
+            (0.15, self._add_direct_codec),
+            (0.6, self._add_federation),
+            (0.3, self._add_churn),
+            (0.35, self._add_restart),
+            (0.15, self._add_checkpoint),
+            (0.5, lambda: self._grow([self._random.choice(STOP_RULES)])),
+        ]
+        for share, step in steps:
+            if self._happens(share):
+                step()
+        for share, choices in SECTIONS:
+            if self._happens(share):
+                self._grow_half_of(choices)
+        return self.scenario
+
+
+def draw(seed: int, fits: Callable[[dict[str, Any]], bool] = is_accepted) -> dict[str, Any]:
+    """Return a scenario with two workers or more, by default one that `psgdsim check` accepts."""
+    return Draw(seed, fits).whole()

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any
 
-from combinations import BY_NAME, LARGE
+from combinations import LARGE, with_value
+from drawn_parts import schema_of
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.catalogue import parameters_schema
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.spec import FAMILY_KEY
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
@@ -80,15 +80,8 @@ def _values(field: dict[str, Any]) -> list[Any]:
 
 def values_by_key(kind: str) -> dict[str, list[Any]]:
     """Return the values to try for each key of a strategy, and for those of `OF_SCENARIO`."""
-    fields = parameters_schema(BY_NAME["strategy"][kind]).get("properties", {})
+    fields = schema_of("strategy", kind)["properties"]
     return {f"strategy.{name}": _values(field) for name, field in fields.items()} | OF_SCENARIO
-
-
-def with_value(settings: dict[str, Any], key: str, value: Any) -> dict[str, Any]:
-    """Return a copy of nested settings with a value at a dotted key; None removes the key."""
-    first, _, rest = key.partition(".")
-    value = with_value(settings.get(first, {}), rest, value) if rest else value
-    return {name: each for name, each in (settings | {first: value}).items() if each is not None or name != first}
 
 
 @cache
