@@ -22,7 +22,7 @@ from psgdsim.scenario.parts.families import FAMILIES
 
 assert "jax" not in sys.modules, "jax reads its flags when it is imported"
 compiler_flags.compile_quickly()
-pytest_plugins = ["gate.plugin"]
+pytest_plugins = ["gate.combinations", "gate.plugin"]
 
 # The same examples in every run, and no wall clock: a failure can be repeated, and a slow machine is no failure.
 settings.register_profile(
@@ -103,16 +103,6 @@ def _close_figures() -> Iterator[None]:
     yield
     if (pyplot := sys.modules.get("matplotlib.pyplot")) is not None:
         pyplot.close("all")
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--combinations", default="6", metavar="[FIRST..]END", help="seeds of the combinations test")
-
-
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if "combination" in metafunc.fixturenames:
-        first, _, end = metafunc.config.getoption("combinations").rpartition("..")
-        metafunc.parametrize("combination", range(int(first or 0), int(end)))
 
 
 def pytest_configure() -> None:

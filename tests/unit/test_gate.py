@@ -6,12 +6,14 @@ import json
 import os
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
-from gate import results
+from gate import combinations, durations, plugin, results
 from gate.durations import Durations, digests_in, source_digest
-from gate.selection import Candidate, choose, quick_limit
+from gate.packages import BY_FOLDER, packages_of
+from gate.selection import QUICK_SECONDS, Candidate, choose, quick_limit
 
 TESTS = [
     Candidate("a.py::quick[1]", 0.01, is_quick=True),
@@ -43,7 +45,121 @@ def test_long_functions_take_turns_within_the_budget():
     choices = [choose(tests, [], seed, budget=10.0) for seed in SEEDS]
     assert {(len(chosen), "a.py::cheap" in chosen) for chosen in choices} == {(3, True)}
     assert set().union(*choices) == {test.id for test in tests}
-    assert choose(tests, [], "0", budget=0.0) == {"a.py::cheap": "one row per function"}
+    assert choose(tests, [], "0", budget=1.0) == {"a.py::cheap": "one row per function"}
+
+
+def functions(name, number, seconds, **kinds):
+    return [Candidate(f"a.py::{name}{i}", seconds, **kinds) for i in range(number)]
+
+
+def seconds_by_reason(tests, seed, budget, always=()):
+    chosen = choose(tests, always, seed, budget=budget)
+    seconds = Counter()
+    for test in tests:
+        if test.id in chosen:
+            seconds[chosen[test.id]] += test.seconds
+    return seconds
+
+
+def test_only_listed_tests_exceed_the_budget():
+    tests = [*functions("edited", 500, 1.0, is_changed=True, is_of_changed_package=True), *functions("named", 1, 9.0)]
+    assert seconds_by_reason(tests, "0", 100.0, ["a.py::named0"]) == {"always": 9, "new or changed": 91}
+    assert seconds_by_reason(tests, "0", 5.0, ["a.py::named0"]) == {"always": 9}
+
+
+def test_each_changed_function_and_the_cheap_ones_come_before_further_changed_rows():
+    table = [Candidate(f"a.py::table[{row}]", 2.0, is_changed=True) for row in range(50)]
+    tests = [*table, *functions("edited", 1, 4.0, is_changed=True), *functions("cheap", 4, 1.0)]
+    for seed in SEEDS:
+        assert "a.py::edited0" in choose(tests, [], seed, budget=20.0)
+        assert seconds_by_reason(tests, seed, 20.0) == {"new or changed": 16, "one row per function": 4}
+
+
+def test_a_changed_package_gets_most_of_the_budget_and_leaves_some_to_the_others():
+    table = [Candidate(f"a.py::table[{row}]", 2.0, is_of_changed_package=True) for row in range(50)]
+    twin = functions("twin", 1, 4.0, is_real=True, is_of_changed_package=True)
+    tests = [*table, *twin, *functions("other", 50, 2.0)]
+    for seed in SEEDS:
+        assert choose(tests, [], seed, budget=40.0)["a.py::twin0"] == "of a changed package"
+        assert seconds_by_reason(tests, seed, 40.0) == {"of a changed package": 30, "one row per function": 10}
+
+
+def test_real_tests_get_at_most_half_of_the_budget():
+    tests = [*functions("twin", 50, 2.0, is_real=True, is_changed=True), *functions("other", 50, 2.0)]
+    assert seconds_by_reason(tests, "0", 40.0) == {"new or changed": 20, "one row per function": 20}
+
+
+def test_quick_tests_beyond_their_own_budget_shorten_the_slow_ones():
+    tests = [*functions("new", int(QUICK_SECONDS) + 30, 1.0, is_quick=True), *functions("other", 50, 2.0)]
+    assert seconds_by_reason(tests, "0", 40.0) == {"one row per function": 10}
+
+
+def test_a_file_is_about_the_packages_of_its_folder_and_of_its_imports():
+    source = "import psgdsim.data\ndef test():\n    from psgdsim.codecs.base import Codec  # psgdsim.real"
+    assert packages_of("tests/unit/core/test_a.py", source) == {"core", "data", "codecs"}
+    assert "sim" in packages_of("tests/integration/simulator/test_a.py", "")
+
+
+def test_the_table_of_folders_names_folders_and_packages_that_exist():
+    folders = {file.parent.name for file in durations.ROOT.glob("tests/**/test_*.py")}
+    assert BY_FOLDER.keys() <= folders
+    assert {f"psgdsim/{name}" for names in BY_FOLDER.values() for name in names} <= durations.package_digests().keys()
+
+
+def test_a_package_changes_with_any_of_its_modules(tmp_path, monkeypatch):
+    def write(path, text=""):
+        (tmp_path / "psgdsim" / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "psgdsim" / path).write_text(text)
+
+    monkeypatch.setattr(durations, "ROOT", tmp_path)
+    for path in ("sim/__init__.py", "sim/ranks/node.py", "real/__init__.py"):
+        write(path)
+    record = Durations.measured({}, [], "", "")
+    assert record.changed_packages() == set()
+    write("sim/ranks/node.py", "edited = True")
+    write("new/__init__.py")
+    assert record.changed_packages() == {"sim", "new"}
+    assert Durations(inputs={"README.md": "0"}).changed_packages() == set()
+
+
+def test_a_test_that_has_moved_keeps_its_record():
+    name = "test_a_listed_name_must_match_a_test"
+    here = f"tests/unit/test_gate.py::{name}"
+    moved = Durations(tests={f"a.py::{name}": ("other", {"": 1.0}), f"b.py::{name}": (source_digest(here), {"": 7.0})})
+    assert moved.seconds(here) == 7.0
+    assert not moved.is_changed(here)
+    edited = Durations(tests={f"a.py::{name}": ("other", {"": 1.0})})
+    assert edited.seconds(here) == 1.0
+    assert edited.is_changed(here)
+    assert Durations(tests={here: ("other", {"": 1.0})}).seconds(f"namesake.py::{name}") is None
+
+
+def test_too_many_new_tests_are_slow(monkeypatch, request):
+    monkeypatch.setattr(plugin, "MAX_NEW_QUICK", 2)
+    items = [pytest.Function.from_parent(request.node.parent, name=name, callobj=lambda: None) for name in "cab"]
+    plugin._mark_slow(items, Durations())
+    assert [item.name for item in items if item.get_closest_marker("slow")] == ["c"]
+
+
+def test_the_summary_counts_the_changed_tests_that_did_not_fit(tmp_path, capsys):
+    tests = {"a.py::a": {"seconds": 2, "reason": "always", "num_left_out": 12}}
+    (tmp_path / "slow.json").write_text(json.dumps({"tests": tests}))
+    results.summary(tmp_path)
+    assert "NOT RUN: 12 new or changed tests" in capsys.readouterr().out
+
+
+def test_each_tree_gets_its_own_combinations():
+    drawn = [seed for tree in SEEDS for seed in combinations.seeds(None, tree)]
+    assert len(set(drawn)) == len(SEEDS) * combinations.NUM_DRAWN
+    assert combinations.seeds(None, SEEDS[0]) == drawn[: combinations.NUM_DRAWN]
+    assert combinations.seeds(None, None) == [0, 1, 2, 3, 4, 5]
+    assert combinations.seeds("7..9", "0") == [7, 8]
+
+
+def test_the_id_of_a_combination_repeats_it():
+    """The second try of a failed test has only its id; with another scenario it would pass as flaky."""
+    arguments = ["tests", "a.py::test_laws[4000000000]", "a.py::test_other[1]", "a.py::test_laws"]
+    assert combinations.named_seeds(arguments, "test_laws") == [4000000000]
 
 
 CHOOSING = """
@@ -61,7 +177,7 @@ def test_every_process_chooses_alike():
         return subprocess.check_output([sys.executable, "-c", CHOOSING], env=variables, text=True, timeout=60)
 
     (only,) = set(map(choice, "1234"))
-    assert only.count("a.py::") == 100
+    assert only.count("a.py::cheap") == 99  # rounding decides whether the last one fits
 
 
 def test_a_listed_name_must_match_a_test():

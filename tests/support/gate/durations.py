@@ -8,7 +8,7 @@ import hashlib
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,8 @@ ROOT = Path(__file__).parents[3]
 FILE = ROOT / "tests" / "durations.json"
 INPUTS = ("pyproject.toml", "README.md", "docs/*.md", "notebooks/*.ipynb", "scenarios/**/*.yaml")
 """A test counts as changed if one of these files has changed and its path is among the test's parameters."""
+
+SOURCES = "psgdsim/"
 
 
 @dataclass(frozen=True)
@@ -25,7 +27,7 @@ class Durations:
     Attributes:
         date: of the run, in ISO format.
         machine: its CPU and number of cores.
-        inputs: the digest of each of `INPUTS`, by path.
+        inputs: the digest of each of `INPUTS` and of each package's sources, by path.
         tests: by test function, the digest of its source and the duration of each row [s].
     """
 
@@ -47,7 +49,7 @@ class Durations:
             function, row = split(test)
             digest = "faulty" if function in unproven else source_digest(function)
             tests.setdefault(function, (digest, {}))[1][row] = float(f"{round(seconds[test], 3):.2g}")
-        return cls(date, machine, input_digests(), tests)
+        return cls(date, machine, input_digests() | package_digests(), tests)
 
     def write(self, file: Path = FILE) -> None:
         """Write one line per test function, so that a diff can be read."""
@@ -57,24 +59,46 @@ class Durations:
                 return json.dumps(value)
             return "{\n" + ",\n".join(f"{json.dumps(key)}: {text(each)}" for key, each in value.items()) + "\n}"
 
-        file.write_text(text(vars(self)) + "\n", encoding="utf-8")
+        file.write_text(text(asdict(self)) + "\n", encoding="utf-8")
 
     def seconds(self, test: str) -> float | None:
         """Return a test's duration; for a new row, the mean of its function's; None for a new function."""
         function, row = split(test)
-        if function not in self.tests:
+        _, rows = self._record(function)
+        if not rows:
             return None
-        rows = self.tests[function][1]
         return rows[row] if row in rows else sum(rows.values()) / len(rows)
 
     def is_changed(self, test: str) -> bool:
         """Return whether a test is new, or its source differs from the one that was measured."""
         function, row = split(test)
-        digest, rows = self.tests.get(function, ("", {}))
+        digest, rows = self._record(function)
         return row not in rows or digest != source_digest(function)
 
     def changed_inputs(self) -> set[str]:
         return {path for path, digest in input_digests().items() if self.inputs.get(path) != digest}
+
+    def changed_packages(self) -> set[str]:
+        """Return the names of the packages whose sources have changed; none if the record knows of no package."""
+        if not any(path.startswith(SOURCES) for path in self.inputs):
+            return set()
+        return {Path(path).name for path, digest in package_digests().items() if self.inputs.get(path) != digest}
+
+    def _record(self, function: str) -> tuple[str, dict[str, float]]:
+        """Return a function's digest and rows, also if it has moved to another file; a new one has neither."""
+        if function in self.tests:
+            return self.tests[function]
+        namesakes = self._functions_by_name.get(function.partition("::")[2], [])
+        moved = [self.tests[each] for each in namesakes if not source_digest(each)]
+        same = [record for record in moved if record[0] == source_digest(function)]
+        return next(iter(same + moved), ("", {}))
+
+    @functools.cached_property
+    def _functions_by_name(self) -> dict[str, list[str]]:
+        functions: dict[str, list[str]] = {}
+        for function in self.tests:
+            functions.setdefault(function.partition("::")[2], []).append(function)
+        return functions
 
 
 def split(test: str) -> tuple[str, str]:
@@ -93,13 +117,26 @@ def input_digests() -> dict[str, str]:
     return {path.relative_to(ROOT).as_posix(): _digest(path.read_text(encoding="utf-8")) for path in paths}
 
 
+def package_digests() -> dict[str, str]:
+    """Return one digest for all modules of each package, by the path of its folder."""
+    digests = {}
+    for folder in sorted(file.parent for file in ROOT.glob(f"{SOURCES}*/__init__.py")):
+        files = sorted(folder.rglob("*.py"))
+        texts = [file.relative_to(folder).as_posix() + "\n" + file.read_text(encoding="utf-8") for file in files]
+        digests[f"{SOURCES}{folder.name}"] = _digest("\n".join(texts))
+    return digests
+
+
 def source_digest(function: str) -> str:
+    """Return the digest of a test function; an empty one if it does not exist."""
     file, name, *_ = function.split("::")
     return _digests_of(file).get(name, "")
 
 
 @functools.cache
 def _digests_of(file: str) -> dict[str, str]:
+    if not (ROOT / file).exists():
+        return {}
     return digests_in((ROOT / file).read_text(encoding="utf-8"))
 
 

@@ -11,8 +11,19 @@ from typing import Any
 
 import pytest
 
+from gate import combinations
 from gate.durations import ROOT, Durations, without_group
-from gate.selection import UNKNOWN_SECONDS, Candidate, choose, is_named, quick_limit
+from gate.packages import packages_of
+from gate.selection import (
+    MAX_NEW_QUICK,
+    SLOW_SECONDS,
+    UNKNOWN_SECONDS,
+    VERSIONS_SECONDS,
+    Candidate,
+    choose,
+    is_named,
+    quick_limit,
+)
 
 ALWAYS = ROOT / ".ci" / "always.txt"
 EXTERNAL = "tests/external/"
@@ -59,7 +70,7 @@ def _has(item: pytest.Item, mark: str) -> bool:
 
 
 def _mark_slow(items: list[pytest.Item], durations: Durations) -> None:
-    """Mark what takes long, starts workers or needs an extra. Any other new test is quick."""
+    """Mark what takes long, starts workers or needs an extra. Other new tests are quick, unless they are too many."""
     limit = quick_limit(seconds for _, rows in durations.tests.values() for seconds in rows.values())
     for item in items:
         if _has(item, "slow"):
@@ -67,6 +78,9 @@ def _mark_slow(items: list[pytest.Item], durations: Durations) -> None:
         needs_more = item.nodeid.startswith(EXTERNAL) or _has(item, "extra") or _has(item, "real")
         if needs_more or (durations.seconds(item.nodeid) or 0.0) >= limit:
             item.add_marker(pytest.mark.slow)
+    new = [item for item in items if not _has(item, "slow") and durations.seconds(item.nodeid) is None]
+    for item in sorted(new, key=lambda item: item.nodeid)[MAX_NEW_QUICK:]:
+        item.add_marker(pytest.mark.slow)
 
 
 def _seconds(item: pytest.Item, durations: Durations) -> float:
@@ -79,21 +93,46 @@ def _keep(config: pytest.Config, items: list[pytest.Item], is_kept: Callable[[py
     items[:] = filter(is_kept, items)
 
 
-def _select(config: pytest.Config, items: list[pytest.Item], durations: Durations, seed: str) -> None:
-    changed = {ROOT / path for path in durations.changed_inputs()}
+def _candidates(items: list[pytest.Item], durations: Durations) -> list[Candidate]:
+    inputs = {ROOT / path for path in durations.changed_inputs()}
+    packages = durations.changed_packages()
+    files = {item.path for item in items}
+    affected = {file for file in files if packages & packages_of(file.as_posix(), file.read_text(encoding="utf-8"))}
 
     def candidate(item: pytest.Item) -> Candidate:
         values = item.callspec.params.values() if hasattr(item, "callspec") else ()
-        is_changed = durations.is_changed(item.nodeid) or any(isinstance(v, Path) and v in changed for v in values)
-        return Candidate(item.nodeid, _seconds(item, durations), not _has(item, "slow"), _has(item, "real"), is_changed)
+        has_changed_input = any(isinstance(value, Path) and value in inputs for value in values)
+        return Candidate(
+            item.nodeid,
+            _seconds(item, durations),
+            is_quick=not _has(item, "slow"),
+            is_real=_has(item, "real"),
+            is_changed=has_changed_input or durations.is_changed(item.nodeid),
+            is_of_changed_package=item.path in affected,
+        )
 
+    return [candidate(item) for item in items]
+
+
+def _budget(durations: Durations) -> float:
+    if "pyproject.toml" in durations.changed_inputs():
+        return SLOW_SECONDS - VERSIONS_SECONDS
+    return SLOW_SECONDS
+
+
+def _select(config: pytest.Config, items: list[pytest.Item], durations: Durations, seed: str) -> None:
+    tests = _candidates(items, durations)
+    # These rows were drawn for this tree, and no other gate would run them.
+    drawn = [item.nodeid for item in items if combinations.FIXTURE in getattr(item, "fixturenames", ())]
     try:
-        reasons = choose([*map(candidate, items)], lines_of(ALWAYS), seed)
+        reasons = choose(tests, lines_of(ALWAYS) + drawn, seed, budget=_budget(durations))
     except LookupError as error:
         raise pytest.UsageError(f"{ALWAYS.relative_to(ROOT)}: {error}") from None
+    left_out = [test for test in tests if test.is_changed and not test.is_quick and test.id not in reasons]
     _keep(config, items, lambda item: item.nodeid in reasons)
     for item in items:
-        item.user_properties.append(("reason", reasons[item.nodeid]))
+        # Only the workers of pytest-xdist select, and only a test's properties reach the process that reports.
+        item.user_properties += [("reason", reasons[item.nodeid]), ("num_left_out", len(left_out))]
 
 
 def _limit(config: pytest.Config, items: list[pytest.Item], durations: Durations, limit: float) -> None:
@@ -150,7 +189,9 @@ class Report:
     def pytest_runtest_logreport(self, report: Any) -> None:
         test = self._tests.setdefault(without_group(report.nodeid), {"outcome": "passed", "seconds": 0.0, "text": ""})
         test["seconds"] += getattr(report, "own_seconds", 0.0)
-        test["reason"] = dict(getattr(report, "user_properties", ())).get("reason", "")
+        properties = dict(getattr(report, "user_properties", ()))
+        test["reason"] = properties.get("reason", "")
+        test["num_left_out"] = properties.get("num_left_out", 0)
         if report.failed:
             captured = [f"--- {title}\n{text}" for title, text in report.sections]
             test.update(outcome="failed", text="\n".join([test["text"], report.longreprtext, *captured]))

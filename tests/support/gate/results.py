@@ -120,13 +120,15 @@ def _machine() -> str:
 
 
 def summary(folder: str) -> int:
-    """Print the flaky tests, why the slow tests were chosen, and the age of the file of durations."""
+    """Print the flaky tests, why the slow tests were chosen, what did not fit, and the age of the file of durations."""
     for file in sorted(Path(folder).glob("flaky/*")):
         print(file.read_text(encoding="utf-8"))
     chosen = _read(Path(folder, "slow.json"))["tests"].values()
     for reason in sorted({test["reason"] for test in chosen} - {""}):
         seconds = [test["seconds"] for test in chosen if test["reason"] == reason]
         print(f"slow tests, {reason}: {len(seconds)} in {sum(seconds):.0f} s")
+    if num_left_out := max((test["num_left_out"] for test in chosen), default=0):
+        print(f"NOT RUN: {num_left_out} new or changed tests did not fit into the budget; `.ci/run all` runs them")
     if (durations := Durations.read()).date:
         days = (datetime.date.today() - datetime.date.fromisoformat(durations.date)).days
         print(f"tests/durations.json is {days} days old ({durations.date}; {durations.machine})")

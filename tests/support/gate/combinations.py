@@ -1,0 +1,43 @@
+"""The pytest plugin that gives the fixture `combination` its seeds: fixed ones, or in the gate those of the tree."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+
+import pytest
+
+from gate.durations import split
+
+FIXTURE = "combination"
+FIXED_SEEDS = range(6)
+NUM_DRAWN = 4
+"""The seeds of one gate; they take 10 s each on average."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--combinations", metavar="[FIRST..]END", help="seeds of the combinations test")
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if FIXTURE in metafunc.fixturenames:
+        config = metafunc.config
+        named = named_seeds(config.args, metafunc.function.__name__)
+        metafunc.parametrize(FIXTURE, named or seeds(config.getoption("combinations"), config.getoption("gate_seed")))
+
+
+def named_seeds(arguments: Iterable[str], function: str) -> list[int]:
+    """Return the seeds of the rows that a command line names, so that the id of a failed row is enough to repeat it."""
+    rows = [row for name, row in map(split, arguments) if name.endswith(f"::{function}")]
+    return sorted({int(row) for row in rows if row.isdecimal()})
+
+
+def seeds(span: str | None, gate_seed: str | None) -> list[int]:
+    """Return the seeds of a span such as `200..400`, or else those of a gate, or else the fixed ones."""
+    if span is not None:
+        first, _, end = span.rpartition("..")
+        return list(range(int(first or 0), int(end)))
+    if gate_seed is None:
+        return list(FIXED_SEEDS)
+    digests = [hashlib.sha256(f"{gate_seed} {number}".encode()).digest() for number in range(NUM_DRAWN)]
+    return [int.from_bytes(digest[:4]) for digest in digests]
