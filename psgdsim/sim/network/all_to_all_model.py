@@ -11,15 +11,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import TypeVar
 
 import numpy as np
+from numpy.typing import NDArray
 
 from psgdsim.sim.network.fluid import SAME_TIME
 from psgdsim.sim.network.max_min import Floats, Ints, levels
 from psgdsim.sim.network.processor_sharing import FASTEST
 from psgdsim.sim.network.ring_model import Course
 from psgdsim.topologies.base import Topology
+
+_Number = TypeVar("_Number", bound=np.generic)
 
 
 class Star:
@@ -29,22 +32,32 @@ class Star:
     """
 
     def __init__(self, topology: Topology, links: Ints) -> None:
-        self.links, self.num_links, self._num = links, len(topology.links), links.shape[1]
+        self.links = links
+        self.num_links = len(topology.links)
+        self._num = links.shape[1]
         self.bandwidth = np.array([min(link.bandwidth, FASTEST) for link in topology.links])[links]
         latency = np.array([link.latency for link in topology.links])[links]
         self.delay = latency.sum(axis=0)
-        self._is_even = bool(self.bandwidth[0].max() <= self.bandwidth[1].min() and np.ptp(latency[1]) == 0)
-        self._rate, self._is_other = self.bandwidth[0] / (self._num - 1), ~np.eye(self._num, dtype=bool)
+
+        has_fast_downlinks = self.bandwidth[0].max() <= self.bandwidth[1].min()
+        has_one_downlink_latency = np.ptp(latency[1]) == 0
+        self._is_even = bool(has_fast_downlinks and has_one_downlink_latency)
+        self._rate = self.bandwidth[0] / (self._num - 1)  # of each message, while all of its sender's are in flight
+        self._is_other = ~np.eye(self._num, dtype=bool)
 
     @staticmethod
     def of(topology: Topology, hosts: Sequence[int]) -> Star | None:
         """Return the star of the ranks on these hosts; None if the network is not one that the model describes."""
-        routes = [topology.route(src, dst) for src, dst in zip(hosts, [*hosts[1:], hosts[0]], strict=True)]
+        # The routes around a ring reveal each host's uplink and its successor's downlink.
+        successors = [*hosts[1:], hosts[0]]
+        routes = [topology.route(src, dst) for src, dst in zip(hosts, successors, strict=True)]
         if any(len(route) != 2 for route in routes):
             return None
-        ups, downs = [up for up, _ in routes], [down for _, down in [routes[-1], *routes[:-1]]]
+        ups = [up for up, _ in routes]
+        downs = [down for _, down in [routes[-1], *routes[:-1]]]
         star = Star(topology, np.array([ups, downs]))
-        if not star._is_even or len({*ups, *downs}) < 2 * len(hosts):
+        has_shared_link = len({*ups, *downs}) < 2 * len(hosts)
+        if not star._is_even or has_shared_link:
             return None
         receivers = list(zip(hosts, downs, strict=True))
         for src, up in zip(hosts, ups, strict=True):
@@ -58,23 +71,39 @@ class Star:
 
     def course(self, starts: Floats, nbits: Floats) -> tuple[Course, Floats]:
         """Return the timing, and when each message arrives [s]; `nbits[i, j]` is what rank i sends to rank j [bit]."""
-        enters, order = starts + self.delay, np.argsort(starts)
+        enters = starts + self.delay
         arrivals = self._arrivals(enters, nbits)
-        busy_until = np.maximum.accumulate(arrivals[order])  # of each receiver, with the senders that have started
-        idle = np.maximum(starts[order][1:, None] - busy_until[:-1], 0.0)
-        idle_later = np.cumsum(np.vstack([np.zeros_like(idle[0]), idle[::-1]]), axis=0)[::-1]
-        ends, gaps = _whole(busy_until)[-1], _whole(idle_later)[np.argsort(order), np.arange(self._num)]
-        amounts = nbits, arrivals - enters[:, None]
-        traffic = _Traffic(self, enters, _own(arrivals), amounts, self._most(enters, arrivals))
+        ends, gaps = self._ends_and_gaps(starts, arrivals)
+        traffic = _Traffic(
+            star=self,
+            enters=enters,
+            ends=_own(arrivals),
+            amounts=(nbits, arrivals - enters[:, None]),
+            at_once=self._most(enters, arrivals),
+        )
         return Course(ends, ends - starts - gaps, traffic), _whole(arrivals)
+
+    def _ends_and_gaps(self, starts: Floats, arrivals: Floats) -> tuple[Floats, Floats]:
+        """Return when each rank ends, and how long it waits with no message of its own or for it in flight [s]."""
+        order = np.argsort(starts)
+        # Row k has each receiver's last arrival from the first k + 1 senders. It is then idle until the next starts.
+        busy_until = np.maximum.accumulate(arrivals[order])
+        idle = np.maximum(starts[order][1:, None] - busy_until[:-1], 0.0)
+        # Only the idle time after a rank's own start counts, so the sums run from the last sender backwards.
+        idle_later = np.cumsum(np.vstack([np.zeros_like(idle[0]), idle[::-1]]), axis=0)[::-1]
+        position = np.argsort(order)
+        ends = _whole(busy_until)[-1]
+        gaps = _whole(idle_later)[position, np.arange(self._num)]
+        return ends, gaps
 
     def _arrivals(self, enters: Floats, nbits: Floats) -> Floats:
         """Return when each message arrives [s]; the diagonal has each sender's last arrival, for which it waits."""
-        if nbits.shape[1] == 1:
+        if nbits.shape[1] == 1:  # each sender's messages have one size, so there are no tails
             column: Floats = enters[:, None] + nbits / self._rate[:, None]
             return column
         least = np.min(nbits, axis=1, where=self._is_other, initial=np.inf)
-        heads, (src, dst) = enters + least / self._rate, np.nonzero((nbits > least[:, None]) & self._is_other)
+        heads = enters + least / self._rate  # when each sender's shortest message arrives
+        (src, dst) = np.nonzero((nbits > least[:, None]) & self._is_other)
         arrivals = np.repeat(heads[:, None], self._num, axis=1)
         if len(src):
             arrivals[src, dst] = self._tails(enters, heads, src, dst, nbits[src, dst] - least[src])
@@ -87,47 +116,91 @@ class Star:
         Tails that cannot meet in time form separate groups. Each group has its own clock and its own copy of the
         links, so that one pass takes all groups to their next events.
         """
-        num, order = self._num, np.argsort(heads)
-        is_first = np.r_[True, heads[order][1:] > np.maximum.accumulate((heads + left.max() / self._rate)[order])[:-1]]
-        now, group = heads[order][is_first], (np.cumsum(is_first) - 1)[np.argsort(order)][src]
-        changes, arrivals, tail = np.sort(np.r_[enters, heads, np.inf]), np.empty(len(src)), np.arange(len(src))
+        now, group_of_sender = self._groups(heads, left.max() / self._rate)
+        group = group_of_sender[src]
+        changes = np.sort(np.r_[enters, heads, np.inf])  # the times at which the spare capacity changes
+        arrivals = np.empty(len(src))
+        tail = np.arange(len(src))
         while len(tail):
-            on = np.flatnonzero(heads[src] <= now[group])
-            own, used = group[on], self._rate * ((enters <= now[:, None]) & (now[:, None] < heads))
-            spare = self.bandwidth[1] - (used.sum(axis=1, keepdims=True) - used)
-            capacity = np.hstack([np.broadcast_to(self.bandwidth[0], spare.shape), spare]).ravel()
-            flows, links = np.arange(len(on)), np.r_[2 * num * own + src[on], 2 * num * own + num + dst[on]]
-            rate = levels(capacity, np.r_[flows, flows], links, np.ones(len(links)), np.full(len(on), np.inf))
-            finish, then = now[own] + left[on] / rate, changes[np.searchsorted(changes[:-1], now, "right")]
+            active = np.flatnonzero(heads[src] <= now[group])
+            own = group[active]
+            capacity = self._capacity(enters, heads, now)
+            rate = self._tail_rates(capacity, own, src[active], dst[active])
+
+            # A group's next event is the next change, or the end of one of its tails if that is earlier.
+            finish = now[own] + left[active] / rate
+            then = changes[np.searchsorted(changes[:-1], now, "right")]
             np.minimum.at(then, own, finish)
-            left[on] = np.maximum(left[on] - rate * (then[own] - now[own]), 0.0)
-            done, now = on[finish <= then[own] * (1 + SAME_TIME)], then
+            left[active] = np.maximum(left[active] - rate * (then[own] - now[own]), 0.0)
+            now = then
+
+            done = active[finish <= now[own] * (1 + SAME_TIME)]
             arrivals[tail[done]] = now[group[done]]
-            tail, src, dst, left, group = (np.delete(each, done) for each in (tail, src, dst, left, group))
+            tail = np.delete(tail, done)
+            src = np.delete(src, done)
+            dst = np.delete(dst, done)
+            left = np.delete(left, done)
+            group = np.delete(group, done)
         return arrivals
 
+    @staticmethod
+    def _groups(heads: Floats, longest: Floats) -> tuple[Floats, Ints]:
+        """Return when each group begins [s], and the group of each sender, whose tails take at most `longest` [s]."""
+        order = np.argsort(heads)
+        begins = heads[order]
+        all_ended = np.maximum.accumulate((heads + longest)[order])
+        is_first = np.r_[True, begins[1:] > all_ended[:-1]]
+        group = np.cumsum(is_first) - 1
+        return begins[is_first], group[np.argsort(order)]
+
+    def _capacity(self, enters: Floats, heads: Floats, now: Floats) -> Floats:
+        """Return the capacity left for tails [bit/s]: for each group at its time, N uplinks and then N downlinks."""
+        is_sending = (enters <= now[:, None]) & (now[:, None] < heads)
+        used = np.where(is_sending, self._rate, 0.0)
+        # A downlink carries one message of every sender except its own rank.
+        spare = self.bandwidth[1] - (used.sum(axis=1, keepdims=True) - used)
+        return np.hstack([np.broadcast_to(self.bandwidth[0], spare.shape), spare]).ravel()
+
+    def _tail_rates(self, capacity: Floats, group: Ints, src: Ints, dst: Ints) -> Floats:
+        """Return the max-min fair rate of each tail on its group's copy of the links [bit/s]."""
+        first_link = 2 * self._num * group
+        links = np.r_[first_link + src, first_link + self._num + dst]
+        flows = np.arange(len(group))
+        return levels(capacity, np.r_[flows, flows], links, np.ones(len(links)), np.full(len(flows), np.inf))
+
     def _most(self, enters: Floats, arrivals: Floats) -> Ints:
-        """Return the most messages that each uplink and downlink has at once; that is so when some enter."""
-        order, width = np.argsort(enters), arrivals.shape[1]
-        entry, entries = np.argsort(order), np.arange(self._num)[:, None]
-        gone = np.maximum(np.searchsorted(enters[order], arrivals), entry[:, None])  # the first entry after it
+        """Return the most messages that each uplink and downlink has at once.
+
+        A count peaks when messages enter, so time is measured in entries: entry k is that of the k-th sender.
+        """
+        order = np.argsort(enters)
+        entry = np.argsort(order)
+        gone = np.maximum(np.searchsorted(enters[order], arrivals), entry[:, None])  # the first entry after an arrival
+        width = arrivals.shape[1]
         leaving = np.bincount((gone * width + np.arange(width)).ravel(), minlength=(self._num + 1) * width)
         present = np.cumsum(1 - leaving.reshape(-1, width)[:-1], axis=0)
-        on_downlinks = (present - ((entry <= entries) & (entries < _own(gone)))).max(axis=0)  # without the diagonal
-        return np.array([(self._num - 1) * (_own(arrivals) > enters), on_downlinks])
+
+        # `present` includes the diagonal, but no rank sends to itself.
+        entries = np.arange(self._num)[:, None]
+        has_own = (entry <= entries) & (entries < _own(gone))
+        on_downlinks = np.where(has_own, present - 1, present).max(axis=0)
+        on_uplinks = np.where(_own(arrivals) > enters, self._num - 1, 0)
+        return np.array([on_uplinks, on_downlinks])
 
 
-def _whole(matrix: Any) -> Any:
+def _whole(matrix: NDArray[_Number]) -> NDArray[_Number]:
+    """Return a matrix with a column per receiver, also if it has a single column."""
     return np.broadcast_to(matrix, (len(matrix), len(matrix)))
 
 
-def _own(matrix: Any) -> Any:
+def _own(matrix: NDArray[_Number]) -> NDArray[_Number]:
+    """Return the entry of each rank for itself."""
     return _whole(matrix).diagonal()
 
 
 @dataclass
 class _Traffic:
-    """The traffic of an all-to-all; see `ring_model.Traffic`. Each sender's is even from its entry to its end.
+    """The traffic of an all-to-all; see `ring_model.Traffic`. Each sender's is uniform from its entry to its end.
 
     `amounts` are the matrices of the messages' bits, and of their seconds on the links.
     """
@@ -139,22 +212,31 @@ class _Traffic:
     at_once: Ints
 
     def __post_init__(self) -> None:
-        self.start, self._end = float(self.enters.min()), float(self.ends.max())
+        self.start = float(self.enters.min())
+        self._end = float(self.ends.max())
         self._sent = [len(each) * each.mean(axis=1) - _own(each) for each in self.amounts]
-        self.total, self.most = self._counters(np.ones(len(self.ends))), np.zeros(self.star.num_links, np.int64)
+        self.total = self._counters(np.ones(len(self.ends)))
+        self.most = np.zeros(self.star.num_links, np.int64)
         self.most[self.star.links] = self.at_once
 
     def until(self, time: float) -> Floats:
         if time >= self._end:
             return self.total
-        past, whole = np.clip(time, self.enters, self.ends) - self.enters, self.ends - self.enters
-        return self._counters(np.divide(past, whole, out=1.0 * (time >= self.ends), where=whole > 0))
+        past = np.clip(time, self.enters, self.ends) - self.enters
+        whole = self.ends - self.enters
+        # A sender whose messages take no time has sent either all or nothing.
+        progress = np.where(time >= self.ends, 1.0, 0.0)
+        np.divide(past, whole, out=progress, where=whole > 0)
+        return self._counters(progress)
 
     def _counters(self, progress: Floats) -> Floats:
-        nbits, seconds = (
-            np.array([progress * sent, np.einsum("i,ij", progress, each) - progress * _own(each)])
-            for each, sent in zip(self.amounts, self._sent, strict=True)
-        )
+        """Return the link counters once each sender has sent the fraction `progress` of its messages."""
+        on_links = []
+        for matrix, sent in zip(self.amounts, self._sent, strict=True):
+            on_uplinks = progress * sent
+            on_downlinks = np.einsum("i,ij", progress, matrix) - progress * _own(matrix)
+            on_links.append(np.array([on_uplinks, on_downlinks]))
+        nbits, seconds = on_links
         busy = np.where(self.star.bandwidth < FASTEST, nbits / self.star.bandwidth, 0.0)
         counters = np.zeros((self.star.num_links, 3))
         counters[self.star.links] = np.stack([nbits, busy, seconds], axis=-1)

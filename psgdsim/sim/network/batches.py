@@ -26,19 +26,21 @@ class Batch:
     """Messages sent together. Simultaneous arrivals are reported in one callback, as ascending indices."""
 
     def __init__(self, env: simpy.Environment, on_arrival: OnArrivals) -> None:
-        self._env, self._on_arrival = env, on_arrival
+        self._env = env
+        self._on_arrival = on_arrival
         self._arrived: list[int] = []
 
     def note(self, messages: Sequence[int]) -> None:
         """Record the arrival of the messages with these indices."""
-        if not self._arrived:
+        if not self._arrived:  # otherwise an event is already scheduled, and will report these too
             event = self._env.event()
             event.callbacks.append(self._tell)
             event.succeed()
         self._arrived += messages
 
     def _tell(self, _: simpy.Event) -> None:
-        arrived, self._arrived = self._arrived, []
+        arrived = self._arrived
+        self._arrived = []
         self._on_arrival(sorted(arrived))
 
 
@@ -48,7 +50,9 @@ class Part:
     __slots__ = ("batch", "flow", "is_cancelled", "numbers", "receivers")
 
     def __init__(self, batch: Batch, numbers: Sequence[int], receivers: Sequence[int] = ()) -> None:
-        self.batch, self.numbers, self.receivers = batch, numbers, receivers
+        self.batch = batch
+        self.numbers = numbers
+        self.receivers = receivers
         self.flow: Flow | None = None
         self.is_cancelled = False
 
@@ -64,9 +68,19 @@ class Aggregate(Flow):
 
     def __init__(self, paths: Sequence[Path], nbits: float, batch: Batch) -> None:
         route = tuple(chain.from_iterable([path.route for path in paths]))
-        nums = Counter(route)
-        links, weights = tuple(nums), tuple(map(float, nums.values()))
-        path = Path(route, links, weights, 1.0, math.inf, weights, 1.0, paths[0].delay, is_plain=False)
+        members_on = Counter(route)
+        weights = tuple(map(float, members_on.values()))
+        path = Path(
+            route=route,
+            links=tuple(members_on),
+            coefficients=weights,
+            penalty=1.0,
+            ceiling=math.inf,
+            weights=weights,
+            goodput=1.0,
+            delay=paths[0].delay,
+            is_plain=False,
+        )
         super().__init__(path, nbits, Part(batch, range(len(paths))))
         self.paths = paths
 

@@ -6,7 +6,6 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 import simpy
@@ -73,7 +72,7 @@ class FlowCarrier(Carrier):
             self._admit(message)
 
     def _enter(self, timer: simpy.Event) -> None:
-        message: Any = timer.value
+        message: Flow = timer.value  # type: ignore[assignment]
         if not message.is_given_up:
             self._admit(message)
 
@@ -88,8 +87,8 @@ class FluidCarrier(FlowCarrier):
 
     def __post_init__(self) -> None:
         self._links = FluidLinks(self.bandwidth)
-        self._is_late = False
-        self._due = math.inf
+        self._will_share = False  # whether `_share` is scheduled
+        self._due = math.inf  # when `_timer` fires [s]
         self._through = 0.0  # after a bandwidth change, flows due by this time complete despite rounding
         self._timer: simpy.Event | None = None
 
@@ -99,7 +98,8 @@ class FluidCarrier(FlowCarrier):
             return
         if self.occupancy is not None:
             self.occupancy.enter(message.path.route, self.env.now)
-        self._go_on(self._links.add(message, self.env.now))
+        finish = self._links.add(message, self.env.now)
+        self._reschedule(finish)
 
     def give_up(self, message: Flow) -> None:
         """Cancel a flow; the bits that it has carried so far stay counted."""
@@ -108,32 +108,34 @@ class FluidCarrier(FlowCarrier):
             self._links.end(message, self.env.now, is_complete=False)
             if self.occupancy is not None:
                 self.occupancy.leave(message.path.route, self.env.now)
-            self._go_on(math.inf)
+            self._reschedule(math.inf)
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:
         """Recompute the rates for a new capacity; 0 stalls all flows on the link until the next change."""
         self._links.set_bandwidth(link, bandwidth, self.env.now)
         self._through = horizon(self.env.now)
         self._wake_at(self.env.now)
-        self._go_on(math.inf)
+        self._reschedule(math.inf)
 
     def usage(self, now: float) -> Floats:
         """As in `Carrier`."""
         return self._links.usage(now)
 
-    def _go_on(self, next_finish: float) -> None:
+    def _reschedule(self, next_finish: float) -> None:
         """Recompute the rates after all other events of this instant, or just wait if no rate can have changed."""
         if not self._links.is_dirty:
             self._wake_at(next_finish)
-        elif not self._is_late:
-            self._is_late = True
+        elif not self._will_share:
+            self._will_share = True
             late = self.env.event()
             late.callbacks.append(self._share)
-            late._ok, late._value = True, None  # noqa: SLF001 - `succeed` would give it the priority of others
+            # `succeed` would schedule the event with the ordinary priority.
+            late._ok = True  # noqa: SLF001
+            late._value = None  # noqa: SLF001
             self.env.schedule(late, LATE)
 
     def _share(self, _: simpy.Event) -> None:
-        self._is_late = False
+        self._will_share = False
         self._links.share(self.env.now)
         self._wake_at(self._links.next_finish())
 
@@ -142,20 +144,24 @@ class FluidCarrier(FlowCarrier):
         if time >= self._due:
             return
         self._due = time
-        self._timer = timer = self.env.timeout(max(0.0, time - self.env.now))
-        timer.callbacks.append(self._wake)
+        self._timer = self.env.timeout(max(0.0, time - self.env.now))
+        self._timer.callbacks.append(self._wake)
 
     def _wake(self, timer: simpy.Event) -> None:
-        if timer is not self._timer:
+        if timer is not self._timer:  # an earlier one has replaced it, and SimPy cannot cancel a timeout
             return
-        self._due, self._timer = math.inf, None
+        self._due = math.inf
+        self._timer = None
         now = self.env.now
         for flow in self._links.due(max(now, self._through)):
             self._links.end(flow, now)
             if self.occupancy is not None:
                 self.occupancy.leave(flow.path.route, now)
             self.on_arrival(flow)
-        self._go_on(math.inf if self._links.is_dirty else self._links.next_finish())
+        if self._links.is_dirty:
+            self._reschedule(math.inf)
+        else:
+            self._wake_at(self._links.next_finish())
 
 
 @dataclass(eq=False)
@@ -166,7 +172,8 @@ class IdealCarrier(Carrier):
     """
 
     def __post_init__(self) -> None:
-        self._carried, self._busy = [0.0] * len(self.bandwidth), [0.0] * len(self.bandwidth)
+        self._carried = [0.0] * len(self.bandwidth)
+        self._busy = [0.0] * len(self.bandwidth)
         self._under_way: dict[Flow, tuple[float, list[float]]] = {}  # arrival time, link bandwidths
         self._stopped: dict[Flow, None] = {}  # stalled by a link without bandwidth
 
@@ -184,7 +191,7 @@ class IdealCarrier(Carrier):
         self.env.timeout(time, message).callbacks.append(self._arrive)
 
     def _arrive(self, timer: simpy.Event) -> None:
-        message: Any = timer.value
+        message: Flow = timer.value  # type: ignore[assignment]
         if message.is_given_up:
             return
         if message.nbits:
@@ -195,12 +202,15 @@ class IdealCarrier(Carrier):
     def _count_so_far(self, message: Flow, now: float, carried: list[float], busy: list[float]) -> None:
         """Count the bits that a message in flight has put on its links up to `now`."""
         end, bandwidths = self._under_way[message]
-        left = (end - now) * min(bandwidths, default=math.inf) if end > now else 0.0
+        left = 0.0
+        if end > now:
+            left = (end - now) * min(bandwidths, default=math.inf)
         _count(message, max(0.0, message.nbits - left), bandwidths, carried, busy)
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:  # noqa: ARG002 - any change may release them
         """Retry the stalled messages; the others keep the bandwidths that they started with."""
-        stopped, self._stopped = self._stopped, {}
+        stopped = self._stopped
+        self._stopped = {}
         for message in stopped:
             if not message.is_given_up:
                 self.start(message)
@@ -214,7 +224,8 @@ class IdealCarrier(Carrier):
 
     def usage(self, now: float) -> Floats:
         """As in `Carrier`."""
-        carried, busy = list(self._carried), list(self._busy)
+        carried = list(self._carried)
+        busy = list(self._busy)
         for message in self._under_way:
             self._count_so_far(message, now, carried, busy)
         return np.array([carried, busy]).T

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from array import array
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -34,7 +34,15 @@ time [s], and the path's penalty and ceiling. Sizes and rates are in gross bits,
 """
 
 
-_NONE: Final[tuple[Ints, Ints, Floats]] = np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0)
+class _Matrix(NamedTuple):
+    """The entries of the sparse flow-link matrix; see `max_min.levels`."""
+
+    flow: Ints
+    link: Ints
+    weight: Floats
+
+
+_EMPTY: Final = _Matrix(np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0))
 
 
 class Flow:
@@ -46,10 +54,13 @@ class Flow:
     __slots__ = ("accounted", "is_given_up", "nbits", "order", "owner", "path", "queue", "row")
 
     def __init__(self, path: Path, nbits: float, owner: Any = None) -> None:
-        self.path, self.nbits, self.owner = path, nbits, owner
-        self.row = self.order = -1
+        self.path = path
+        self.nbits = nbits
+        self.owner = owner
+        self.row = -1  # in the table; negative while it is not there
+        self.order = -1  # of entry; flows that finish together are delivered in this order
         self.queue: Queue | None = None
-        self.accounted = 0.0
+        self.accounted = 0.0  # the bits that the counters of its links already include
         self.is_given_up = False
 
 
@@ -61,7 +72,8 @@ class Queue(ProcessorSharing[Flow]):
 
     def __init__(self, link: int, limit: float) -> None:
         super().__init__()
-        self.link, self.limit = link, limit
+        self.link = link
+        self.limit = limit
 
 
 class FlowTable:
@@ -76,7 +88,8 @@ class FlowTable:
     def _make(self, size: int) -> None:
         """Rebuild the columns with a new size, dropping the rows of removed flows."""
         rows = [row for row, flow in enumerate(self._flows) if flow is not None]
-        before, cells = self._columns, {name: array("d", [unused]) * size for name, unused in _UNUSED.items()}
+        before = self._columns
+        cells = {name: array("d", [unused]) * size for name, unused in _UNUSED.items()}
         self._columns = {name: np.frombuffer(column) for name, column in cells.items()}
         for name, column in before.items():
             self._columns[name][: len(rows)] = column[rows]
@@ -84,58 +97,79 @@ class FlowTable:
         for row, flow in enumerate(self._flows):
             flow.row = row  # type: ignore[union-attr]
         # `array` views of the same memory, which are faster than numpy for single elements.
-        self._rate, self._left, self._since, self._finish = (cells[n] for n in ("rate", "left", "since", "finish"))
-        self._penalty, self._ceiling = cells["penalty"], cells["ceiling"]
+        self._rate = cells["rate"]
+        self._left = cells["left"]
+        self._since = cells["since"]
+        self._finish = cells["finish"]
+        self._penalty = cells["penalty"]
+        self._ceiling = cells["ceiling"]
         self._num_listed = 0  # the number of rows already in the flow-link matrix
-        self._matrix = _NONE
+        self._matrix = _EMPTY
 
     def add(self, flow: Flow, left: float, now: float) -> None:
         """Add a row for a flow that has `left` bits to carry and no rate yet."""
         if len(self._flows) == len(self._rate):
             self._make(max(64, 2 * self._num))
-        row = flow.row = len(self._flows)
+        row = len(self._flows)
+        flow.row = row
         self._flows.append(flow)
         self._num += 1
-        self._left[row], self._since[row] = left, now
-        self._rate[row], self._finish[row] = 0.0, math.inf  # `share` also assigns rates to unused rows
-        self._penalty[row], self._ceiling[row] = flow.path.penalty, flow.path.ceiling
+        self._left[row] = left
+        self._since[row] = now
+        # `share` also assigns rates to unused rows, so this one may not be blank.
+        self._rate[row] = 0.0
+        self._finish[row] = math.inf
+        self._penalty[row] = flow.path.penalty
+        self._ceiling[row] = flow.path.ceiling
 
     def remove(self, flow: Flow) -> None:
         """Remove a flow."""
         row = flow.row
-        self._flows[row], flow.row = None, -1
+        self._flows[row] = None
+        flow.row = -1
         self._num -= 1
-        self._rate[row], self._left[row], self._finish[row] = 0.0, math.inf, math.inf
+        self._rate[row] = 0.0
+        self._left[row] = math.inf
+        self._finish[row] = math.inf
         if not self._num:
             self._flows.clear()
             self._num_listed = 0
-            self._matrix = _NONE
+            self._matrix = _EMPTY
 
     # --- rates ------------------------------------------------------------------------------------------------
 
     def set_rate(self, flow: Flow, rate: float, now: float) -> None:
         """Change a flow's rate [bit/s]."""
         row = flow.row
-        old, rate = self._rate[row], min(rate, FASTEST)
+        old = self._rate[row]
+        rate = min(rate, FASTEST)
         if abs(rate - old) <= SAME_RATE * old and old > 0:
             return
         left = max(0.0, self._left[row] - old * (now - self._since[row]))
-        self._left[row], self._since[row], self._rate[row] = left, now, rate
+        self._left[row] = left
+        self._since[row] = now
+        self._rate[row] = rate
         self._finish[row] = now + left / rate if rate > 0 else math.inf
 
     def share(self, capacity: Floats, now: float) -> None:
         """Give all flows their max-min fair rates, given the capacity of each link [bit/s]."""
         rows = {name: column[: len(self._flows)] for name, column in self._columns.items()}
-        level = levels(capacity, *self._listed(), rows["ceiling"], np.isfinite(rows["left"]))
-        rate = np.minimum(level / rows["penalty"], FASTEST)
-        some = np.flatnonzero(np.abs(rate - rows["rate"]) > SAME_RATE * rows["rate"])
-        rate, old, since = rate[some], rows["rate"][some], rows["since"][some]
-        left = np.maximum(rows["left"][some] - old * (now - since), 0.0)
-        rows["rate"][some], rows["left"][some], rows["since"][some] = rate, left, now
-        with np.errstate(divide="ignore", invalid="ignore"):
-            rows["finish"][some] = np.where(rate > 0, now + left / rate, math.inf)
+        is_live = np.isfinite(rows["left"])
+        level = levels(capacity, *self._listed(), rows["ceiling"], is_live)
+        granted = np.minimum(level / rows["penalty"], FASTEST)
 
-    def _listed(self) -> tuple[Ints, Ints, Floats]:
+        # The rest is `set_rate`, for all rows at once.
+        changed = np.flatnonzero(np.abs(granted - rows["rate"]) > SAME_RATE * rows["rate"])
+        rate = granted[changed]
+        carried = rows["rate"][changed] * (now - rows["since"][changed])
+        left = np.maximum(rows["left"][changed] - carried, 0.0)
+        rows["rate"][changed] = rate
+        rows["left"][changed] = left
+        rows["since"][changed] = now
+        with np.errstate(divide="ignore", invalid="ignore"):
+            rows["finish"][changed] = np.where(rate > 0, now + left / rate, math.inf)
+
+    def _listed(self) -> _Matrix:
         """Return the sparse flow-link matrix, which may still contain removed flows."""
         new = [flow for flow in self._flows[self._num_listed :] if flow is not None]
         if new:
@@ -144,7 +178,7 @@ class FlowTable:
             links = np.fromiter(itertools.chain.from_iterable(path.links for path in paths), np.int64, len(rows))
             weights = np.fromiter(itertools.chain.from_iterable(path.weights for path in paths), float, len(rows))
             flow, link, weight = self._matrix
-            self._matrix = np.append(flow, rows), np.append(link, links), np.append(weight, weights)
+            self._matrix = _Matrix(np.append(flow, rows), np.append(link, links), np.append(weight, weights))
         self._num_listed = len(self._flows)
         return self._matrix
 
@@ -155,14 +189,17 @@ class FlowTable:
         if not self._num:
             return math.inf
         top = len(self._flows)
-        return min(self._finish[:top]) if top <= SMALL else float(self._columns["finish"][:top].min())
+        if top <= SMALL:
+            return min(self._finish[:top])
+        return float(self._columns["finish"][:top].min())
 
     def due(self, horizon: float) -> list[Flow]:
         """Return the flows that finish by `horizon`."""
         if len(self._flows) <= SMALL:
             return [flow for flow in self._flows if flow is not None and self._finish[flow.row] <= horizon]
         rows = np.flatnonzero(self._columns["finish"][: len(self._flows)] <= horizon)
-        return [flow for row in rows if (flow := self._flows[row]) is not None]
+        flows = [self._flows[row] for row in rows]
+        return [flow for flow in flows if flow is not None]
 
     def finish(self, flow: Flow) -> float:
         """Return when a flow ends if its rate does not change [s]."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -63,18 +64,18 @@ def _run(links: FluidLinks, arrivals: list[tuple[float, Flow]], num: int) -> Flo
     """Return each flow's finish time, given the entry times; a flow's `owner` is its index in the result."""
     ends = np.full(num, math.inf)
     arrivals.sort(key=lambda arrival: arrival[0])
-    entered = 0
+    waiting = deque(arrivals)
     while True:
-        due = arrivals[entered][0] if entered < len(arrivals) else math.inf
-        now = min(due, links.next_finish())
+        next_entry = waiting[0][0] if waiting else math.inf
+        now = min(next_entry, links.next_finish())
         if now == math.inf:
             return ends
         for flow in links.due(now):
             links.end(flow, now)
             ends[flow.owner] = now
-        while entered < len(arrivals) and arrivals[entered][0] <= now:
-            _enter(links, arrivals[entered][1], ends, now)
-            entered += 1
+        while waiting and waiting[0][0] <= now:
+            _, flow = waiting.popleft()
+            _enter(links, flow, ends, now)
         if links.is_dirty:
             links.share(now)
 
@@ -93,9 +94,9 @@ def _arrivals(network: Topology, flows: Iterable[FlowSpec], tcp: TcpModel | None
     hosts = {name: i for i, name in enumerate(network.hosts)}
     arrivals = []
     for i, (src, dst, nbytes, start) in enumerate(flows):
-        if src not in hosts or dst not in hosts:
-            name = dst if src in hosts else src
-            raise PsgdsimError(f"flow {i}: no host is called {shown(name)}; {nearest(name, hosts)}")
+        for name in (src, dst):
+            if name not in hosts:
+                raise PsgdsimError(f"flow {i}: no host is called {shown(name)}; {nearest(name, hosts)}")
         if not (0 <= nbytes < math.inf and 0 <= start < math.inf):
             raise PsgdsimError(
                 f"flow {i}: expected a size [byte] and a start [s] of at least 0; got {shown(nbytes)} and "
@@ -103,8 +104,11 @@ def _arrivals(network: Topology, flows: Iterable[FlowSpec], tcp: TcpModel | None
             )
         path = paths.between(network, hosts[src], hosts[dst])
         slow_start = SlowStart.of(tcp, bandwidth)  # each flow is a connection of its own
-        wait = 0.0 if slow_start is None else slow_start.wait(path, 8.0 * nbytes, start)
-        arrivals.append((start + path.delay + wait, Flow(path, 8.0 * nbytes, i)))
+        nbits = 8.0 * nbytes
+        wait = 0.0
+        if slow_start is not None:
+            wait = slow_start.wait(path, nbits, start)
+        arrivals.append((start + path.delay + wait, Flow(path, nbits, owner=i)))
     return arrivals
 
 
@@ -120,11 +124,13 @@ def _built(topology: Topology | TopologyPart | Mapping[str, Any], num_hosts: int
     """Return the network that a spec or a part describes."""
     if isinstance(topology, Topology):
         return topology
-    part: TopologyPart = _part(topology) if isinstance(topology, Mapping) else topology
-    size = num_hosts if num_hosts is not None else part.max_hosts
-    if size is None:
+    if isinstance(topology, Mapping):
+        topology = _part(topology)
+    if num_hosts is None:
+        num_hosts = topology.max_hosts
+    if num_hosts is None:
         raise PsgdsimError("num_hosts: required, because this topology has room for any number of hosts")
-    return part.build(size)
+    return topology.build(num_hosts)
 
 
 def _part(spec: Mapping[str, Any]) -> TopologyPart:

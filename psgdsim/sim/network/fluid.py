@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 import numpy as np
@@ -30,10 +30,12 @@ class FluidLinks:
     """Links with the given bandwidths [bit/s], and the flows that share them."""
 
     def __init__(self, bandwidths: Sequence[float]) -> None:
-        self._bandwidth, self._capacity = list(bandwidths), np.array(bandwidths, float)
+        self._bandwidth = list(bandwidths)
+        self._capacity = np.array(bandwidths, float)
         num = len(bandwidths)
-        self._on: list[dict[Flow, None]] = [{} for _ in range(num)]
-        self._dirty: dict[int, None] = {}
+        # Dicts serve as sets that keep their order, so that every run adds the same numbers in the same order.
+        self._on: list[dict[Flow, None]] = [{} for _ in range(num)]  # the flows on each link
+        self._dirty: dict[int, None] = {}  # links that have changed since the last `share`
         self._newcomers: dict[Flow, None] = {}  # flows that have no rate yet
         self._flows: dict[Flow, None] = {}
         self._num_added = 0
@@ -67,11 +69,13 @@ class FluidLinks:
         """
         self._num_added += 1
         self._enter(flow, flow.nbits / flow.path.goodput, now, self._num_added)
-        path, on = flow.path, self._on
+        path = flow.path
+        on = self._on
         if isinstance(flow, Aggregate):
             self._num_aggregates += 1
             self._num_added += len(flow.paths) - 1  # reserve an order number for each member
-        if max([len(on[link]) for link in path.links]) == 1:
+        is_alone = max([len(on[link]) for link in path.links]) == 1
+        if is_alone:
             levels = [self._bandwidth[link] / weight for link, weight in zip(path.links, path.weights, strict=True)]
             level = min(path.ceiling, *levels)
             if not isinstance(flow, Aggregate) or flow.is_even(level, self._bandwidth):
@@ -91,15 +95,19 @@ class FluidLinks:
 
     def end(self, flow: Flow, now: float, *, is_complete: bool = True) -> None:
         """Remove a flow that has arrived or was cancelled."""
-        self._account(flow, flow.nbits if is_complete else self._carried_of(flow, now))
+        if is_complete:
+            self._account(flow, flow.nbits)
+        else:
+            self._account(flow, self._carried_of(flow, now))
         del self._flows[flow]
         self._newcomers.pop(flow, None)
-        self._num_aggregates -= isinstance(flow, Aggregate)
+        if isinstance(flow, Aggregate):
+            self._num_aggregates -= 1
         if flow.queue is not None:
             flow.queue.leave(flow)
             if not len(flow.queue):
                 del self._queues[flow.queue]
-        elif flow.row >= 0:
+        elif flow.row >= 0:  # a flow that `due` took from its queue is in neither place
             self._table.remove(flow)
         for link in flow.path.links:
             here = self._on[link]
@@ -112,11 +120,13 @@ class FluidLinks:
         for flow in self._on[link]:
             self._account(flow, self._carried_of(flow, now))
             if flow.queue is not None:
-                flow.queue.limit = 0.0
+                flow.queue.limit = 0.0  # this makes `_settle` compute it again
+        # Bits convert to busy time at the bandwidth under which they were granted.
         if self._bandwidth[link] > 0:
             self._busy[link] += self._granted[link] / self._bandwidth[link]
         self._granted[link] = 0.0
-        self._bandwidth[link] = self._capacity[link] = bandwidth
+        self._bandwidth[link] = bandwidth
+        self._capacity[link] = bandwidth
         self._dirty[link] = None
 
     def next_finish(self) -> float:
@@ -143,7 +153,9 @@ class FluidLinks:
 
     def rate(self, flow: Flow) -> float:
         """Return the rate granted to a flow [bit/s]; with a TCP model, only part of it is payload."""
-        return self._table.rate(flow) if flow.queue is None else flow.queue.rate
+        if flow.queue is None:
+            return self._table.rate(flow)
+        return flow.queue.rate
 
     def usage(self, now: float) -> Floats:
         """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`.
@@ -152,7 +164,8 @@ class FluidLinks:
         """
         for flow in self._flows:
             self._account(flow, self._carried_of(flow, now))
-        usage, bandwidth = np.empty((len(self._carried), 2)), self._capacity
+        usage = np.empty((len(self._carried), 2))
+        bandwidth = self._capacity
         usage[:, 0] = self._carried
         granted = np.divide(self._granted, bandwidth, out=np.zeros_like(bandwidth), where=bandwidth > 0)
         np.add(self._busy, granted, out=usage[:, 1])
@@ -160,12 +173,14 @@ class FluidLinks:
 
     def _carried_of(self, flow: Flow, now: float) -> float:
         """Return the payload that a flow has carried up to `now` [bit]."""
-        left = self._table.left(flow, now) if flow.queue is None else flow.queue.left(flow, now)
-        return flow.nbits - left * flow.path.goodput
+        if flow.queue is None:
+            return flow.nbits - self._table.left(flow, now) * flow.path.goodput
+        return flow.nbits - flow.queue.left(flow, now) * flow.path.goodput
 
     def _account(self, flow: Flow, total: float) -> None:
         """Add a flow's progress to the counters of its links."""
-        path, nbits = flow.path, total - flow.accounted
+        path = flow.path
+        nbits = total - flow.accounted
         flow.accounted = total
         if path.is_plain:
             for link in path.route:
@@ -184,8 +199,10 @@ class FluidLinks:
         """Recompute the rates on the links that have changed since the last call."""
         if self._num_aggregates:
             self._loosen(now)
-        changed, self._dirty = self._dirty, {}
-        newcomers, self._newcomers = self._newcomers, {}
+        changed = self._dirty
+        self._dirty = {}
+        newcomers = self._newcomers
+        self._newcomers = {}
         if self._queues:
             changed = self._settle(changed, newcomers, now)
         if not changed:
@@ -193,14 +210,18 @@ class FluidLinks:
         flows = self._reached(changed)
         if flows is None:
             self._table.share(self._capacity, now)
-            self._try_queue(max(changed, key=lambda link: len(self._on[link])), now)
+            busiest = max(changed, key=lambda link: len(self._on[link]))
+            self._try_queue(busiest, now)
             return
-        for flow, level in zip(flows, few_levels([flow.path for flow in flows], self._bandwidth), strict=True):
+        levels = few_levels([flow.path for flow in flows], self._bandwidth)
+        for flow, level in zip(flows, levels, strict=True):
             self._table.set_rate(flow, level / flow.path.penalty, now)
 
     def _reached(self, changed: Iterable[int]) -> list[Flow] | None:
         """Return the flows connected to the changed links, or None if there are more than `FEW`."""
-        on, links, flows = self._on, list(changed), dict[Flow, None]()
+        on = self._on
+        links = list(changed)
+        flows: dict[Flow, None] = {}
         if max([len(on[link]) for link in links]) > FEW:
             return None
         seen = set(links)
@@ -224,7 +245,7 @@ class FluidLinks:
             left = self._table.left(aggregate, now)
             self.end(aggregate, now, is_complete=False)
             for place, part in enumerate(aggregate.members()):
-                part.accounted = aggregate.accounted
+                part.accounted = aggregate.accounted  # `end` has counted these bits for every member
                 self._enter(part, left, now, aggregate.order + place)
                 self._newcomers[part] = None
             self._dirty.update(dict.fromkeys(aggregate.path.links))
@@ -241,8 +262,10 @@ class FluidLinks:
                 continue
             num = len(self._on[queue.link])
             rate = self._bandwidth[queue.link] / num
+            # The stored limit is only a lower bound; the true one takes a pass over all members.
             if rate * (1 - TIE) > queue.limit:
                 queue.limit = self._limit(queue.link)
+            # A queue forms above `FEW` flows and lasts down to half of that, so it does not flip with each flow.
             if 2 * num <= FEW or rate * (1 - TIE) > queue.limit:
                 self._dissolve(queue, now)
             else:
@@ -251,22 +274,34 @@ class FluidLinks:
 
     def _queue_on(self, link: int) -> Queue | None:
         """Return the queue of the flows on a link, judged by the first flow; new flows without a queue come last."""
-        return next(iter(self._on[link])).queue if self._on[link] else None
+        flows = self._on[link]
+        if not flows:
+            return None
+        return next(iter(flows)).queue
 
     def _join(self, flow: Flow, now: float) -> None:
         """Add a new flow to the queue on its links; if it also shares a link with other flows, dissolve the queue."""
-        links, on = flow.path.links, self._on
-        met = {queue: None for link in links if (queue := self._queue_on(link)) is not None}
+        links = flow.path.links
+        met = {queue: None for queue in map(self._queue_on, links) if queue is not None}
         if not met:
             return
         queue = next(iter(met))
-        are_mine = all((first := next(iter(on[link]))) is flow or first.queue is queue for link in links)
-        if not (are_mine and queue.link in links and flow.path.is_plain):
+        if not self._fits(flow, queue):
             for queue in met:
                 self._dissolve(queue, now)
             return
         self._move(flow, queue, now)
-        queue.limit = min([queue.limit, *[self._bandwidth[e] / len(on[e]) for e in links if e != queue.link]])
+        for link in links:
+            if link != queue.link:
+                queue.limit = min(queue.limit, self._bandwidth[link] / len(self._on[link]))
+
+    def _fits(self, flow: Flow, queue: Queue) -> bool:
+        """Return whether a new flow is plain, crosses a queue's bottleneck, and meets no flow outside the queue."""
+        for link in flow.path.links:
+            first = next(iter(self._on[link]))
+            if first is not flow and first.queue is not queue:
+                return False
+        return queue.link in flow.path.links and flow.path.is_plain
 
     def _move(self, flow: Flow, queue: Queue, now: float) -> None:
         """Move a flow from the table to a queue."""
@@ -283,9 +318,9 @@ class FluidLinks:
                 flow.queue = None
                 self._table.add(flow, queue.left(flow, now), now)
 
-    def _limit(self, stop: int) -> float:
-        """Return the common rate at which the flows on the bottleneck `stop` would saturate another of their links."""
-        links = {link for flow in self._on[stop] for link in flow.path.links if link != stop}
+    def _limit(self, bottleneck: int) -> float:
+        """Return the common rate at which the flows on a bottleneck would saturate another of their links [bit/s]."""
+        links = {link for flow in self._on[bottleneck] for link in flow.path.links if link != bottleneck}
         return min([self._bandwidth[link] / len(self._on[link]) for link in links], default=math.inf)
 
     def _try_queue(self, link: int, now: float) -> None:
@@ -294,13 +329,10 @@ class FluidLinks:
         if self._until_queue or len(members) <= FEW:
             self._until_queue = max(0, self._until_queue - 1)
             return
-        nums = Counter(other for flow in members for other in flow.path.links)
-        rate, limit = self._bandwidth[link] / len(members), self._limit(link)
-        if (
-            rate * (1 - TIE) > limit
-            or any(num != len(self._on[other]) for other, num in nums.items())
-            or not all(flow.path.is_plain for flow in members)
-        ):
+        rate = self._bandwidth[link] / len(members)
+        limit = self._limit(link)
+        if rate * (1 - TIE) > limit or not self._are_plain_and_apart(members):
+            # An attempt takes a pass over all members, so the pause grows with their number.
             self._until_queue = len(members) // 8
             return
         queue = Queue(link, limit)
@@ -308,3 +340,10 @@ class FluidLinks:
         for flow in members:
             self._move(flow, queue, now)
         queue.set_rate(rate, now)
+
+    def _are_plain_and_apart(self, flows: Collection[Flow]) -> bool:
+        """Return whether flows have plain paths, and share no link with any other flow."""
+        nums = Counter(link for flow in flows for link in flow.path.links)
+        if any(num != len(self._on[link]) for link, num in nums.items()):
+            return False
+        return all(flow.path.is_plain for flow in flows)

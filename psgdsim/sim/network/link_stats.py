@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
@@ -25,7 +25,23 @@ _FIRST_WIDTH: Final = 2.0**-30
 
 def num_bins_for(num_links: int) -> int:
     """Return the number of bins for `num_links` links, which is always even."""
-    return max(MIN_BINS, min(MAX_BINS, MAX_ROWS // max(1, num_links) // 2 * 2))
+    affordable = MAX_ROWS // max(1, num_links)
+    even = affordable // 2 * 2
+    return max(MIN_BINS, min(MAX_BINS, even))
+
+
+class Bins(NamedTuple):
+    """The time series of all links.
+
+    Args:
+        edges: the edges of the bins [s].
+        nbytes: the bytes that each link carried, as whole numbers that add up to the rounded total (bins x links).
+        utilisation: the fraction of the time for which each link was busy (bins x links).
+    """
+
+    edges: Floats
+    nbytes: Floats
+    utilisation: Floats
 
 
 class Series:
@@ -38,15 +54,17 @@ class Series:
     def __init__(self, read: Callable[[float], Floats], num_bins: int) -> None:
         if num_bins < 2 or num_bins % 2:
             raise ValueError(f"num_bins: expected an even number of at least 2; got {num_bins}")
-        self._source, self._num_bins = read, num_bins
-        self._width = self.edge = _FIRST_WIDTH
+        self._source = read
+        self._num_bins = num_bins
+        self._width = _FIRST_WIDTH
+        self.edge = _FIRST_WIDTH
         self._readings: list[Floats] = []  # at the end of each completed bin: links x (bits, seconds)
 
     def advance(self, time: float) -> None:
         """Record the bins that end before `time` [s], the time of the first event after `edge`."""
         while time > self._width * self._num_bins:
             self._width *= 2
-            self._readings = self._readings[1::2]
+            self._readings = self._readings[1::2]  # readings are cumulative, so dropping one merges two bins
         num_over = int(np.ceil(time / self._width)) - 1
         self._readings += [self._read(i * self._width) for i in range(len(self._readings) + 1, num_over + 1)]
         self.edge = (num_over + 1) * self._width
@@ -59,19 +77,19 @@ class Series:
         for i in range(int(since / self._width), len(self._readings)):
             self._readings[i] = self._readings[i] + missing((i + 1) * self._width)
 
-    def bins(self, now: float) -> tuple[Floats, Floats, Floats]:
-        """Return the bins up to `now`, which must not be after `edge`.
-
-        The result holds the bin edges [s]; the bytes that each link carried per bin, as whole numbers that add up to
-        the rounded total (bins x links); and the utilisation (bins x links).
-        """
-        edges = np.array([*(i * self._width for i in range(len(self._readings) + 1)), now])
+    def bins(self, now: float) -> Bins:
+        """Return the bins up to `now`, which must not be after `edge`."""
+        starts = [i * self._width for i in range(len(self._readings) + 1)]
+        edges = np.array([*starts, now])
         last = self._read(now)
-        readings = np.maximum.accumulate(np.array([np.zeros_like(last), *self._readings, last]))  # undo rounding dips
+        readings = np.array([np.zeros_like(last), *self._readings, last])
+        # Rounding can make a counter dip, which would give a bin negative traffic.
+        readings = np.maximum.accumulate(readings)
         nbytes = np.diff(np.rint(readings[..., 0] / 8.0), axis=0)
         length = np.diff(edges)[:, None]
         busy = np.diff(readings[..., 1], axis=0)
-        return edges, nbytes, np.divide(busy, length, out=np.zeros_like(busy), where=length > 0)
+        utilisation = np.divide(busy, length, out=np.zeros_like(busy), where=length > 0)
+        return Bins(edges, nbytes, utilisation)
 
 
 @dataclass(frozen=True)
@@ -110,7 +128,8 @@ class Occupancy:
         self._add(-1, links, now)
 
     def _add(self, change: int, links: Iterable[int], now: float) -> None:
-        all_num, since = self._num, self._since
+        all_num = self._num
+        since = self._since
         for link in links:
             num = all_num[link]
             if now > since[link]:
@@ -122,8 +141,18 @@ class Occupancy:
 
     def until(self, now: float) -> list[tuple[float, int]]:
         """Return each link's time-averaged and maximum number of messages up to `now`."""
-        self._add(0, range(len(self._num)), now)
-        return [(each / now if now > 0 else 0.0, most) for each, most in zip(self._integral, self._max, strict=True)]
+        self._add(0, range(len(self._num)), now)  # a change of 0 brings the integrals up to date
+        if now > 0:
+            return [(integral / now, most) for integral, most in zip(self._integral, self._max, strict=True)]
+        return [(0.0, most) for most in self._max]
+
+
+class _Spread(NamedTuple):
+    """Link counters that grow uniformly from `start` to `end` [s], by `traffic` in total."""
+
+    traffic: Floats
+    start: float
+    end: float
 
 
 class _Network(Protocol):
@@ -140,11 +169,12 @@ class LinkStats:
     """
 
     def __init__(self, network: _Network, occupancy: Occupancy, num_links: int) -> None:
-        self._network, self._occupancy = network, occupancy
+        self._network = network
+        self._occupancy = occupancy
         self._names = [link.name for link in network.topology.links[:num_links]]
         self.series = Series(self._counters, num_bins_for(num_links))
         self._booked: Traffic | None = None
-        self._spread: tuple[Floats, float, float] | None = None
+        self._spread: _Spread | None = None
         self._before = np.zeros((len(network.topology.links), 3))  # totals of earlier bookings
         self._most = np.zeros(len(network.topology.links), np.int64)  # booked messages at once
 
@@ -155,12 +185,15 @@ class LinkStats:
         """
         if self._booked is not None:
             self._before += self._booked.total
-        self._booked, self._most = traffic, np.maximum(self._most, traffic.most)
+        self._booked = traffic
+        self._most = np.maximum(self._most, traffic.most)
         self.series.amend(traffic.start, lambda time: traffic.until(time)[:, :2])
 
     def _counters(self, now: float) -> Floats:
         counters = self._network.counters(now)
-        return counters if self._booked is None and self._spread is None else counters + self._not_carried(now)[:, :2]
+        if self._booked is None and self._spread is None:
+            return counters
+        return counters + self._not_carried(now)[:, :2]
 
     def totals(self, now: float) -> Floats:
         """Return each link's bits, busy seconds and message-seconds up to `now`."""
@@ -171,36 +204,38 @@ class LinkStats:
     def spread(self, traffic: Floats, start: float, end: float) -> None:
         """Count a difference of `totals` evenly from `start` to `end` [s]; all earlier such spans must have ended."""
         if self._spread is not None:
-            self._before += self._spread[0]
-        self._spread = traffic, start, end
+            self._before += self._spread.traffic
+        self._spread = _Spread(traffic, start, end)
 
     def _not_carried(self, now: float) -> Floats:
         """Return the booked traffic of each link up to `now`: bits, busy seconds, and seconds with a message."""
-        amounts = self._before if self._booked is None else self._before + self._booked.until(now)
+        amounts = self._before
+        if self._booked is not None:
+            amounts = amounts + self._booked.until(now)
         if self._spread is None:
             return amounts
         traffic, start, end = self._spread
-        return amounts + traffic * min(1.0, max(0.0, (now - start) / (end - start)))
+        progress = min(1.0, max(0.0, (now - start) / (end - start)))
+        return amounts + traffic * progress
 
     def reports(self, now: float) -> list[LinkReport]:
         """Return the totals of each link up to `now`."""
-        reports = [
-            LinkReport(name, round(nbits / 8.0), busy / (now or 1.0))
-            for name, (nbits, busy) in zip(self._names, self._counters(now).tolist(), strict=False)
-        ]
-        if self._network.model.model == "ideal":
+        elapsed = now or 1.0  # a run may end at time 0
+        # The counters include the virtual links, which come last and have no names here.
+        counters = zip(self._names, self._counters(now).tolist(), strict=False)
+        reports = [LinkReport(name, round(nbits / 8.0), busy / elapsed) for name, (nbits, busy) in counters]
+        if self._network.model.model == "ideal":  # it has no queues
             return reports
-        booked = self._not_carried(now)[: len(self._names)].tolist()
-        queues = [
-            (mean + seconds / (now or 1.0), max(most, int(at_once) if seconds > 0 else 0))
-            for (mean, most), (_, _, seconds), at_once in zip(
-                self._occupancy.until(now), booked, self._most, strict=False
-            )
-        ]
-        return [
-            report._replace(queue_mean=mean, queue_max=most)
-            for report, (mean, most) in zip(reports, queues, strict=True)
-        ]
+
+        booked_seconds = self._not_carried(now)[:, 2].tolist()
+        queues = self._occupancy.until(now)
+        for link, report in enumerate(reports):
+            mean, most = queues[link]
+            seconds = booked_seconds[link]
+            if seconds > 0:
+                most = max(most, int(self._most[link]))
+            reports[link] = report._replace(queue_mean=mean + seconds / elapsed, queue_max=most)
+        return reports
 
     def bins(self, now: float) -> list[LinkBin]:
         """Return the time series of each link up to `now`, ordered by bin."""

@@ -47,26 +47,38 @@ def levels(
     Returns:
         The level of each flow.
     """
-    left, share, ceiling = capacity.copy(), np.zeros(len(capacity)), ceiling.copy()
-    level, pending = ceiling.copy(), np.ones(len(ceiling), bool) if is_live is None else is_live.copy()
+    left = capacity.copy()
+    share = np.zeros(len(capacity))
+    ceiling = ceiling.copy()
+    level = ceiling.copy()
+    if is_live is None:
+        is_live = np.ones(len(ceiling), bool)
+    pending = is_live.copy()
     num_pending = np.count_nonzero(pending)
     while num_pending and len(link):
         keep = np.flatnonzero(pending[flow])
-        flow, link, weight = flow[keep], link[keep], weight[keep]
+        flow = flow[keep]
+        link = link[keep]
+        weight = weight[keep]
         share = _shares(left, np.bincount(link, weight, len(left)), share)
         lowest = share.argmin()
         if ceiling.min() >= share[lowest] and np.count_nonzero(link == lowest) == num_pending:
             # Fast path for the common case: one link is the bottleneck of all flows.
             return np.where(pending, share[lowest], level)
+
+        # Each flow could rise to the lowest share on its route, or to its own ceiling.
         reach = ceiling.copy()
         np.minimum.at(reach, flow, share[link])
+        # A link is a local bottleneck if none of its flows stops below the link's share.
         first = np.full(len(left), np.inf)
         np.minimum.at(first, link, reach[flow])
         is_full = share <= first * (1 + TIE)
+
         stops = reach >= ceiling
         stops[flow[is_full[link]]] = True
         stops &= pending
-        level[stops], ceiling[stops] = reach[stops], np.inf
+        level[stops] = reach[stops]
+        ceiling[stops] = np.inf  # the ceiling of a frozen flow must not block the fast path
         left = _without(left, flow, link, weight, stops, reach)
         pending &= ~stops
         num_pending = np.count_nonzero(pending)
@@ -85,7 +97,7 @@ def _without(left: Floats, flow: Ints, link: Ints, weight: Floats, stops: Bools,
     """Return each link's remaining capacity after the flows in `stops` are frozen; `left` is overwritten."""
     gone = np.flatnonzero(stops[flow])
     used = np.bincount(link[gone], weight[gone] * reach[flow[gone]], len(left))
-    np.subtract(left, used, out=left, where=np.isfinite(left))
+    np.subtract(left, used, out=left, where=np.isfinite(left))  # on an unlimited link, inf - inf would be NaN
     return np.maximum(left, 0.0)
 
 
@@ -95,13 +107,21 @@ def few_levels(flows: Sequence[Path], capacity: Sequence[float]) -> list[float]:
     for each in flows:
         for link, weight in zip(each.links, each.weights, strict=True):
             use[link] = use.get(link, 0.0) + weight
-    height = {link: capacity[link] / used for link, used in use.items()}
+    height = {link: capacity[link] / used for link, used in use.items()}  # the level at which each link saturates
     # A flow's own bound is treated as a private link; these links are numbered from -1 downwards.
     height |= {-1 - i: each.ceiling for i, each in enumerate(flows) if each.ceiling < math.inf}
     full = min(height, key=height.__getitem__, default=0)
     if height and all(full in each.links for each in flows):
         return [height[full]] * len(flows)  # the common case: one bottleneck for all flows
-    level, left = [math.inf] * len(flows), {link: capacity[link] for link in use}
+    return _fill(flows, capacity, use, height)
+
+
+def _fill(
+    flows: Sequence[Path], capacity: Sequence[float], use: dict[int, float], height: dict[int, float]
+) -> list[float]:
+    """Freeze the flows of one saturated link after the other; `use` and `height` are overwritten."""
+    level = [math.inf] * len(flows)
+    left = {link: capacity[link] for link in use}
     members: dict[int, dict[int, float]] = {link: {} for link in use}
     for i, each in enumerate(flows):
         for link, weight in zip(each.links, each.weights, strict=True):
@@ -109,7 +129,9 @@ def few_levels(flows: Sequence[Path], capacity: Sequence[float]) -> list[float]:
     while height:
         full = min(height, key=height.__getitem__)
         lowest = height[full]
-        for i in [-1 - full] if full < 0 else list(members[full]):
+        is_private = full < 0
+        frozen = [-1 - full] if is_private else list(members[full])
+        for i in frozen:
             level[i] = lowest
             height.pop(-1 - i, None)
             for link in flows[i].links:

@@ -77,7 +77,7 @@ class Network:
         self._header = 8.0 * self.model.message_overhead.nbytes
         self._cpu = float(self.model.message_overhead.cpu)
         self._has_aggregates = isinstance(self._carrier, FluidCarrier) and not self._cpu
-        self._cpu_is_free: dict[int, float] = {}
+        self._cpu_is_free: dict[int, float] = {}  # by host: when its CPU has handled all queued messages [s]
 
     # --- messages ---------------------------------------------------------------------------------------------
 
@@ -87,8 +87,10 @@ class Network:
         `routes` has the same links as `topology`, but possibly different routes.
         """
         delivery = Delivery(self._env, (dst,))
-        path = self._path(src, dst) if routes is None else self._find_path(src, dst, routes)
-        self._start(delivery, path, nbytes, src)
+        if routes is None:
+            self._start(delivery, self._path(src, dst), nbytes, src)
+        else:  # only the paths of the network's own routes are cached
+            self._start(delivery, self._find_path(src, dst, routes), nbytes, src)
         return delivery
 
     def send_many(
@@ -107,7 +109,8 @@ class Network:
         if len(srcs) == 1:  # a single message needs no batch, and `send` is cheaper
             self.send(srcs[0], dsts[0], nbytes[0]).callbacks.append(lambda _: on_arrival([0]))
             return
-        batch, paths = Batch(self._env, on_arrival), list(map(self._path, srcs, dsts))
+        batch = Batch(self._env, on_arrival)
+        paths = list(map(self._path, srcs, dsts))
         if self._go_together(paths, nbytes):
             self._carrier.start(Aggregate(paths, 8.0 * nbytes[0] + self._header, batch))
             return
@@ -134,14 +137,18 @@ class Network:
         if path is None:
             if len(self._known) >= MAX_KNOWN:
                 self._known.clear()
-            path = self._known[src, dst] = self._find_path(src, dst, self.topology)
+            path = self._find_path(src, dst, self.topology)
+            self._known[src, dst] = path
         return path
 
     def _find_path(self, src: int, dst: int, routes: Topology) -> Path:
         return self._with_hops(self._paths.between(routes, src, dst), [routes.route(src, dst)])
 
     def _with_hops(self, path: Path, routes: Sequence[Sequence[int]]) -> Path:
-        return path._replace(hops=hops(routes)) if self._has_hops else path
+        """Add the tree of hops to a path if the carrier needs it, which only store and forward does."""
+        if not self._has_hops:
+            return path
+        return path._replace(hops=hops(routes))
 
     def multicast(self, src: int, dsts: Sequence[int], nbytes: float, routes: Topology | None = None) -> Delivery:
         """Send one message to several hosts by native multicast: each link of the tree carries it once.
@@ -151,8 +158,8 @@ class Network:
         """
         topology = routes or self.topology
         branches = [topology.route(src, dst) for dst in dsts]
-        latency = max((sum(self._latency[link] for link in branch) for branch in branches), default=0.0)
-        path = self._paths.path(topology.tree(src, dsts), (), latency)
+        latencies = [sum(self._latency[link] for link in branch) for branch in branches]
+        path = self._paths.path(topology.tree(src, dsts), latency=max(latencies, default=0.0))
         delivery = Delivery(self._env, dsts)
         self._start(delivery, self._with_hops(path, branches), nbytes, src)
         return delivery
@@ -162,7 +169,7 @@ class Network:
 
         The message enters after `latency` [s], by default the sum of the links' latencies.
         """
-        path = self._paths.path(links, (), latency)
+        path = self._paths.path(links, latency=latency)
         delivery = Delivery(self._env)
         self._start(delivery, self._with_hops(path, [links]), nbytes, None)
         return delivery
@@ -182,16 +189,18 @@ class Network:
         nbits = 8.0 * nbytes + self._header
         if self._slow_start is not None:
             path = path._replace(delay=path.delay + self._slow_start.wait(path, nbits, self._env.now))
-        message = delivery.flow = Flow(path, nbits, delivery)
-        if self._cpu and src is not None:
-
-            def leave(_: simpy.Event) -> None:
-                if not delivery.is_cancelled:
-                    self._carrier.start(message)
-
-            self._env.timeout(self._cpu_until(src) - self._env.now).callbacks.append(leave)
-        else:
+        message = Flow(path, nbits, delivery)
+        delivery.flow = message
+        if not self._cpu or src is None:
             self._carrier.start(message)
+            return
+
+        def leave(_: simpy.Event) -> None:
+            if not delivery.is_cancelled:
+                self._carrier.start(message)
+
+        until = self._cpu_until(src)
+        self._env.timeout(until - self._env.now).callbacks.append(leave)
 
     def _cpu_until(self, host: int) -> float:
         """Queue one message's overhead on a host's CPU, and return the time at which it is done."""
@@ -225,7 +234,7 @@ class Network:
             self._carrier.set_bandwidth(link, bandwidth)
         if latency is not None:
             self._latency[link] = latency
-        self._known.clear()
+        self._known.clear()  # a path's delay and penalty were computed from the old values
 
     def bandwidth(self, link: int) -> float:
         """Return a link's current capacity [bit/s]."""

@@ -48,7 +48,7 @@ class Hop(NamedTuple):
 
 def hops(routes: Iterable[Sequence[int]]) -> tuple[Hop, ...]:
     """Return the tree of hops of a message that takes several routes; common prefixes are merged."""
-    known: dict[tuple[int, ...], int] = {}
+    known: dict[tuple[int, ...], int] = {}  # the index of the hop with which each prefix ends
     after: list[list[int]] = []
     for route in routes:
         for length in range(1, len(route) + 1):
@@ -59,19 +59,23 @@ def hops(routes: Iterable[Sequence[int]]) -> tuple[Hop, ...]:
                 after[known[way[:-1]]].append(len(after))
             known[way] = len(after)
             after.append([])
-    return tuple(Hop(way[-1], len(way) == 1, tuple(after[i])) for way, i in known.items())
+    return tuple(Hop(link=way[-1], is_first=len(way) == 1, after=tuple(after[i])) for way, i in known.items())
 
 
 class Paths:
     """A factory of paths that uses the links' current bandwidths [bit/s] and latencies [s]."""
 
     def __init__(self, bandwidth: Sequence[float], latency: Sequence[float], tcp: TcpModel | None = None) -> None:
-        self._bandwidth, self._latency, self._tcp = bandwidth, latency, tcp
+        self._bandwidth = bandwidth
+        self._latency = latency
+        self._tcp = tcp
 
     def between(self, topology: Topology, src: int, dst: int) -> Path:
         """Return the path of a message from host to host, by index."""
-        has_reverse = self._tcp is not None and self._tcp.cross_traffic > 0
-        return self.path(topology.route(src, dst), topology.route(dst, src) if has_reverse else ())
+        route = topology.route(src, dst)
+        if self._tcp is not None and self._tcp.cross_traffic > 0:
+            return self.path(route, reverse=topology.route(dst, src))
+        return self.path(route)
 
     def path(self, route: Iterable[int], reverse: Iterable[int] = (), latency: float | None = None) -> Path:
         """Return the path of a message; by default its latency is the sum over the route [s].
@@ -79,8 +83,11 @@ class Paths:
         `reverse` is the route of the acknowledgements, if they are modelled.
         """
         route = tuple(route)
-        latency = sum(self._latency[link] for link in route) if latency is None else latency
-        return plain_path(route, latency) if self._tcp is None else self._corrected(self._tcp, route, reverse, latency)
+        if latency is None:
+            latency = sum(self._latency[link] for link in route)
+        if self._tcp is None:
+            return plain_path(route, latency)
+        return self._corrected(self._tcp, route, reverse, latency)
 
     def _corrected(self, tcp: TcpModel, route: tuple[int, ...], reverse: Iterable[int], latency: float) -> Path:
         """Return the path of a TCP flow.
@@ -91,12 +98,14 @@ class Paths:
         load = _load(route)
         for link in reverse:
             load[link] = load.get(link, 0.0) + tcp.cross_traffic
-        penalty, bound = 1.0, math.inf
+        penalty = 1.0
+        bound = math.inf
         if latency > 0:
             open_links = [link for link in route if self._bandwidth[link] > 0]
             penalty = latency + sum(8 * tcp.weight_s / self._bandwidth[link] for link in open_links)
             window = tcp.largest_window
-            bound = math.inf if window is None else 8 * window / (2 * latency)
+            if window is not None:
+                bound = 8 * window / (2 * latency)  # one window per round trip
             if tcp.pause_every is not None:
                 pace = max((1 / self._bandwidth[link] for link in open_links), default=0.0)
                 bound = min(bound, 1 / (pace + tcp.goodput * 2 * latency / (8 * tcp.pause_every)))

@@ -22,11 +22,13 @@ class ProcessorSharing(Generic[Key]):
     """Messages with a common rate [bit/s]; the next one finishes at `next_finish` [s] if nothing changes."""
 
     def __init__(self) -> None:
-        self.rate, self.next_finish = 0.0, math.inf
-        self._since = self._carried = 0.0  # `_carried` is the virtual time at `_since`
+        self.rate = 0.0
+        self.next_finish = math.inf
+        self._since = 0.0
+        self._carried = 0.0  # the virtual time at `_since`
         self._ends: dict[Key, float] = {}  # the virtual finish time of each message
         self._heap: list[tuple[float, int, Key]] = []  # the same, plus stale entries of removed messages
-        self._order = 0
+        self._order = 0  # breaks ties in the heap, so that keys are never compared
 
     def __len__(self) -> int:
         return len(self._ends)
@@ -36,9 +38,11 @@ class ProcessorSharing(Generic[Key]):
         if self._ends:
             self._pass(now)
         else:
-            self._carried, self._since = 0.0, now
+            self._carried = 0.0
+            self._since = now
         self._order += 1
-        end = self._ends[key] = self._carried + nbits
+        end = self._carried + nbits
+        self._ends[key] = end
         heappush(self._heap, (end, self._order, key))
 
     def leave(self, key: Key) -> None:
@@ -48,22 +52,28 @@ class ProcessorSharing(Generic[Key]):
     def finish(self) -> Key:
         """Remove the message that finishes at `next_finish` and return its key; then call `set_rate`."""
         self._pass(self.next_finish)
-        self._carried, _, key = heappop(self._heap)
+        end, _, key = heappop(self._heap)
+        self._carried = end  # exact, whereas `_pass` rounds
         del self._ends[key]
         return key
 
     def set_rate(self, rate: float, now: float) -> None:
         """Set the rate of all messages from `now` on [bit/s]."""
         self._pass(now)
-        self.rate = rate = min(rate, FASTEST)
-        heap, ends = self._heap, self._ends
-        while heap and heap[0][2] not in ends:
+        rate = min(rate, FASTEST)
+        self.rate = rate
+        heap = self._heap
+        ends = self._ends
+        while heap and heap[0][2] not in ends:  # `leave` does not remove a message's entry
             heappop(heap)
         if not heap or rate == 0:
             self.next_finish = math.inf
             return
         left = heap[0][0] - self._carried
-        self.next_finish = self._since + left / rate if left > 0 else self._since
+        if left > 0:
+            self.next_finish = self._since + left / rate
+        else:
+            self.next_finish = self._since
 
     def _pass(self, now: float) -> None:
         """Advance the virtual time to `now` at the current rate."""

@@ -14,11 +14,12 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import numpy as np
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.types import Array
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.collectives.base import offsets
 from psgdsim.core.node import Kernel
@@ -44,19 +45,27 @@ class Ways:
         self._num_links = len(bandwidth)
         self._link: Ints = np.array([link for path in paths for link in path.links], np.int64)
         self._rank: Ints = np.repeat(np.arange(len(paths)), [len(path.links) for path in paths])
-        self._per_bit = np.array(
-            [
-                (link in path.route, coefficient / path.goodput / bandwidth[link], pace * (link in path.route))
-                for path, pace in zip(paths, self.pace.tolist(), strict=True)
-                for link, coefficient in zip(path.links, path.coefficients, strict=True)
-            ]
-        ).reshape(-1, 3)
+        self._per_bit = self._counters_per_bit(bandwidth)
+
+    def _counters_per_bit(self, bandwidth: Sequence[float]) -> Floats:
+        """Return what one bit adds to the counters of each link in `_link`; see `on_links`."""
+        rows = []
+        for path, pace in zip(self.paths, self.pace.tolist(), strict=True):
+            for link, coefficient in zip(path.links, path.coefficients, strict=True):
+                busy = coefficient / path.goodput / bandwidth[link]
+                if link in path.route:
+                    rows.append((1.0, busy, pace))
+                else:  # the link carries only acknowledgements
+                    rows.append((0.0, busy, 0.0))
+        return np.array(rows).reshape(-1, 3)
 
     @staticmethod
     def are_apart(paths: Sequence[Path]) -> bool:
         """Whether no link is loaded by two of the paths, or crossed twice by one."""
         links = list(itertools.chain.from_iterable(path.links for path in paths))
-        return len(set(links)) == len(links) and all(len(set(path.route)) == len(path.route) for path in paths)
+        if len(set(links)) < len(links):
+            return False
+        return all(len(set(path.route)) == len(path.route) for path in paths)
 
     def on_links(self, nbits: Floats) -> Floats:
         """Return the link counters after each rank i has sent `nbits[i]` bits.
@@ -114,18 +123,24 @@ class RingTraffic:
 
     def until(self, time: float) -> Floats:
         """Return the link counters up to `time` [s]; see `Ways.on_links`."""
-        num_past, last = self._num_past(time), len(self.times) - 1
-        before, after = np.maximum(num_past - 1, 0), np.minimum(num_past, last)
+        # Interpolate each rank's bits between its sample times before and after `time`.
+        num_past = self._num_past(time)
+        before = np.maximum(num_past - 1, 0)
+        after = np.minimum(num_past, len(self.times) - 1)
         ranks = np.arange(self.times.shape[1])
-        t0, t1 = self.times[before, ranks], self.times[after, ranks]
-        n0, n1 = self.ring.sent(before), self.ring.sent(after)
-        part = np.divide(time - t0, t1 - t0, out=np.zeros_like(t0), where=t1 > t0)
-        return self.ring.ways.on_links(n0 + part * (n1 - n0))
+        start = self.times[before, ranks]
+        end = self.times[after, ranks]
+        progress = np.divide(time - start, end - start, out=np.zeros_like(start), where=end > start)
+        sent_before = self.ring.sent(before)
+        sent_after = self.ring.sent(after)
+        return self.ring.ways.on_links(sent_before + progress * (sent_after - sent_before))
 
     def _num_past(self, time: float) -> Ints:
         """Return the number of each rank's sample times that are not after `time` [s]."""
+        # The rows before `begin` are past for all ranks, and those from `end` on for none.
         first, last = self._range
-        begin, end = last.searchsorted(time, "right"), first.searchsorted(time, "right")
+        begin = last.searchsorted(time, "right")
+        end = first.searchsorted(time, "right")
         return begin + np.count_nonzero(self.times[begin:end] <= time, axis=0)  # type: ignore[no-any-return]
 
     @cached_property
@@ -151,18 +166,32 @@ class Ring:
     """
 
     def __init__(self, ways: Ways, nbits: Floats, num_phases: int | None = None) -> None:
-        num_phases, self._num = num_phases or 2 * (len(nbits) - 1), len(nbits)
         self.ways = ways
+        self._num = len(nbits)
+        if not num_phases:
+            num_phases = 2 * (self._num - 1)
+
         width = math.ceil(num_phases / MAX_SPANS)
         edges = np.minimum(np.arange(0, num_phases + width, width), num_phases)
-        self._spans = np.diff(edges).tolist()
+        self._spans = np.diff(edges).tolist()  # the number of phases in each span
         self._phases = np.repeat(edges, 2)[1:-1]  # messages sent per rank at each sample time
-        self._sums, self._ranks = np.cumsum(np.tile(nbits, 3)), np.arange(2 * len(nbits), 3 * len(nbits))
-        self.total = ways.on_links(self.sent(np.full(len(nbits), -1)))
-        self._delay, pace = _with_last(ways.delay), _with_last(ways.pace)
+
+        # Rank i sends the chunks i, i - 1, ..., almost twice around the ring. In the third of three copies of the
+        # sizes, their total is a difference of two prefix sums.
+        self._sums = np.cumsum(np.tile(nbits, 3))
+        self._ranks = np.arange(2 * self._num, 3 * self._num)
+        self.total = ways.on_links(self.sent(np.full(self._num, -1)))
+
+        self._delay = _with_last(ways.delay)
+        pace = _with_last(ways.pace)
         sizes = np.tile(nbits, 2)
-        windows = np.lib.stride_tricks.sliding_window_view(sizes * pace[0] if ways.are_alike else sizes, len(pace))
-        self._windows, self._pace = windows[::-1], None if ways.are_alike else pace
+        self._pace: Floats | None = pace
+        if ways.are_alike:
+            # The sizes become times here, which saves a multiplication in every phase.
+            sizes = sizes * pace[0]
+            self._pace = None
+        # Each phase shifts the chunks by one rank, so the phases are views of one array.
+        self._windows = np.lib.stride_tricks.sliding_window_view(sizes, len(pace))[::-1]
 
     def sent(self, moments: Ints) -> Floats:
         """Return the bits that each rank has sent by one of its sample times, given by index."""
@@ -171,11 +200,16 @@ class Ring:
 
     def course(self, starts: Floats) -> Course:
         """Compute the timing of the all-reduce from each rank's start time [s]."""
-        gaps, lengths = np.zeros(self._num), self._lengths()
-        times, start = np.empty((2 * len(self._spans), self._num + 1)), _with_last(starts)
-        before, after = start[:-1], start[1:]
+        gaps = np.zeros(self._num)
+        lengths = self._lengths()
+        times = np.empty((2 * len(self._spans), self._num + 1))
+        start = _with_last(starts)
+        # These are views: writing `after` updates `start`, and so `before`, which has each rank's predecessor.
+        before = start[:-1]
+        after = start[1:]
         for num_phases, begin, end in zip(self._spans, times[::2], times[1::2], strict=True):
-            own, others = end[1:], end[:-1]
+            own = end[1:]
+            others = end[:-1]
             for length in itertools.islice(lengths, num_phases):
                 np.add(start, self._delay, out=begin)
                 np.add(begin, length, out=end)
@@ -197,7 +231,9 @@ class Ring:
     def _lengths(self) -> Iterator[Floats]:
         """Return each phase's transmission times [s]: that of the last rank's message, then those of all ranks."""
         rows = itertools.chain.from_iterable(itertools.repeat(self._windows))
-        return rows if self._pace is None else map(self._pace.__mul__, rows)
+        if self._pace is None:
+            return rows
+        return map(self._pace.__mul__, rows)
 
 
 def _with_last(vector: Floats) -> Floats:
@@ -205,16 +241,18 @@ def _with_last(vector: Floats) -> Floats:
     return np.concatenate([vector[-1:], vector])
 
 
-def _sum(vectors: Any) -> Any:
+def _sum(vectors: Sequence[Array] | Array) -> Array:
     """Sum each element in ring order, starting at the rank with its chunk's index, as the messages would."""
     if len(vectors[0]) >= 2**31:  # too long for jax's indices; such a model is simulated without values
         return sum(vectors[1:], vectors[0])
-    stacked = jnp.stack(vectors) if isinstance(vectors, list | tuple) else vectors
+    stacked: Array = vectors
+    if isinstance(vectors, list | tuple):
+        stacked = jnp.stack(vectors)
     element = jnp.arange(stacked.shape[1])
     ends = np.array(offsets(len(element), len(vectors))[1:], np.int32)
     chunk = jnp.searchsorted(ends, element, side="right", method="scan_unrolled")
 
-    def add(distance: Any, total: Any) -> Any:
+    def add(distance: Array, total: Array) -> Array:
         return stacked[(chunk + distance) % len(vectors), element] + total
 
     return jax.lax.fori_loop(1, len(vectors), add, stacked[chunk, element])

@@ -28,7 +28,8 @@ class SharedLink(ProcessorSharing[int]):
 
     def __init__(self, capacity: float, ceiling: float, num_workers: int) -> None:
         super().__init__()
-        self._capacity, self._ceiling = capacity, ceiling
+        self._capacity = capacity
+        self._ceiling = ceiling
         self._size = array("d", [0.0]) * num_workers  # bits of the message in flight
         self._total = array("d", [0.0]) * num_workers  # bits of finished messages
 
@@ -48,7 +49,8 @@ class SharedLink(ProcessorSharing[int]):
 
     def carried(self, now: float) -> Floats:
         """Return the bits that each worker's messages have carried up to `now`."""
-        carried, workers = np.array(self._total), np.array(list(self._ends), int)
+        carried = np.array(self._total)
+        workers = np.array(list(self._ends), int)
         size = np.array(self._size)[workers]
         left = np.array(list(self._ends.values())) - self._carried - self.rate * (now - self._since)
         carried[workers] += size - np.clip(left, 0.0, size)
@@ -82,23 +84,39 @@ class Direction:
         counts = np.zeros(len(topology.links), int)
         for route in routes:
             counts[list(route)] += 1
+        # With a single worker, all links count as common.
         own = [[link for link in route if counts[link] == 1 and num > 1] for route in routes]
         common = [link for link in dict.fromkeys(routes[0]) if counts[link] == num]
-        crossed = [len(own[i]) + len(common) for i in range(num)]
-        num_own = {len(each) for each in own}
-        if any(len(set(route)) < len(route) for route in routes) or crossed != list(map(len, routes)):
-            return None  # a route crosses a link twice, or shares one with some of the others
-        if len(num_own) > 1 or (num_own == {0} and num > 1):
-            return None  # or two routes are identical
+        if not _meet_only_on(common, own, routes):
+            return None
+
         delays = {topology.latency(route) for route in routes}
         capacity = min((topology.links[link].bandwidth for link in common), default=math.inf)
         ceilings = {topology.bandwidth(each) for each in own}
+        # Private links may differ if none is slower than the common ones, because they then limit no message.
         are_alike = len(ceilings) == 1 or min(ceilings) >= capacity
         if len(delays) > 1 or not are_alike:
             return None
-        link = SharedLink(capacity, min(ceilings), num)
-        wide = np.array(own, np.int64).reshape(num, -1)
-        return Direction(delays.pop(), wide, np.array(common, np.int64), link, tuple(routes))
+        return Direction(
+            delay=delays.pop(),
+            own=np.array(own, np.int64).reshape(num, -1),
+            common=np.array(common, np.int64),
+            link=SharedLink(capacity, min(ceilings), num),
+            routes=tuple(routes),
+        )
+
+
+def _meet_only_on(common: list[int], own: list[list[int]], routes: list[tuple[int, ...]]) -> bool:
+    """Return whether each route consists of the common links and equally many of its own."""
+    for route, private in zip(routes, own, strict=True):
+        if len(set(route)) < len(route):
+            return False  # it crosses a link twice
+        if len(private) + len(common) != len(route):
+            return False  # it shares a link with only some of the others
+    num_own = {len(private) for private in own}
+    # A message's worker is found by its route, so routes must differ.
+    are_identical = num_own == {0} and len(routes) > 1
+    return len(num_own) == 1 and not are_identical
 
 
 class ServerLinks:
@@ -108,7 +126,10 @@ class ServerLinks:
     """
 
     def __init__(self, topology: Topology, model: NetworkModel, up: Direction, down: Direction) -> None:
-        self.topology, self.model, self.up, self.down = topology, model, up, down
+        self.topology = topology
+        self.model = model
+        self.up = up
+        self.down = down
         self.now = 0.0
         self._bandwidth = np.array([link.bandwidth for link in topology.links])
         self._ways = {route: (each.link, i) for each in (up, down) for i, route in enumerate(each.routes)}
@@ -116,18 +137,21 @@ class ServerLinks:
     @staticmethod
     def of(experiment: Experiment, topology: Topology) -> ServerLinks | None:
         """Return the server links of an asynchronous server experiment, or None if messages may contend elsewhere."""
-        model, num_workers = experiment.scenario.network, experiment.world_size
+        model = experiment.scenario.network
+        num_workers = experiment.world_size
         if experiment.strategy.engines.arrivals_first is None or experiment.faults or experiment.changes:
             return None
         if model.model != "fluid" or model.tcp_model is not None or model.message_overhead.cpu:
             return None
-        server, *hosts = map(topology.host_of, (num_workers, *range(num_workers)))
+        server = topology.host_of(num_workers)  # its rank follows those of the workers
+        hosts = [topology.host_of(worker) for worker in range(num_workers)]
         up = Direction.of(topology, [(host, server) for host in hosts])
         down = Direction.of(topology, [(server, host) for host in hosts])
         if up is None or down is None:
             return None
-        are_apart = up.links.isdisjoint(down.links)
-        return ServerLinks(topology, model, up, down) if are_apart else None
+        if not up.links.isdisjoint(down.links):
+            return None
+        return ServerLinks(topology, model, up, down)
 
     def way(self, route: tuple[int, ...]) -> tuple[SharedLink, int]:
         """Return the bottleneck of a route, and the worker that uses the route."""
@@ -154,13 +178,14 @@ class ServerCarrier(FlowCarrier):
         self, env: Clock, links: ServerLinks, on_arrival: OnArrival, occupancy: Occupancy | None = None
     ) -> None:
         super().__init__(env, (), (), on_arrival, occupancy)
-        self._clock, self._links = env, links
+        self._clock = env
+        self._links = links
         self._under_way: dict[SharedLink, dict[int, Flow]] = {links.up.link: {}, links.down.link: {}}
         self._due = dict.fromkeys(self._under_way, math.inf)  # the time of each link's next wake-up
 
     def _admit(self, message: Flow) -> None:
         link, worker = self._links.way(message.path.route)
-        self._let_out(link)
+        self._let_out(link)  # a message that finishes at this instant leaves before the new one enters
         if self.occupancy is not None:
             self.occupancy.enter(message.path.route, self.env.now)
         self._under_way[link][worker] = message
@@ -175,7 +200,7 @@ class ServerCarrier(FlowCarrier):
             self._clock.at(time, lambda: self._look(link, time))
 
     def _look(self, link: SharedLink, time: float) -> None:
-        if self._due[link] == time:
+        if self._due[link] == time:  # otherwise an earlier wake-up has replaced this one
             self._due[link] = math.inf
             self._let_out(link)
             self._wait(link)

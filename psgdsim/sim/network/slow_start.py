@@ -20,13 +20,16 @@ class SlowStart:
     """The congestion windows of connections, one per route; `first` is the window of an idle connection [bit]."""
 
     def __init__(self, first: float, bandwidth: Sequence[float]) -> None:
-        self._first, self._bandwidth = first, bandwidth
+        self._first = first
+        self._bandwidth = bandwidth
         self._known: dict[tuple[int, ...], tuple[float, float]] = {}  # by route: window, time of last use
 
     @classmethod
     def of(cls, tcp: TcpModel | None, bandwidth: Sequence[float]) -> SlowStart | None:
         """Return the slow-start state for a TCP model, or None if the model has no slow start."""
-        return cls(8.0 * tcp.first_window, bandwidth) if tcp is not None and tcp.slow_start else None
+        if tcp is None or not tcp.slow_start:
+            return None
+        return cls(8.0 * tcp.first_window, bandwidth)
 
     def wait(self, path: Path, nbits: float, now: float) -> float:
         """Return the extra delay of a message due to slow start [s]."""
@@ -35,8 +38,11 @@ class SlowStart:
             return 0.0
         round_trip = 2 * path.delay
         window, used = self._known.get(path.route, (self._first, now))
-        lost, window = ramp(nbits, rate, round_trip, self._first if now - used > IDLE + round_trip else window)
-        self._known[path.route] = window, max(used, now + path.delay + lost + nbits / rate)
+        if now - used > IDLE + round_trip:
+            window = self._first
+        lost, window = ramp(nbits, rate, round_trip, window)
+        arrival = now + path.delay + lost + nbits / rate
+        self._known[path.route] = window, max(used, arrival)
         return lost
 
     def waits(self, paths: Sequence[Path], nbytes: Ints, starts: Floats) -> Floats:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 import simpy
@@ -21,20 +20,25 @@ class _Copy:
     __slots__ = ("hop", "message")
 
     def __init__(self, message: Flow, hop: int) -> None:
-        self.message, self.hop = message, hop
+        self.message = message
+        self.hop = hop
 
 
 class _Queue:
     """The FIFO queue of a link; the first message is being transmitted."""
 
     def __init__(self, carrier: StoreAndForward, link: int) -> None:
-        self._carrier, self._env = carrier, carrier.env
-        self._occupancy, self._links = carrier.occupancy, (link,)
+        self._carrier = carrier
+        self._env = carrier.env
+        self._occupancy = carrier.occupancy
+        self._links = (link,)
         self._waiting: deque[_Copy] = deque()
         self._timer: simpy.Event | None = None
-        self._left, self._since = 0.0, 0.0
+        self._left = 0.0  # the bits of the first message that were left at `_since`
+        self._since = 0.0
         self._bandwidth = carrier.bandwidth[link]
-        self._carried = self._busy = 0.0
+        self._carried = 0.0
+        self._busy = 0.0
 
     def join(self, copy: _Copy) -> None:
         """Append a message to the queue."""
@@ -47,18 +51,24 @@ class _Queue:
     def _begin(self) -> None:
         """Start transmitting the first message."""
         if self._waiting:
-            self._left, self._since = self._waiting[0].message.nbits, self._env.now
+            self._left = self._waiting[0].message.nbits
+            self._since = self._env.now
             self._set_timer()
 
     def _set_timer(self) -> None:
-        self._timer = None
-        if self._bandwidth > 0 or self._left == 0:
-            time = self._left / self._bandwidth if self._left else 0.0
-            self._timer = self._env.timeout(time)
-            self._timer.callbacks.append(self._end)
+        """Schedule the end of the current message; on a link that is down, only an empty one ends."""
+        if self._left == 0:
+            seconds = 0.0
+        elif self._bandwidth > 0:
+            seconds = self._left / self._bandwidth
+        else:
+            self._timer = None
+            return
+        self._timer = self._env.timeout(seconds)
+        self._timer.callbacks.append(self._end)
 
     def _end(self, timer: simpy.Event) -> None:
-        if timer is not self._timer:
+        if timer is not self._timer:  # the bandwidth has changed since, or the message was dropped
             return
         self._timer = None
         self._settle(self._left)
@@ -71,24 +81,31 @@ class _Queue:
     def _settle(self, nbits: float) -> None:
         """Count `nbits` of the current message as carried."""
         self._carried += nbits
-        self._busy += self._env.now - self._since if nbits else 0.0
-        self._left, self._since = self._left - nbits, self._env.now
+        if nbits:
+            self._busy += self._env.now - self._since
+        self._left -= nbits
+        self._since = self._env.now
 
     def _done(self, now: float) -> float:
         """Return the bits carried since the last change."""
         elapsed = now - self._since
-        return min(self._left, self._bandwidth * elapsed) if self._waiting and elapsed else 0.0
+        if not self._waiting or not elapsed:  # on an unlimited link, inf * 0 would be NaN
+            return 0.0
+        return min(self._left, self._bandwidth * elapsed)
 
     def usage(self, now: float) -> tuple[float, float]:
         """Return the bits carried until a time, and for how long the link was busy with them."""
         done = self._done(now)
-        return self._carried + done, self._busy + (now - self._since if done else 0.0)
+        if not done:
+            return self._carried, self._busy
+        return self._carried + done, self._busy + (now - self._since)
 
     def change(self, bandwidth: float) -> None:
         """Change the bandwidth; a message that has finished up to rounding error completes now."""
         now = self._env.now
         is_through = self._done(horizon(now)) == self._left
-        self._settle(self._left if is_through else self._done(now))
+        done = self._left if is_through else self._done(now)
+        self._settle(done)
         self._bandwidth = bandwidth
         if self._waiting:
             self._set_timer()
@@ -120,8 +137,8 @@ class StoreAndForward(Carrier):
 
     def start(self, message: Flow) -> None:
         """Queue a message at the first link of each branch of its route."""
-        self._num_ends[message] = sum(not hop.after for hop in message.path.hops)
-        if not message.path.hops:
+        self._num_ends[message] = len([hop for hop in message.path.hops if not hop.after])
+        if not message.path.hops:  # it crosses no link, so no queue would deliver it
             self.env.timeout(message.path.delay, message).callbacks.append(lambda timer: self._finish(timer.value))
         for i, hop in enumerate(message.path.hops):
             if hop.is_first:
@@ -133,7 +150,7 @@ class StoreAndForward(Carrier):
         self.env.timeout(self.latency[hop.link], copy).callbacks.append(self._reach)
 
     def _reach(self, timer: simpy.Event) -> None:
-        copy: Any = timer.value
+        copy: _Copy = timer.value  # type: ignore[assignment]
         message = copy.message
         if message.is_given_up:
             return

@@ -44,8 +44,13 @@ class Transfer:
         *,
         is_group: bool = False,
     ) -> None:
-        self.src, self.dsts, self.message, self.nbytes, self.start = src, list(dsts), message, nbytes, start
-        self.event, self.is_group = event, is_group
+        self.src = src
+        self.dsts = list(dsts)
+        self.message = message
+        self.nbytes = nbytes
+        self.start = start
+        self.event = event
+        self.is_group = is_group
         self.delivery: Delivery | None = None
         self.copies_to: list[int] = []  # the ranks that get a copy once it has reached the relay
         self.is_over = False
@@ -76,11 +81,14 @@ class Transport:
         deliver: Callable[[int, Message], None],
         delay: Delays | None = None,
     ) -> None:
-        self._env, self._network, self._nodes = env, network, nodes
-        self._deliver, self._delay = deliver, delay
+        self._env = env
+        self._network = network
+        self._nodes = nodes
+        self._deliver = deliver
+        self._delay = delay
         self._topology = network.topology
         self._under_way: dict[Transfer, None] = {}
-        self._num_others = 0
+        self._num_others = 0  # messages in flight that bypass this transport; see `busy`
         self.lost: dict[int, dict[int, str]] = {}
 
     @property
@@ -104,13 +112,20 @@ class Transport:
         cause = self.lost_by(src).get(dst)
         if cause is not None:
             raise PeerLost(src, dst, cause)
-        start, end = self._nodes[src].host, self._nodes[dst].host
+        start = self._nodes[src].host
+        end = self._nodes[dst].host
         if self._delay is None:
+            # The message starts at once, so the network's event can be the transfer's, which saves an event.
             delivery = self._network.send(start, end, nbytes)
             transfer = Transfer(src, (dst,), message, nbytes, self._env.now, delivery)
             transfer.delivery = delivery
             self._take(transfer)
-            delivery.callbacks.append(lambda event: self._arrive(transfer) if event.ok else None)
+
+            def arrive(event: simpy.Event) -> None:
+                if event.ok:  # `_give_up` fails the event if the receiver is lost
+                    self._arrive(transfer)
+
+            delivery.callbacks.append(arrive)
             return delivery
         transfer = Transfer(src, (dst,), message, nbytes, self._env.now, self._env.event())
         topology = self._delay.topology(src, (dst,), nbytes)
@@ -122,11 +137,15 @@ class Transport:
         transfer = Transfer(src, reached, message, nbytes, self._env.now, self._env.event(), is_group=True)
         if self._topology.multicast == "native":
             return self._start(transfer, self._native(transfer), reached)
-        transfer.dsts, transfer.copies_to = [], reached
+        # The sender is done once the relay has the message; `_finish` then sends the copies.
+        transfer.dsts = []
+        transfer.copies_to = reached
         route = self._routes(transfer, (RELAY,)).relay_route(self._nodes[src].host, True)
         return self._start(transfer, lambda: self._network.carry(route, nbytes), (RELAY,))
 
     def _native(self, transfer: Transfer) -> Callable[[], Delivery]:
+        """Return a function that starts a native multicast to the receivers that remain when it is called."""
+
         def begin() -> Delivery:
             hosts = [self._nodes[dst].host for dst in transfer.dsts]
             topology = self._routes(transfer, transfer.dsts)
@@ -142,7 +161,8 @@ class Transport:
 
     def _copy(self, original: Transfer, dst: int) -> None:
         """Send a copy from the relay to one receiver."""
-        message, nbytes = original.message, original.nbytes
+        message = original.message
+        nbytes = original.nbytes
         copy = Transfer(RELAY, (dst,), message, nbytes, self._env.now, self._env.event(), is_group=True)
         route = self._routes(copy, (dst,)).relay_route(self._nodes[dst].host, False)
         self._start(copy, lambda: self._network.carry(route, nbytes), (dst,))
@@ -150,15 +170,18 @@ class Transport:
     def _start(self, transfer: Transfer, begin: Callable[[], Delivery], ends: Sequence[int]) -> simpy.Event:
         """Put a message on the network after its extra delay, if any."""
         self._take(transfer)
-        delays = [self._delay(transfer.src, end, transfer.nbytes) for end in ends] if self._delay is not None else []
+        delays = []
+        if self._delay is not None:
+            delays = [self._delay(transfer.src, end, transfer.nbytes) for end in ends]
         self._after(max(delays, default=0.0), transfer, begin)
         return transfer.event
 
     def _after(self, delay: float, transfer: Transfer, begin: Callable[[], Delivery]) -> None:
         def go() -> None:
-            if transfer.is_over:
+            if transfer.is_over:  # it was cancelled during the delay
                 return
-            delivery = transfer.delivery = begin()
+            delivery = begin()
+            transfer.delivery = delivery
             delivery.callbacks.append(lambda _: self._finish(transfer, delivery))
 
         if delay > 0:
@@ -170,7 +193,9 @@ class Transport:
         """Return the links between two hosts, or a host and the relay."""
         if src == RELAY:
             return self._topology.relay_route(dst, False)
-        return self._topology.relay_route(src, True) if dst == RELAY else self._topology.route(src, dst)
+        if dst == RELAY:
+            return self._topology.relay_route(src, True)
+        return self._topology.route(src, dst)
 
     # --- in flight --------------------------------------------------------------------------------------------
 
@@ -180,7 +205,7 @@ class Transport:
             self._nodes[dst].log.enter("transfer")
 
     def _finish(self, transfer: Transfer, delivery: Delivery) -> None:
-        if transfer.delivery is not delivery or transfer.is_over:
+        if transfer.delivery is not delivery or transfer.is_over:  # it was sent again, or cancelled
             return
         self._arrive(transfer)
         for dst in transfer.copies_to:
@@ -205,12 +230,11 @@ class Transport:
             self._nodes[dst].log.leave("transfer")
         if transfer.delivery is not None:
             self._network.cancel(transfer.delivery)
-        if error is None:
-            if transfer.event is not transfer.delivery:
-                transfer.event.succeed()
-        else:
+        if error is not None:
             transfer.event.fail(error)
-            transfer.event.defused = True
+            transfer.event.defused = True  # otherwise the clock raises the error if no program waits for the event
+        elif transfer.event is not transfer.delivery:  # the success of a delivery would count as an arrival
+            transfer.event.succeed()
 
     # --- failures and restarts --------------------------------------------------------------------------------
 
@@ -236,7 +260,7 @@ class Transport:
         between: dict[tuple[int, int], list[tuple[Transfer, int]]] = defaultdict(list)
         for transfer in self._under_way:
             for dst in transfer.dsts:
-                src = transfer.message.src
+                src = transfer.message.src  # for a copy, `transfer.src` is the relay
                 between[min(src, dst), max(src, dst)].append((transfer, dst))
         for (rank, other), cause in causes.items():
             for transfer, dst in between.get((rank, other), ()):
@@ -248,20 +272,24 @@ class Transport:
     def strand(self, rank: int, cause: str) -> None:
         """Cancel a rank's uploads to a relay that it cannot reach."""
         for transfer in list(self._under_way):
-            if transfer.src == rank and transfer.is_group and not (transfer.dsts or transfer.event.triggered):
+            is_upload = transfer.src == rank and transfer.is_group and not transfer.dsts
+            if is_upload and not transfer.event.triggered:
                 peer = next(iter(self.lost_by(rank)), rank)
                 self._give_up(transfer, PeerLost(rank, peer, cause))
 
     def _drop_receiver(self, transfer: Transfer, rank: int, cause: str, *, is_stuck: bool = False) -> None:
         """Remove a receiver from a message; cancel the message if none remain, or resend it if it was stuck."""
-        if transfer.event.triggered or (transfer.is_group and len(transfer.dsts) > 1):
+        has_other_receivers = transfer.is_group and len(transfer.dsts) > 1
+        if transfer.event.triggered or has_other_receivers:
             transfer.dsts.remove(rank)
             self._nodes[rank].log.leave("transfer")
             if is_stuck and transfer.delivery is not None:
                 self._network.cancel(transfer.delivery)
                 self._after(0.0, transfer, self._native(transfer))
+        elif transfer.is_group:
+            self._give_up(transfer, None)
         else:
-            self._give_up(transfer, None if transfer.is_group else PeerLost(transfer.src, rank, cause))
+            self._give_up(transfer, PeerLost(transfer.src, rank, cause))
 
     def _lose(self, rank: int, peer: int, cause: str) -> None:
         known = self.lost.setdefault(rank, {})

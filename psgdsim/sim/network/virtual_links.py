@@ -49,7 +49,10 @@ def with_virtual_links(experiment: Experiment) -> VirtualTopology:
         if isinstance(change, Loss):
             builder.add_limits(i, change)
     return VirtualTopology(
-        bare, builder.topology(builder.sides + builder.limits), builder.topology(builder.sides), of_fault
+        bare=bare,
+        topology=builder.topology(builder.sides + builder.limits),
+        unlimited=builder.topology(builder.sides),
+        of_fault=of_fault,
     )
 
 
@@ -70,6 +73,8 @@ Rule = Callable[[int, int], tuple[int, ...]]
 
 
 class _Builder:
+    """The virtual links added so far, with the rules for partitions (`sides`) and for TCP's rates (`limits`)."""
+
     def __init__(self, bare: Topology) -> None:
         self._bare = bare
         self._links: list[Link] = []
@@ -90,7 +95,9 @@ class _Builder:
         def rule(src: int, dst: int) -> tuple[int, ...]:
             if (src in inside) == (dst in inside):
                 return ()
-            return (out_of[src],) if src in inside else (into[dst],)
+            if src in inside:
+                return (out_of[src],)
+            return (into[dst],)
 
         self.sides.append(rule)
         return (*out_of.values(), *into.values())
@@ -98,11 +105,13 @@ class _Builder:
     def add_limits(self, index: int, loss: Loss) -> None:
         """Add a link to each lossy route, with the highest rate that TCP reaches between its two hosts."""
         bare = self._bare
-        lossy, between = frozenset(links_matching("links", loss.links, bare)), {}
+        lossy = frozenset(links_matching("links", loss.links, bare))
+        between = {}
         for ends, route in ways(bare):
-            rate = math.inf
-            if num := len(lossy.intersection(route)):
-                rate = loss.rate(num, 2 * bare.latency(route))
+            num_lossy = len(lossy.intersection(route))
+            if not num_lossy:
+                continue
+            rate = loss.rate(num_lossy, 2 * bare.latency(route))
             if rate < math.inf:
                 between[ends] = (self._add(f"loss{index}.{ends[0]}.{ends[1]}", rate),)
         self.limits.append(lambda src, dst: between.get((src, dst), ()))
@@ -114,7 +123,9 @@ class _Builder:
             return bare
 
         def between(src: int, dst: int) -> tuple[int, ...]:
-            return tuple(link for rule in rules for link in rule(src, dst)) if src != dst else ()
+            if src == dst:
+                return ()
+            return tuple(link for rule in rules for link in rule(src, dst))
 
         def relay_route(host: int, is_upload: bool) -> tuple[int, ...]:  # noqa: FBT001 - the topology's signature
             ends = (host, RELAY) if is_upload else (RELAY, host)
