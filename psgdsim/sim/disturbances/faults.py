@@ -7,10 +7,13 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import NamedTuple, Protocol
+
+import simpy
 
 from psgdsim.base import rng
 from psgdsim.base.units import TIME
+from psgdsim.core.trace import RankLog
 from psgdsim.scenario.disturbances.availability import Outage
 from psgdsim.scenario.disturbances.changes import AS_USUAL, Effect
 from psgdsim.scenario.disturbances.faults import Disconnect, Fault, Kill, Suspend, Throttle
@@ -27,16 +30,33 @@ EVERYWHERE = -1
 """The placeholder for a rank in faults that affect links."""
 
 
+class _Processor(Protocol):
+    def slow_down(self, factor: float) -> None: ...
+
+
+class _Node(Protocol):
+    """The parts of a rank's node that faults act on."""
+
+    log: RankLog
+    step: int
+    thaw: simpy.Event | None
+
+    @property
+    def processor(self) -> _Processor: ...
+
+
 class _Target(Protocol):
     """The parts of a simulation that faults act on."""
 
     experiment: Experiment
     env: Clock
     bare: Topology
-    nodes: list[Any]
     notes: Notes
     transport: Transport
     partitions: Partitions
+
+    @property
+    def nodes(self) -> Sequence[_Node]: ...
 
     def is_running(self, rank: int) -> bool: ...
     def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None: ...
@@ -44,6 +64,13 @@ class _Target(Protocol):
     def freeze(self, rank: int, *, returns: bool) -> None: ...
     def thaw(self, rank: int) -> None: ...
     def look(self) -> None: ...
+
+
+class _Due(NamedTuple):
+    """When a scheduled action happens [s], and whether it may stop a rank."""
+
+    time: float
+    is_loss: bool
 
 
 class Faults:
@@ -61,18 +88,22 @@ class Faults:
         conditions: LinkConditions,
         source: int,
     ) -> None:
-        self._simulation, self._faults, self._conditions, self._source = simulation, faults, conditions, source
+        self._simulation = simulation
+        self._faults = faults
+        self._conditions = conditions
+        self._source = source
         self._env: Clock = simulation.env
         self._links = [
             virtual.get(i) or links_matching("links", fault.links, simulation.bare) for i, fault in enumerate(faults)
         ]
-        self._slowness: dict[int, dict[int, float]] = {}
+        self._slowness: dict[int, dict[int, float]] = {}  # by rank, and then by fault
         self._awaited: dict[int, list[tuple[int, int]]] = defaultdict(list)  # faults and places, by their step
-        self._startup_time, self.num_events = simulation.experiment.scenario.real.startup_time, 0
-        self._back_at: dict[int, float] = {}  # of the ranks that are down [s]
+        self._startup_time = simulation.experiment.scenario.real.startup_time
+        self.num_events = 0
+        self._back_at: dict[int, float] = {}  # when each rank that is down returns [s]
         self._frozen: dict[int, Outage] = {}
         self._evicted: set[int] = set()
-        self._due: dict[Callable[[], None], tuple[float, bool]] = {}
+        self._due: dict[Callable[[], None], _Due] = {}
 
     def start(self) -> None:
         """Schedule all faults; those at time 0 happen immediately."""
@@ -92,41 +123,50 @@ class Faults:
         """Return the ranks that a fault affects, each independently."""
         if fault.effect(Disconnect):
             return [EVERYWHERE]
-        return range(len(self._simulation.nodes)) if fault.ranks is None else fault.ranks
+        if fault.ranks is None:
+            return range(len(self._simulation.nodes))
+        return fault.ranks
 
     def _after(self, seconds: float, act: Callable[[], None], *, is_loss: bool = False) -> None:
         self._at(self._env.now + seconds, act, is_loss=is_loss)
 
     def _at(self, time: float, act: Callable[[], None], *, is_loss: bool = False) -> None:
+        """Call `act` at a time [s]: at once if that has come, and never if it is infinite."""
         if time <= self._env.now:
             act()
         elif math.isfinite(time):
             self._env.at_written(time, self._expected(time, act, is_loss=is_loss))
 
     def _expected(self, time: float, act: Callable[[], None], *, is_loss: bool) -> Callable[[], None]:
-        """Return an action that `next_time` knows of until it is called."""
+        """Wrap an action, so that `next_time` takes it into account until it is called."""
 
         def happen() -> None:
             del self._due[happen]
             self.num_events += 1
             act()
 
-        self._due[happen] = time, is_loss
+        self._due[happen] = _Due(time, is_loss)
         return happen
 
     def next_time(self, *, of_loss: bool = False) -> float:
         """Return when a fault next begins or ends [s], or with `of_loss`, may next stop a rank; see `next_step`."""
-        return min((time for time, is_loss in self._due.values() if is_loss or not of_loss), default=math.inf)
+        if of_loss:
+            return min((due.time for due in self._due.values() if due.is_loss), default=math.inf)
+        return min((due.time for due in self._due.values()), default=math.inf)
 
     def next_step(self, ranks: Container[int]) -> float:
-        """Return the first step at whose start a fault still awaits one of these ranks."""
-        nodes, awaited = self._simulation.nodes, self._awaited.items()
-        steps = (step for step, own in awaited for _, rank in own if rank in ranks and nodes[rank].step < step)
-        return min(steps, default=math.inf)
+        """Return the first step at whose start a fault will strike one of these ranks; infinite if there is none."""
+        nodes = self._simulation.nodes
+        first = math.inf
+        for step, awaited in self._awaited.items():
+            if any(rank in ranks and nodes[rank].step < step for _, rank in awaited):
+                first = min(first, step)
+        return first
 
     def _await(self, i: int, place: int) -> None:
         """Schedule a fault at its fixed time, or repeatedly at random times."""
-        when, is_loss = self._faults[i].when, self._faults[i].may_lose_ranks
+        when = self._faults[i].when
+        is_loss = self._faults[i].may_lose_ranks
         generator = rng.stream(self._simulation.experiment.scenario.seed, "faults", i, place)
 
         def fail() -> None:
@@ -144,13 +184,15 @@ class Faults:
 
     def _follow(self, i: int, rank: int, outages: Iterator[Outage]) -> None:
         """Schedule a worker's next outage in a trace."""
-        if (outage := next(outages, None)) is not None:
+        outage = next(outages, None)
+        if outage is None:
+            return
 
-            def fail() -> None:
-                self._happen(i, rank, outage.length)
-                self._after(outage.length, lambda: self._follow(i, rank, outages))
+        def fail() -> None:
+            self._happen(i, rank, outage.length)
+            self._after(outage.length, lambda: self._follow(i, rank, outages))
 
-            self._after(max(0.0, outage.start - self._env.now), fail, is_loss=True)
+        self._after(max(0.0, outage.start - self._env.now), fail, is_loss=True)
 
     def begin_step(self, rank: int, step: int) -> None:
         """Trigger the faults that are due when a rank begins this step."""
@@ -165,11 +207,15 @@ class Faults:
     # --- effects ----------------------------------------------------------------------------------------------
 
     def _happen(self, i: int, place: int, length: float) -> None:
+        """Apply the effects of fault `i` at one of its `_places`, for `length` [s]."""
         fault = self._faults[i]
         cause = f"faults.{i}: {fault}"
         if fault.effect(Disconnect):
             self._cut(i, length, cause)
-        for rank, effect in itertools.product(fault.ranks or () if place == EVERYWHERE else [place], fault.effects):
+        ranks: Sequence[int] = [place]
+        if place == EVERYWHERE:
+            ranks = fault.ranks or ()
+        for rank, effect in itertools.product(ranks, fault.effects):
             match effect:
                 case Kill(at_step):
                     self._crash(rank, length, cause, at_step)
@@ -188,7 +234,9 @@ class Faults:
         self._after(length, finish)
 
     def _crash(self, rank: int, length: float, cause: str, at_step: int | None) -> None:
-        fate, end = f"it crashed at {_time(self._env.now)} ({cause})", self._env.now + length
+        fate = f"it crashed at {_time(self._env.now)} ({cause})"
+        end = self._env.now + length
+        # A crash of a rank that is already down may prolong its outage.
         if rank in self._back_at or self._simulation.is_running(rank):
             self._take_down(rank, "crash", fate, end + self._startup_time, at_step)
 
@@ -204,16 +252,17 @@ class Faults:
             self._keep_down(rank, "", self._env.now + self._startup_time)
 
         if self._simulation.is_running(rank):
-            self._evicted.add(rank)
+            self._evicted.add(rank)  # `_keep_down` does not restart it until `admit`
             fate = self._simulation.transport.lost_by(rank).get(peer, "it is cut off")
             self._take_down(rank, "evicted", fate, self._env.now)
             self._simulation.partitions.when_connected(rank, peer, admit)
 
     def _take_down(self, rank: int, name: str, fate: str, back_at: float, at_step: int | None = None) -> None:
-        """End a rank's process, if it has one; the next is there at `back_at` [s], or once a freeze has ended."""
+        """End a rank's process, if it has one; the next is ready at `back_at` [s], or later if its host is frozen."""
         simulation = self._simulation
         if rank not in self._back_at:
-            if (freeze := self._frozen.pop(rank, None)) is not None:
+            freeze = self._frozen.pop(rank, None)
+            if freeze is not None:
                 back_at = max(back_at, freeze.start + freeze.length + self._startup_time)
             self._back_at[rank] = back_at
             simulation.notes.end(("frozen", rank))
@@ -224,25 +273,33 @@ class Faults:
 
     def _keep_down(self, rank: int, fate: str, until: float) -> None:
         """Let a rank that is down return no sooner than `until` [s]."""
-        if until == math.inf > self._back_at[rank]:
+        was_returning = self._back_at[rank] < math.inf
+        if was_returning and until == math.inf:
             self._simulation.crash(rank, fate, returns=False)
-        back_at = self._back_at[rank] = max(until, self._back_at[rank])
+        back_at = max(until, self._back_at[rank])
+        self._back_at[rank] = back_at
 
         def restart() -> None:
-            if self._back_at.get(rank) == back_at and rank not in self._evicted:
-                del self._back_at[rank]
-                self._simulation.notes.end(("down", rank))
-                self._simulation.restart(rank)
-                self._simulation.look()
+            # Each overlapping outage schedules a restart; only the first one for the latest end takes effect.
+            if self._back_at.get(rank) != back_at or rank in self._evicted:
+                return
+            del self._back_at[rank]
+            self._simulation.notes.end(("down", rank))
+            self._simulation.restart(rank)
+            self._simulation.look()
 
         self._at(back_at, restart)
 
     def _freeze(self, rank: int, length: float, cause: str) -> None:
-        simulation, now = self._simulation, self._env.now
+        simulation = self._simulation
+        now = self._env.now
         if rank in self._back_at:
             self._keep_down(rank, f"it has no heartbeat ({cause})", now + length)
-        elif (earlier := self._frozen.get(rank)) is not None:
-            if (whole := now - earlier.start + length) > earlier.length:
+        elif rank in self._frozen:
+            # Overlapping freezes merge, because the heartbeat timeout runs from the start of the first.
+            earlier = self._frozen[rank]
+            whole = now - earlier.start + length
+            if whole > earlier.length:
                 self._await_thaw(rank, Outage(earlier.start, whole), cause)
         elif simulation.is_running(rank):
             simulation.notes.begin(("frozen", rank), "fault", "freeze", [simulation.nodes[rank].log])
@@ -252,7 +309,8 @@ class Faults:
 
     def _await_thaw(self, rank: int, freeze: Outage, cause: str) -> None:
         """Let a frozen rank continue when the freeze ends, or lose it at the timeout."""
-        simulation, self._frozen[rank] = self._simulation, freeze
+        simulation = self._simulation
+        self._frozen[rank] = freeze
         timeout = simulation.experiment.scenario.real.heartbeat_timeout
 
         def end() -> None:
@@ -270,7 +328,8 @@ class Faults:
         self._at(freeze.start + min(freeze.length, timeout), end, is_loss=True)
 
     def _slow(self, i: int, rank: int, length: float, factor: float) -> None:
-        node, factors = self._simulation.nodes[rank], self._slowness.setdefault(rank, {})
+        node = self._simulation.nodes[rank]
+        factors = self._slowness.setdefault(rank, {})
         factors[i] = factor
 
         def recover() -> None:
@@ -283,12 +342,19 @@ class Faults:
 
     def _set_speed(self, rank: int) -> None:
         node = self._simulation.nodes[rank]
-        node.processor.slow_down(math.prod(self._slowness.get(rank, {}).values()) if node.thaw is None else math.inf)
+        is_frozen = node.thaw is not None
+        if is_frozen:
+            node.processor.slow_down(math.inf)
+        else:
+            factors = self._slowness.get(rank, {})
+            node.processor.slow_down(math.prod(factors.values()))
 
     def _cut(self, i: int, length: float, cause: str) -> None:
-        fault, source = self._faults[i], self._source + i
+        fault = self._faults[i]
+        source = self._source + i
         logs = [self._simulation.nodes[rank].log for rank in fault.ranks or ()]
-        self._simulation.notes.begin((i, EVERYWHERE), "fault", f"cut {', '.join(fault.links)}".strip(), logs)
+        name = f"cut {', '.join(fault.links)}".strip()
+        self._simulation.notes.begin((i, EVERYWHERE), "fault", name, logs)
         self._simulation.partitions.expect(self._links[i], cause)
         self._conditions.set(source, self._links[i], Effect(factor=0.0))
         self._end_later(length, (i, EVERYWHERE), lambda: self._conditions.set(source, self._links[i], AS_USUAL))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import simpy
@@ -26,6 +26,13 @@ MAX_BACKGROUND: Final = 64
 Links = Sequence[int]
 
 
+class _LinkState(NamedTuple):
+    """A link's bandwidth [bit/s] and latency [s]."""
+
+    bandwidth: float
+    latency: float
+
+
 class LinkConditions:
     """The combined effect of all changes and faults on each link.
 
@@ -33,41 +40,62 @@ class LinkConditions:
     """
 
     def __init__(self, network: Network, on_stop: Callable[[int], None], on_go: Callable[[int], None]) -> None:
-        self._network, self._on_stop, self._on_go = network, on_stop, on_go
+        self._network = network
+        self._on_stop = on_stop
+        self._on_go = on_go
         self._nominal = network.topology.links
-        self._effects: dict[int, dict[int, Effect]] = defaultdict(dict)
-        self._num_stops: Counter[int] = Counter()
-        self._now = [(link.bandwidth, link.latency) for link in self._nominal]
+        self._effects: dict[int, dict[int, Effect]] = defaultdict(dict)  # by link, and then by source
+        self._num_stops: Counter[int] = Counter()  # by link: the effects whose factor is 0
+        self._now = [_LinkState(link.bandwidth, link.latency) for link in self._nominal]
 
     def set(self, source: int, links: Iterable[int], effect: Effect) -> None:
         """Set the effect of a source (a change or a fault, by index) on links, replacing its previous effect."""
         for link in links:
-            before = self._now[link]
             last = self._effects[link].pop(source, AS_USUAL)
+            if last.factor == 0:
+                self._num_stops[link] -= 1
             if effect != AS_USUAL:
                 self._effects[link][source] = effect
-            self._num_stops[link] += (effect.factor == 0) - (last.factor == 0)
-            if before[0] == 0 and self._num_stops[link] and last.latency == effect.latency:
-                continue  # the link stays down regardless of other effects
-            state = self._state(link)
-            if state == before:
-                continue
-            self._now[link] = state
-            self._network.set_link(link, bandwidth=state[0], latency=state[1])
-            if (state[0] == 0) != (before[0] == 0):
-                (self._on_stop if state[0] == 0 else self._on_go)(link)
+            if effect.factor == 0:
+                self._num_stops[link] += 1
+            # A link that stays down keeps its state whatever its other effects are, unless the latency changes.
+            stays_down = self._now[link].bandwidth == 0 and self._num_stops[link] > 0
+            if not stays_down or last.latency != effect.latency:
+                self._update(link)
 
-    def _state(self, link: int) -> tuple[float, float]:
-        bandwidth, latency, factor = self._nominal[link].bandwidth, self._nominal[link].latency, 1.0
+    def _update(self, link: int) -> None:
+        """Pass a link's state on to the network if it has changed."""
+        before = self._now[link]
+        state = self._state(link)
+        if state == before:
+            return
+        self._now[link] = state
+        self._network.set_link(link, bandwidth=state.bandwidth, latency=state.latency)
+        was_down = before.bandwidth == 0
+        is_down = state.bandwidth == 0
+        if is_down and not was_down:
+            self._on_stop(link)
+        elif was_down and not is_down:
+            self._on_go(link)
+
+    def _state(self, link: int) -> _LinkState:
+        """Combine a link's effects: factors multiply, and the last source that sets a bandwidth or latency wins."""
+        bandwidth = self._nominal[link].bandwidth
+        latency = self._nominal[link].latency
+        factor = 1.0
         for _, effect in sorted(self._effects[link].items()):
-            bandwidth = bandwidth if effect.bandwidth is None else effect.bandwidth
-            latency = latency if effect.latency is None else effect.latency
+            if effect.bandwidth is not None:
+                bandwidth = effect.bandwidth
+            if effect.latency is not None:
+                latency = effect.latency
             factor *= effect.factor
-        return (bandwidth * factor if factor else 0.0), latency
+        if not factor:  # on an unlimited link, inf * 0 would be NaN
+            return _LinkState(0.0, latency)
+        return _LinkState(bandwidth * factor, latency)
 
 
 class Courses:
-    """The player of link schedules (`Course`); it calls `look` after each change."""
+    """Apply link schedules (`Course`) as time passes, and call `look` after each change."""
 
     def __init__(
         self,
@@ -77,7 +105,10 @@ class Courses:
         notes: Notes,
         look: Callable[[], None],
     ) -> None:
-        self._env, self._topology, self._conditions, self._notes = env, topology, conditions, notes
+        self._env = env
+        self._topology = topology
+        self._conditions = conditions
+        self._notes = notes
         self._look = look
         self._known: dict[tuple[str, ...], Links] = {}
 
@@ -86,6 +117,7 @@ class Courses:
         self._go_on(source, course.unfold())
 
     def _go_on(self, source: int, moments: Iterator[Moment]) -> None:
+        """Apply the entries that are due, and wait for the next one."""
         for moment in moments:
             if moment.time > self._env.now:
                 self._wait(source, moment, moments)
@@ -103,7 +135,8 @@ class Courses:
     def _apply(self, source: int, moment: Moment) -> None:
         links = self._known.get(moment.links)
         if links is None:
-            links = self._known[moment.links] = links_matching("links", moment.links, self._topology)
+            links = links_matching("links", moment.links, self._topology)
+            self._known[moment.links] = links
         self._conditions.set(source, links, moment.effect)
         names = ", ".join(moment.links)
         self._notes.end((source, names))
@@ -112,18 +145,29 @@ class Courses:
 
     def _matters(self, link: int, effect: Effect) -> bool:
         """Return whether an effect on its own changes a link's nominal bandwidth or latency."""
-        nature = self._topology.links[link]
-        changes_bandwidth = effect.bandwidth not in {None, nature.bandwidth} or effect.factor != 1
-        return changes_bandwidth or effect.latency not in {None, nature.latency}
+        nominal = self._topology.links[link]
+        changes_bandwidth = effect.bandwidth not in {None, nominal.bandwidth} or effect.factor != 1
+        changes_latency = effect.latency not in {None, nominal.latency}
+        return changes_bandwidth or changes_latency
+
+
+class _Delaying(NamedTuple):
+    """A change that delays messages, with its index among the scenario's changes and the links that it affects."""
+
+    source: int
+    change: Jitter | Loss
+    links: frozenset[int]
 
 
 class Delays:
     """The extra delays of messages caused by jitter and packet loss."""
 
     def __init__(self, changes: Sequence[Change], virtual: VirtualTopology, seed: int) -> None:
-        self._virtual, self._topology, self._seed = virtual, virtual.bare, seed
-        self._delaying: list[tuple[int, Jitter | Loss, frozenset[int]]] = [
-            (i, change, frozenset(links_matching("links", change.links, self._topology)))
+        self._virtual = virtual
+        self._topology = virtual.bare
+        self._seed = seed
+        self._delaying = [
+            _Delaying(i, change, frozenset(links_matching("links", change.links, self._topology)))
             for i, change in enumerate(changes)
             if isinstance(change, Jitter | Loss)
         ]
@@ -139,29 +183,38 @@ class Delays:
         """Draw the delay of one message between two ranks, or a rank and the relay [s]."""
         known = self._known.get((src, dst))
         if known is None:
-            known = self._known[src, dst] = list(self._between(src, dst))
+            known = list(self._between(src, dst))
+            self._known[src, dst] = known
         return sum(delay(nbytes) for delay in known)
 
     def topology(self, src: int, dsts: Sequence[int], nbytes: int) -> Topology:
         """Return the topology for a message; one that fits in one window is not limited by TCP's long-run rate."""
-        are_short = all(nbytes <= self._window(src, dst) for dst in dsts)
-        return self._virtual.unlimited if are_short else self._virtual.topology
+        if all(nbytes <= self._window(src, dst) for dst in dsts):
+            return self._virtual.unlimited
+        return self._virtual.topology
 
     def _window(self, src: int, dst: int) -> float:
+        """Return the smallest TCP window that packet loss allows between two ranks [byte]; infinite without loss."""
         if (src, dst) not in self._windows:
             route = self._route(src, dst)
-            crossed = [(change, len(links.intersection(route))) for _, change, links in self._delaying]
-            windows = [change.window(num) for change, num in crossed if num and isinstance(change, Loss)]
+            windows = []
+            for _, change, links in self._delaying:
+                num = len(links.intersection(route))
+                if num and isinstance(change, Loss):
+                    windows.append(change.window(num))
             self._windows[src, dst] = min(windows, default=math.inf)
         return self._windows[src, dst]
 
     def _between(self, src: int, dst: int) -> Iterator[Callable[[int], float]]:
+        """Yield a function `nbytes -> delay [s]` for each change on the route between two ranks."""
         route = self._route(src, dst)
         rtt = 2 * self._topology.latency(route)
         for i, change, links in self._delaying:
             num = len(links.intersection(route))
             if num:
-                yield _delay(change, num, rtt, rng.stream(self._seed, "delay", i, src, dst))
+                # Each pair has its own stream, so its delays do not depend on the messages of other pairs.
+                generator = rng.stream(self._seed, "delay", i, src, dst)
+                yield _delay(change, num, rtt, generator)
 
     def _route(self, src: int, dst: int) -> tuple[int, ...]:
         host_of = self._topology.host_of
@@ -190,9 +243,12 @@ class BackgroundTraffic:
         look: Callable[[], None],
     ) -> None:
         hosts = network.topology.hosts
-        self._env, self._network, self._background = env, network, background
+        self._env = env
+        self._network = network
+        self._background = background
         self._ends = hosts.index(background.src), hosts.index(background.dst)
-        self._generator, self._look = generator, look
+        self._generator = generator
+        self._look = look
         self._num_under_way = 0
         self._wait(background.at)
 

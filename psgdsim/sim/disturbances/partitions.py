@@ -6,12 +6,21 @@ from bisect import bisect
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
+from typing import NamedTuple
 
 import simpy
 
 from psgdsim.base.units import TIME
 from psgdsim.sim.network.network import Network
 from psgdsim.sim.network.transport import Transport
+
+
+class _Reunion(NamedTuple):
+    """An action that waits until no link between two ranks is down."""
+
+    rank: int
+    other: int
+    act: Callable[[], None]
 
 
 class Partitions:
@@ -29,13 +38,17 @@ class Partitions:
         timeout: float,
         look: Callable[[], None],
     ) -> None:
-        self._env, self._network, self._transport, self._hosts = env, network, transport, hosts
-        self._timeout, self._look = timeout, look
+        self._env = env
+        self._network = network
+        self._transport = transport
+        self._hosts = hosts
+        self._timeout = timeout
+        self._look = look
         self.has_parted = False
-        self._since: dict[int, float] = {}
+        self._since: dict[int, float] = {}  # for each link that is down, when its timeout began [s]
         self._causes: dict[int, str] = {}
-        self._awaited: set[float] = set()
-        self._reunions: list[tuple[int, int, Callable[[], None]]] = []
+        self._awaited: set[float] = set()  # the start times of the running timeouts [s]
+        self._reunions: list[_Reunion] = []
 
     def expect(self, links: Sequence[int], cause: str) -> None:
         """Record the cause for links that are about to go down."""
@@ -43,7 +56,8 @@ class Partitions:
 
     def begin(self, link: int) -> None:
         """Record that a link has gone down."""
-        self._since[link] = now = float(self._env.now)
+        now = float(self._env.now)
+        self._since[link] = now
         if now not in self._awaited:  # one timer for all links that go down together
             self._awaited.add(now)
             self._env.timeout(self._timeout).callbacks.append(lambda _: self._give_up(now))
@@ -57,21 +71,27 @@ class Partitions:
 
     def when_connected(self, rank: int, other: int, act: Callable[[], None]) -> None:
         """Call a function as soon as no link between two ranks is down."""
-        self._reunions.append((rank, other, act))
+        self._reunions.append(_Reunion(rank, other, act))
         self._reunite_soon()
 
     def _reunite_soon(self) -> None:
         self._env.timeout(0).callbacks.append(lambda _: self._reunite())  # after all links that change now
 
     def _reunite(self) -> None:
-        reunions, self._reunions = self._reunions, []
-        for rank, other, act in reunions:
-            ends = self._hosts[rank], self._hosts[other]
-            routes = self._transport.route(*ends), self._transport.route(*ends[::-1])
+        reunions = self._reunions
+        self._reunions = []
+        for reunion in reunions:
+            routes = self._routes(reunion.rank, reunion.other)
             if self._first_of(set(self._since), *routes) is None:
-                act()
+                reunion.act()
             else:
-                self._reunions.append((rank, other, act))
+                self._reunions.append(reunion)
+
+    def _routes(self, rank: int, other: int) -> list[tuple[int, ...]]:
+        """Return the routes between two ranks, in both directions."""
+        host = self._hosts[rank]
+        other_host = self._hosts[other]
+        return [self._transport.route(host, other_host), self._transport.route(other_host, host)]
 
     def look_again(self) -> None:
         """Restart the timeouts, because a restarted rank cannot know how long the links have been down."""
@@ -86,8 +106,7 @@ class Partitions:
             return
         causes = {}
         for rank, other in self._pairs(out):
-            ends = self._hosts[rank], self._hosts[other]
-            link = self._first_of(out, self._transport.route(*ends), self._transport.route(*ends[::-1]))
+            link = self._first_of(out, *self._routes(rank, other))
             if link is not None:
                 causes[rank, other] = self._cause(link)
         self._part(causes)
@@ -96,19 +115,34 @@ class Partitions:
         self._look()
 
     def _pairs(self, out: set[int]) -> Iterator[tuple[int, int]]:
-        """Yield, in order, the rank pairs that may use these links; for access links, only their hosts' pairs."""
-        links, ranks = self._network.topology.links, range(len(self._hosts))
-        own = [self._apart.get(links[link].src, self._apart.get(links[link].dst)) for link in out]
-        concerned = set(ranks if None in own else (rank for each in own for rank in each or ()))
+        """Yield, in order, the pairs of ranks whose routes may cross these links, with the lower rank first."""
+        ranks = range(len(self._hosts))
+        concerned = self._concerned(out)
         ordered = sorted(concerned)
         for rank in ranks:
-            later = ranks[rank + 1 :] if rank in concerned else ordered[bisect(ordered, rank) :]
-            yield from ((rank, other) for other in later)
+            if rank in concerned:
+                yield from ((rank, other) for other in ranks[rank + 1 :])
+            else:
+                yield from ((rank, other) for other in ordered[bisect(ordered, rank) :])
+
+    def _concerned(self, out: set[int]) -> set[int]:
+        """Return ranks such that each message that crosses one of these links is from or to one of them."""
+        concerned: set[int] = set()
+        for index in out:
+            link = self._network.topology.links[index]
+            if link.src in self._apart:
+                concerned.update(self._apart[link.src])
+            elif link.dst in self._apart:
+                concerned.update(self._apart[link.dst])
+            else:  # it is no host's access link, so any route may cross it
+                return set(range(len(self._hosts)))
+        return concerned
 
     @cached_property
     def _apart(self) -> dict[str, list[int]]:
         """The ranks on each host that has a single neighbour; no other rank's messages cross that host's links."""
-        topology, near = self._network.topology, defaultdict(set)
+        topology = self._network.topology
+        near = defaultdict(set)
         for link in topology.links:
             near[link.src].add(link.dst)
             near[link.dst].add(link.src)
@@ -130,11 +164,13 @@ class Partitions:
                 self._transport.strand(rank, cause)
 
     def _part(self, causes: Mapping[tuple[int, int], str]) -> None:
-        self.has_parted |= bool(causes)
+        if causes:
+            self.has_parted = True
         self._transport.part(causes)
 
     @staticmethod
     def _first_of(out: set[int], *routes: tuple[int, ...]) -> int | None:
+        """Return the first link on these routes that is in `out`; None if there is none."""
         return next((link for route in routes for link in route if link in out), None)
 
     def _cause(self, link: int) -> str:
