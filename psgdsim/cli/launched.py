@@ -10,6 +10,7 @@ from pathlib import Path
 import typer
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.compat.folders import is_killed_without_status
 
 
 def hosts_of_job() -> Path | None:
@@ -52,10 +53,8 @@ def _is_unfinished(folder: Path) -> bool:
 
     try:
         return bool(recovery.reopen(folder).summary["status"] != "completed")
-    except PsgdsimError:  # no status and no fingerprint, as in release bba5c55; a user's own folder has other files
-        names = {path.name for path in folder.glob("[!.]*")}
-        is_ours = "scenario.yaml" in names and all(name.startswith(("scenario.", "live", "log.")) for name in names)
-        return is_ours and not (folder / "live" / "status.json").exists()
+    except PsgdsimError:
+        return is_killed_without_status(folder)
 
 
 def _has_checkpoint(folder: Path) -> bool:

@@ -16,41 +16,14 @@ from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.atomic import write_whole
-from psgdsim.base.io.treedef import filled, named_like, outline
+from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.lazy import jax
+from psgdsim.compat.checkpoints import FORMER_FORMAT, with_present_keys
 
 FOLDER: Final = "checkpoints"
 
 FORMAT: Final = 2
-"""The format version of a run's checkpoint. Format 1 is read too; it differs only in `FORMER_KEYS`."""
-
-FORMER_KEYS: Final = {
-    "_average": "average",
-    "_average_gradients": "average_gradients",
-    "_base": "base",
-    "_buffers": "buffers",
-    "_channel": "channel",
-    "_channels": "channels",
-    "_copies": "copies",
-    "_decoder": "decoder",
-    "_decoder_memories": "uplink_decoders",
-    "_decoders": "decoders",
-    "_downlink_memory": "downlink",
-    "_dropped": "dropped",
-    "_encoder": "encoder",
-    "_fresh": "fresh_opt_state",
-    "_model": "model",
-    "_momenta": "momenta",
-    "_number": "number",
-    "_parts": "fragments",
-    "_residual": "residual",
-    "_ride": "coder",
-    "_roster": "workers",
-    "_state": "state",
-    "_synced": "synced",
-    "_version": "version",
-}
-"""The keys that the states of built-in strategies had in format 1, and their present names."""
+"""The format version of a run's checkpoint."""
 
 _NAME: Final = re.compile(r"step-(\d+)\.safetensors")
 
@@ -119,10 +92,10 @@ def loads(name: object, data: bytes) -> Any:
         CheckpointError: it is damaged.
     """
     arrays, metadata = checkpoint.loads(str(name), data)
-    if metadata.get("run format") not in ("1", str(FORMAT)):
+    if metadata.get("run format") not in (str(FORMER_FORMAT), str(FORMAT)):
         found = metadata.get("run format", "no run at all")
         raise CheckpointError(
-            f"{name}: expected a run in format 1 or {FORMAT}; got {found}: use the psgdsim that wrote it"
+            f"{name}: expected a run in format {FORMER_FORMAT} or {FORMAT}; got {found}: use the psgdsim that wrote it"
         )
     try:
         plain, names = msgspec.json.decode(metadata["run"])
@@ -134,7 +107,7 @@ def loads(name: object, data: bytes) -> Any:
 def restored(saved: Any, like: Any) -> Any:
     """Convert a loaded state back to the program's types, using its initial state `like` as the template."""
     plain, arrays = outline(saved)
-    return named_like(filled(plain, [jax.numpy.asarray(array) for array in arrays]), like, FORMER_KEYS)
+    return with_present_keys(filled(plain, [jax.numpy.asarray(array) for array in arrays]), like)
 
 
 def _name(array: Any) -> str:

@@ -8,13 +8,14 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 from psgdsim.base.errors import nearest
-from psgdsim.base.flat_names import with_flat_names
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.registry import Family
 from psgdsim.base.settings import DataPath
 from psgdsim.base.types import Params, Reader
 from psgdsim.base.xla.jit import Held
+from psgdsim.compat.arguments import MODEL_ARGUMENTS, with_flat_names
+from psgdsim.compat.keys import OldFlag
 from psgdsim.models.host import Host
 from psgdsim.models.tuning import Lora, Patterns, Tuning
 from psgdsim.models.weights import ZEROS, Translate, defining_files, weight_files
@@ -218,18 +219,7 @@ class Setup:
     as_classifier: Callable[[int], Model] | None = None
 
 
-_RELEASED: Final = {
-    "init": "init", "apply": "apply", "loss": "loss", "is_correct": "is_correct", "stages": "stages",
-    "expected_loss": "facts.expected_loss", "least_values": "facts.least_values", "has_values": "facts.has_values",
-    "is_language": "facts.is_language", "noisy_apply": "noisy_apply", "stateful_apply": "stateful_apply",
-    "state": "state", "state_batches": "facts.state_batches", "targets": "facts.targets", "min_loss": "facts.min_loss",
-    "translate": "facts.translate", "augment": "setup.augment", "tuning": "setup.tuning", "sources": "setup.sources",
-    "prepare": "setup.prepare", "prepared": "setup.prepared", "notes": "setup.notes", "warnings": "setup.warnings",
-}  # fmt: skip
-"""The arguments of earlier releases, in their order, and where each is now. New fields do not belong here."""
-
-
-@with_flat_names(_RELEASED)
+@with_flat_names(MODEL_ARGUMENTS)
 @dataclass(frozen=True)
 class Model:
     """A model; every function is pure and can be jitted.
@@ -410,8 +400,8 @@ def with_tuning(
     trainable: Patterns | None = None,
     lora: Lora | None = None,
     *,
-    outputs_last: bool = False,
-    legacy_loading: bool = False,
+    outputs_last: OldFlag = False,
+    legacy_loading: OldFlag = False,
 ) -> Model:
     """Note the keys that every model has; they take effect when the model is built for its data.
 

@@ -9,10 +9,11 @@ from typing import Any, Literal, SupportsFloat
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
+from psgdsim.compat.summaries import is_of_early_release
 from psgdsim.core.privacy import EPSILON
 from psgdsim.runs.results import RunResult, progress
-from psgdsim.runs.results.provenance import is_of_early_release
 from psgdsim.runs.sweeps.table import added_baselines
+from psgdsim.scenario.stored import scenario_data
 
 Quantity = Literal["time", "bytes", "step", "samples", "epsilon"]
 
@@ -124,7 +125,7 @@ def best_value(result: RunResult, metric: str) -> float:
 def own_target(results: Iterable[RunResult]) -> tuple[str, float] | None:
     """Return the metric and the value at which the scenarios of all runs stop; None if they differ or have none."""
     found = set()
-    for data in (progress.scenario_data(result.folder) for result in results):
+    for data in (scenario_data(result.folder) for result in results):
         target = data.get("target") or {"metric": "test_accuracy", "value": data.get("target_accuracy")}
         is_budget = target["metric"] == EPSILON and data["strategy"].get("privacy") is not None
         found.add(None if is_budget or target["value"] is None else (str(target["metric"]), float(target["value"])))
@@ -215,7 +216,8 @@ def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> n
     if total is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to plot over them")
     share: np.ndarray = steps / max(1, result.summary["steps"])
-    has_counts = "samples" in rows and not is_of_early_release(result)  # there, only a strategy wrote such a column
+    # In those releases only a strategy wrote such a column.
+    has_counts = "samples" in rows and not is_of_early_release(result.summary)
     if has_counts and len(rows["step"]) and _only_kept_rank(rows) is None:
         counts = np.bincount(progress.model_steps(result, steps, times), np.nan_to_num(rows["samples"]), len(steps) + 1)
         share = share[-1] * counts[:-1].cumsum() / counts[:-1].sum() if counts[:-1].any() else share

@@ -12,10 +12,14 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim import scenario
+from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import occupy_standard_streams
 from psgdsim.base.log import logger
 from psgdsim.base.wording import for_caller
+from psgdsim.compat.folders import input_warnings
+from psgdsim.compat.settings import continued_warnings, old_meanings, overridden_sections
+from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
@@ -32,15 +36,14 @@ from psgdsim.runs.results import RunResult, backup, recovery
 from psgdsim.runs.results.identity import (
     AS_WRITTEN,
     CODE,
-    FIRST_VERSION,
     Identity,
     identify,
     read_identity,
     settings_of,
 )
 from psgdsim.runs.results.inputs import input_files
-from psgdsim.runs.results.old_settings import old_meanings, with_override
-from psgdsim.runs.results.progress import scenario_data, step_times
+from psgdsim.runs.results.progress import step_times
+from psgdsim.runs.results.provenance import is_outdated, versions_of
 from psgdsim.runs.results.read import objects_for
 from psgdsim.runs.run import checked
 from psgdsim.scenario import PartSpec, Scenario
@@ -49,6 +52,7 @@ from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.objects import Data, Objects, WithObjects, is_of_object, objects_of
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
+from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write
 
@@ -262,19 +266,17 @@ def _continuation(
             "max_steps and epochs; a run with strategy.privacy.noise can be extended"
         )
     identity = identify(now, run.summary["mode"])
-    warnings = [*_schedule_warnings(before, now)]
-    warnings += [f"{each.partition('=')[0]}: the run continues as it began, {old[each]}" for each in old]
-    for override in old if began is not None else ():
-        assert began is not None
-        section, changed = override.partition(".")[0], with_override({**began.settings, **began.derived}, override)
-        began = replace(began, derived={**began.derived, section: changed[section]})
+    warnings = [*_schedule_warnings(before, now), *continued_warnings(old)]
     if began is None:
-        warnings += _newer_inputs(run.folder, now)
+        warnings += input_warnings(run.folder, input_files(now))
         identity = replace(identity, version=FIRST_VERSION)
     else:
+        sections = overridden_sections({**began.settings, **began.derived}, old)
+        began = replace(began, derived={**began.derived, **sections})
         _refuse_edits(run.folder, began, before)
         warnings += _changed_plugins(run.folder, began, identity)
         identity = _continued(began, identity)
+    warnings += _corrections(run)
     return before, now, Start(_as_written(run.folder, began, now), state, identity, warnings=tuple(warnings))
 
 
@@ -318,12 +320,13 @@ def _continued(began: Identity, now: Identity) -> Identity:
     return replace(began, settings=dict(sorted(settings.items())), inputs=inputs, plugin_folders=now.plugin_folders)
 
 
-def _newer_inputs(folder: Path, resolved: Scenario) -> Iterator[str]:
-    """Warn of inputs that may have changed, in a run without a fingerprint."""
-    began = (folder / "scenario.yaml").stat().st_mtime
-    for name, files in input_files(resolved).items():
-        if any(file.stat().st_mtime > began for file in files.values()):
-            yield f"the input {name} is newer than the run; if its data has changed, the results mix both versions"
+def _corrections(run: RunResult) -> Iterator[str]:
+    """Say that a run from before the last correction of results does not continue quite as it began."""
+    if is_outdated(run):
+        yield (
+            f"the run began with psgdsim {versions_of(run)[0]}, and results were corrected up to {LAST_CORRECTION} "
+            "(see the changelog); it continues under the corrected rules"
+        )
 
 
 def _refuse_if_late(run: RunResult, state: RunState, resolved: Scenario) -> None:

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, nearest
 from psgdsim.base.registry import Part
+from psgdsim.compat.keys import is_old_property
 from psgdsim.scenario.examples import examples, question
 from psgdsim.scenario.json_schema import parameters_schema
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
@@ -109,6 +110,7 @@ def _part_row(family: str, part: Part) -> PartRow:
     rows = tuple(
         ParameterRow(name, type_text(field), name in required, field.get("default"), field.get("description", ""))
         for name, field in schema.get("properties", {}).items()
+        if not is_old_property(field)
     )
     return PartRow(family, part.name, part.summary, part.description, part.module, rows)
 

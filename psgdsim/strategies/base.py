@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
-from typing import Any, Final
+from typing import Any
 
 from psgdsim.base.errors import StrategyError, shown
-from psgdsim.base.flat_names import with_flat_names
 from psgdsim.base.registry import Family
 from psgdsim.base.settings import Count
 from psgdsim.codecs.base import Codec
+from psgdsim.compat.arguments import STRATEGY_ARGUMENTS, with_flat_names
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Steps, Updates
@@ -55,26 +55,7 @@ async def _fail(error: Exception) -> None:
     raise error
 
 
-_RELEASED: Final = {
-    "worker": "worker", "check": "check", "num_blocks": "steps.num_blocks", "summarize": "summarize",
-    "is_replicated": "models.is_replicated", "server": "server", "num_servers": "num_servers",
-    "is_lock_step": "is_lock_step", "survives_loss": "recovery.survives_loss", "awaits_lost": "recovery.awaits_lost",
-    "needs_all": "recovery.needs_all", "is_sharded": "models.is_sharded", "is_bitwise": "models.is_bitwise",
-    "is_spmd": "engines.vectorized", "has_epochs": "steps.has_epochs", "as_they_come": "engines.arrivals_first",
-    "evaluates_average": "models.evaluates_average", "needs_sgd": "needs.sgd",
-    "averages_state": "models.averages_state", "choose": "choose", "check_task": "check_task",
-    "needs_values": "needs.values", "needs_stages": "needs.stages", "needs_plain_ring": "needs.plain_ring",
-    "needs_matrices": "needs.matrices", "is_falsifiable": "updates.is_encoded", "is_summed": "updates.is_summed",
-    "is_weighted": "updates.is_weighted", "has_feedback": "updates.has_feedback",
-    "has_downlink_feedback": "updates.has_downlink_feedback", "sends_models": "updates.sends_models",
-    "takes_signed_steps": "updates.takes_signed_steps", "seed_offsets": "models.seed_offsets",
-    "is_attackable": "updates.is_attackable", "depends_on_time": "steps.depends_on_time",
-    "elasticity": "recovery.elasticity",
-}  # fmt: skip
-"""The arguments of earlier releases, in their order, and where each is now. New fields do not belong here."""
-
-
-@with_flat_names(_RELEASED)
+@with_flat_names(STRATEGY_ARGUMENTS)
 @dataclass(frozen=True)
 class Strategy:
     """A distributed training algorithm: its programs, and what it declares about them.

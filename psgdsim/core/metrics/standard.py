@@ -9,6 +9,7 @@ from typing import Literal
 
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.settings import Count
+from psgdsim.compat.keys import OldFlag
 from psgdsim.core.metrics.base import Metric, ModelView, register_metric
 from psgdsim.core.metrics.positive import ClassName, positive_class
 from psgdsim.data.base import Dataset
@@ -38,7 +39,7 @@ def f1(
     average: Literal["auto", "macro", "weighted"] = "auto",
     positive: ClassName | None = None,
     *,
-    guess_positive: bool = True,
+    guess_positive: OldFlag = True,
 ) -> Metric:
     """Report the F1 score on the test samples: the harmonic mean of precision and recall.
 

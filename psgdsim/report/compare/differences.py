@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, read_identity
-from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.sweeps.table import RECORD, unquoted
 from psgdsim.scenario.reading.objects import is_of_object
 from psgdsim.scenario.schema import CHANGEABLE, NO_EFFECT
+from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.sweep import is_label, telling_keys
 from psgdsim.scenario.yaml.writer import as_yaml
 

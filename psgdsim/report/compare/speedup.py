@@ -12,8 +12,9 @@ from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import SIZE, Group, Run, groups
 from psgdsim.report.compare.statistics import Interval, interval, rate
 from psgdsim.runs.results import RunResult
-from psgdsim.runs.results.progress import is_emulated, num_models, scenario_data
+from psgdsim.runs.results.progress import is_emulated, num_models
 from psgdsim.runs.sweeps.table import added_baselines
+from psgdsim.scenario.stored import scenario_data
 
 ADDED: Final = "plain SGD"
 """The name of the baseline that a sweep has added."""

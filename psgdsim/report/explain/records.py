@@ -11,20 +11,21 @@ from typing import Any, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.wording import setting_advice
+from psgdsim.compat.settings import old_overrides
 from psgdsim.report.explain.causes import Network
 from psgdsim.report.explain.explanation import Record, Step
 from psgdsim.report.explain.remedies import Advisor
 from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
-from psgdsim.runs.results.old_settings import old_overrides
-from psgdsim.runs.results.progress import is_emulated, scenario_data
+from psgdsim.runs.results.progress import is_emulated
 from psgdsim.scenario.experiment import MAX_FULL, build, network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import Objects, WithObjects
 from psgdsim.scenario.schema import BATCH_TIME_KEYS
 from psgdsim.scenario.spec import read_spec
+from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.topologies.placement import Hosts
 

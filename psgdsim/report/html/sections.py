@@ -21,7 +21,7 @@ from psgdsim.report.plots.colours import Style, styles_of
 from psgdsim.report.plots.text import in_words, setting_in_words
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import read_identity
-from psgdsim.runs.results.progress import scenario_data
+from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.yaml.writer import as_yaml
 
 Folder = str | os.PathLike[str]

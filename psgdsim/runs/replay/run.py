@@ -17,16 +17,16 @@ from psgdsim.base import trees
 from psgdsim.base.errors import PsgdsimError, ScenarioError, shown
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.base.xla.jit import use_cache_on_disk
+from psgdsim.compat.records import as_recorded
+from psgdsim.compat.settings import old_overrides
 from psgdsim.core.node import Message
 from psgdsim.real import record_format
 from psgdsim.runs.replay.divergence import Divergence
 from psgdsim.runs.replay.node import ReplayNode
 from psgdsim.runs.replay.post import Post
-from psgdsim.runs.replay.unfused import as_recorded
 from psgdsim.runs.replay.views import Process, view
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.identity import read_identity
-from psgdsim.runs.results.old_settings import old_overrides
 from psgdsim.runs.results.summary import versions
 from psgdsim.scenario.experiment import Experiment, build
 

@@ -21,6 +21,7 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.log import logger
 from psgdsim.base.registry import Part
+from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.runs.results.inputs import content_hash, input_files, plugin_folders
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.parts.families import BY_NAME, import_plugin
@@ -43,9 +44,6 @@ LOCAL_PART: Final = "the code of "
 
 CODE: Final = ("plugin ", OBJECT, LOCAL_PART)
 """How the names of the inputs begin that are code, and not data."""
-
-FIRST_VERSION: Final = "0.1.0"
-"""The version of all run folders that do not record the version that began them."""
 
 
 @dataclass(frozen=True)

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import lru_cache
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.lazy import np
+from psgdsim.compat.summaries import former_is_lock_step, former_num_models, former_samples
 from psgdsim.core.columns import NO_METRICS
-from psgdsim.scenario.yaml.reader import parse
+from psgdsim.scenario.stored import scenario_data
 
 if TYPE_CHECKING:
     from psgdsim.core.trace import Outcome, RankReport
@@ -70,9 +69,7 @@ def is_emulated(run: RunResult) -> bool:
 
 def num_models(run: RunResult) -> int:
     """Return the number of models that a run trains at once."""
-    summary = run.summary
-    before_0_9 = summary.get("coded", {}).get("jobs") or len(summary.get("models", [None]))
-    return int(summary.get("num_models", before_0_9))
+    return int(run.summary.get("num_models", former_num_models(run.summary)))
 
 
 def samples_of(run: RunResult) -> float | None:
@@ -81,27 +78,12 @@ def samples_of(run: RunResult) -> float | None:
     if "samples" in summary:
         return float(summary["samples"])
     scenario = scenario_data(run.folder)
-    if "local_epochs" in scenario["strategy"]:
-        return None
-    rows = scenario.get("global_batch_size") or scenario["batch_size"] * scenario["world_size"]
-    if is_lock_step(run) or "num_servers" in summary:
-        return float(rows * summary["steps"] * num_models(run))
-    return float(rows * sum(summary["staleness"]["histogram"].values()) / summary["world_size"])
-
-
-def scenario_data(folder: Path) -> Mapping[str, Any]:
-    """Return the `scenario.yaml` of a run as plain data, which needs neither its plugins nor its files."""
-    return _parsed((folder / "scenario.yaml").read_text(encoding="utf-8"))
-
-
-@lru_cache(maxsize=10_000)
-def _parsed(text: str) -> Mapping[str, Any]:
-    return dict(parse(text, "scenario.yaml").data)
+    return former_samples(summary, scenario, is_lock_step=is_lock_step(run), models=num_models(run))
 
 
 def is_lock_step(run: RunResult) -> bool:
     """Whether all ranks of a run count the same steps."""
-    return bool(run.summary.get("is_lock_step", "histogram" not in run.summary.get("staleness", {})))
+    return bool(run.summary.get("is_lock_step", former_is_lock_step(run.summary)))
 
 
 def step_times(run: RunResult) -> tuple[np.ndarray, np.ndarray]:

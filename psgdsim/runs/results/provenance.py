@@ -8,7 +8,8 @@ from collections.abc import Iterable
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.wording import for_caller
-from psgdsim.runs.results.identity import FIRST_VERSION, read_identity
+from psgdsim.compat.summaries import EARLY_RELEASE, is_of_early_release
+from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.read import RunResult
 
 
@@ -28,13 +29,10 @@ def _numbers(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", version)]
 
 
-def is_of_early_release(run: RunResult) -> bool:
-    """Whether a release before 7c463f5 ended a run; they have the same version as that one, but count no samples."""
-    return run.summary.get("versions", {}).get("psgdsim") == FIRST_VERSION and "samples" not in run.summary
-
-
 def _label(run: RunResult) -> str:
-    return f"{FIRST_VERSION} before 7c463f5" if is_of_early_release(run) else " resumed with ".join(versions_of(run))
+    if is_of_early_release(run.summary):
+        return EARLY_RELEASE
+    return " resumed with ".join(versions_of(run))
 
 
 def count_versions(runs: Iterable[RunResult]) -> str:
@@ -46,7 +44,7 @@ def count_versions(runs: Iterable[RunResult]) -> str:
 def version_mix(runs: Iterable[RunResult]) -> str | None:
     """Return a warning if several versions computed some runs, otherwise None."""
     known = [(run, versions) for run in runs if (versions := versions_of(run))]
-    if len({(version, is_of_early_release(run)) for run, versions in known for version in versions}) < 2:
+    if len({(version, is_of_early_release(run.summary)) for run, versions in known for version in versions}) < 2:
         return None
     mix = f"the runs mix versions of psgdsim: {count_versions(run for run, _ in known)}"
     if not any(is_outdated(run) for run, _ in known):

@@ -12,8 +12,8 @@ from psgdsim.base.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import backup, liveness
 from psgdsim.runs.results.identity import read_identity
-from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.results.read import RunResult, load_run
+from psgdsim.scenario.stored import scenario_data
 
 
 def reopen(folder: Path) -> RunResult:

@@ -10,11 +10,11 @@ from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import logger
 from psgdsim.base.types import Params
+from psgdsim.compat.settings import old_overrides
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.runs.results.identity import OBJECT, Identity, read_identity
 from psgdsim.runs.results.inputs import content_hash, input_files
-from psgdsim.runs.results.old_settings import old_overrides
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.reading.objects import Objects, WithObjects, objects_of

@@ -2,30 +2,27 @@
 
 from __future__ import annotations
 
-import hashlib
 import importlib.util
-import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from importlib.metadata import entry_points
 from pathlib import Path
-from typing import Any
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.compat.sweeps import OldRun
 from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.identity import Identity, device_kinds, identify, read_identity
 from psgdsim.runs.results.inputs import file_hash, input_files
-from psgdsim.runs.results.progress import scenario_data
 from psgdsim.runs.sweeps.plan import Job, distinct
 from psgdsim.runs.sweeps.table import RECORD, Record, read_records
+from psgdsim.scenario.stored import scenario_data
 
-_LATER_KEYS = frozenset({"device", "utilisation", "tokens", "context", "memory_bandwidth", "memory", "launch_time"})
 _ASK_DEVICE = "import jax; d = jax.devices()[0]; print(d.platform, '' if d.platform == 'cpu' else f'({d.device_kind})')"
 
 
@@ -89,6 +86,21 @@ def _key(record: Record, planned: Sequence[Job], mode: str, *, is_here: bool) ->
     return "" if is_here and not is_of_this_device(record.folder, identity) else record.key
 
 
+def _key_of_old_run(record: Record, planned: Sequence[Job], mode: str) -> str | None:
+    """Return the key that a run without a fingerprint would have today, if its files are unchanged."""
+    version = load_run(record.folder).summary["versions"]["psgdsim"]
+    old = OldRun(record.folder, record.key, scenario_data(record.folder), version, file_hash)
+    computes = {repr(job.resolved.compute): job.resolved.compute for job in planned}.values()
+    found = old.requested([each.document() for each in computes if each.build().resolve], mode)
+    if found is None:
+        return None
+    given, how = found
+    resolved = scenario.from_dict(given)
+    if old.has_newer_files(given, input_files(resolved)):
+        return None
+    return replace(identify(resolved, mode), mode=how).key
+
+
 def is_of_this_device(folder: Path, identity: Identity) -> bool:
     """Whether a run was computed on the kind of device that this machine would take, or needed none."""
     if not identity.device or _device_here() in identity.device:  # servers may have used the CPU
@@ -106,58 +118,3 @@ def _device_here() -> str:
     command = [sys.executable, "-c", _ASK_DEVICE]
     asked = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)  # noqa: S603 - our own
     return device_kinds(asked.stdout.splitlines()[-1:])
-
-
-# --- runs of release bba5c55, which have no fingerprint -------------------------------------------------------
-
-
-def _key_of_old_run(record: Record, planned: Sequence[Job], mode: str) -> str | None:
-    """Return the key that a run would have today, if the key in its record shows that its files are unchanged."""
-    data, version = scenario_data(record.folder), load_run(record.folder).summary["versions"]["psgdsim"]
-    computes = {repr(job.resolved.compute): job.resolved.compute for job in planned}.values()
-    # `scenario.yaml` has a constant in place of a compute time that was measured or counted.
-    documents = (each.document() for each in computes if each.build().resolve)
-    for compute in [data["compute"], *map(_without_later_keys, documents)]:
-        given = {**data, "compute": compute}
-        for how in (mode, f"{mode} on hosts"):
-            if _old_key(given, how, version) == record.key:
-                resolved = scenario.from_dict(given)
-                is_stale = _has_newer_files(input_files(resolved), given, record.folder)
-                return None if is_stale else replace(identify(resolved, mode), mode=how).key
-    return None
-
-
-def _without_later_keys(compute: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a compute model as release bba5c55 wrote it, unless it uses a key that has been added since."""
-    return {key: value for key, value in compute.items() if value is not None or key not in _LATER_KEYS}
-
-
-def _has_newer_files(inputs: Mapping[str, Mapping[str, Path]], data: Mapping[str, Any], folder: Path) -> bool:
-    """Whether a file that the old key does not cover, such as one in a folder, was written after the run began."""
-    began, covered = (folder / "scenario.yaml").stat().st_mtime, set(_old_files(data))
-    files = (file for each in inputs.values() for file in each.values() if file not in covered)
-    return any(file.stat().st_mtime > began for file in files)
-
-
-def _old_key(data: Mapping[str, Any], mode: str, version: str) -> str:
-    hashes = [file_hash(file) for file in dict.fromkeys(_old_files(data))]
-    content = json.dumps([json.dumps(data, ensure_ascii=False), mode, version, hashes])
-    return hashlib.sha256(content.encode()).hexdigest()
-
-
-def _old_files(data: Mapping[str, Any]) -> Iterator[Path]:
-    yield from _named_files(data)
-    for module in data["plugins"]:
-        found = importlib.util.find_spec(module.partition(".")[0])
-        if found is not None and found.origin is not None:
-            origin = Path(found.origin)
-            yield from sorted(origin.parent.rglob("*.py")) if found.submodule_search_locations else [origin]
-
-
-def _named_files(data: Any) -> Iterable[Path]:
-    if isinstance(data, Mapping):
-        yield from (Path(value) for key, value in data.items() if key in ("path", "file") and isinstance(value, str))
-        data = list(data.values())
-    if isinstance(data, list):
-        for each in data:
-            yield from _named_files(each)

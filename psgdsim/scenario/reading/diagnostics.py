@@ -12,7 +12,7 @@ from pydantic_core import ErrorDetails
 from psgdsim.base.errors import ScenarioError, closest, nearest, shown
 from psgdsim.base.wording import for_caller
 from psgdsim.models.tuning import Tuning
-from psgdsim.scenario.reading.keys import ABSENT, child, help_at, names_at
+from psgdsim.scenario.reading.keys import ABSENT, child, help_at, suggested_names_at
 from psgdsim.scenario.yaml.document import Document, Path, quote
 
 MAX_SHOWN: Final = 50
@@ -136,14 +136,14 @@ def _problem(path: Path, group: list[tuple[ErrorDetails, Any]], data: Any) -> Pr
     if kind not in _EXPECTED and kind != "expected":
         return Problem(path, detail["msg"])
     expected = " or ".join(dict.fromkeys(_expectation(each) for each, _ in group))
-    if expected == _EXPECTED["model_type"] and (names := names_at(path, data)):
+    if expected == _EXPECTED["model_type"] and (names := suggested_names_at(path, data)):
         expected += f" of {', '.join(names)}"
     return Problem(path, f"expected {expected}{_got(value)}")
 
 
 def _hint_at_key(path: Path, data: Any) -> str:
     """Suggest the intended key, from the same mapping or from a nested section."""
-    names = names_at(path[:-1], data)
+    names = suggested_names_at(path[:-1], data)
     if len(path) > 1:
         return nearest(path[-1], names)
     if path[-1] in _OF_EVERY_MODEL:
@@ -151,7 +151,7 @@ def _hint_at_key(path: Path, data: Any) -> str:
         return f"it belongs to the model: model: {{kind: ..., {path[-1]}: ...}}, or {as_override}"
     if closest(path[-1], names):
         return nearest(path[-1], names)
-    below = {name: f"{section}.{name}" for section in names for name in names_at((section,), data)}
+    below = {name: f"{section}.{name}" for section in names for name in suggested_names_at((section,), data)}
     found = "learning_rate" if path[-1] == "lr" and "learning_rate" in below else closest(path[-1], below)
     return nearest(path[-1], names) if found is None else f"did you mean {below[found]!r}?"
 

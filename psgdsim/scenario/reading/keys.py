@@ -9,6 +9,7 @@ from pydantic.fields import FieldInfo
 from typing_extensions import get_type_hints, is_typeddict
 
 from psgdsim.base.registry import Family
+from psgdsim.compat.keys import is_old_field
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec, SpecOf, parameters_model, shorthand_kind
 from psgdsim.scenario.yaml.document import Path
@@ -89,6 +90,12 @@ def child(value: Any, part: str | int) -> Any:
 def names_at(path: Path, data: Any) -> list[str]:
     """Return the valid keys of the mapping at a path."""
     return list(_helps_at(path, data))
+
+
+def suggested_names_at(path: Path, data: Any) -> list[str]:
+    """Return the keys that a message may name for the mapping at a path: all but those of old runs."""
+    old = {name for name, field in _model_at(path, data).items() if is_old_field(field)}
+    return [name for name in names_at(path, data) if name not in old]
 
 
 def help_at(path: Path, data: Any) -> str:

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, nearest, shown
 from psgdsim.scenario.reading.diagnostics import override_label, path_text
-from psgdsim.scenario.reading.keys import family_at, names_at
+from psgdsim.scenario.reading.keys import family_at, names_at, suggested_names_at
 from psgdsim.scenario.yaml.document import Document, Path
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
@@ -121,7 +121,8 @@ def _parent(document: Document, path: Path, label: str) -> Any:
             names = names_at(path[: length - 1], document.data)
             if str(part) not in names and part not in value:
                 where = path_text(path[: length - 1]) or "a scenario"
-                raise ScenarioError(f"{label}: {where} has no key {part!r}; {nearest(part, names)}")
+                hint = nearest(part, suggested_names_at(path[: length - 1], document.data))
+                raise ScenarioError(f"{label}: {where} has no key {part!r}; {hint}")
             if value.get(part) is None:
                 if not names_at(path[:length], document.data):
                     raise ScenarioError(f"{label}: {path_text(path[:length])} has no keys below it")

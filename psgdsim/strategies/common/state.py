@@ -9,7 +9,7 @@ from psgdsim.base import trees
 
 
 def saved_as(**attributes: str) -> Mapping[str, str]:
-    """Return a component's `kept`. Attributes may be renamed; a renamed key needs `run_checkpoints.FORMER_KEYS`."""
+    """Return a component's `kept`. Attributes may be renamed; a renamed key needs `compat.checkpoints`."""
     return attributes
 
 

@@ -11,6 +11,7 @@ from pydantic import Field
 from psgdsim.base.settings import NonNegative, Share
 from psgdsim.base.units import Duration
 from psgdsim.codecs.base import Codec
+from psgdsim.compat.keys import OldFlag
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
@@ -50,7 +51,7 @@ def fedavg(
     selection: ClientSelection | None = None,
     local_parameters: tuple[str, ...] = (),
     drop_last: bool = False,
-    local_state: bool = True,
+    local_state: OldFlag = True,
     privacy: Privacy | None = None,
 ) -> Strategy:
     """Train a random subset of the clients on their local data, and average their models: FedAvg.

@@ -11,6 +11,7 @@ from pydantic import Field
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.compat.checkpoints import with_wire_keys
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.models.base import split_state
@@ -18,7 +19,6 @@ from psgdsim.strategies.base import Program, Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Shard, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
-from psgdsim.strategies.common.elastic.state import with_wire_keys
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, add_change

@@ -16,6 +16,7 @@ from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
+from psgdsim.compat.checkpoints import with_wire_keys
 from psgdsim.core.codec_kernels import UPLINK
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
@@ -24,7 +25,6 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Recovery, Shard, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer, check_pieces
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
-from psgdsim.strategies.common.elastic.state import with_wire_keys
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments

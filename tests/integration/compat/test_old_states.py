@@ -19,6 +19,7 @@ from churn import views
 
 import psgdsim
 from psgdsim import scenario
+from psgdsim.compat.checkpoints import FORMER_KEYS
 from psgdsim.core import run_checkpoints
 from psgdsim.scenario.experiment import build
 from psgdsim.testing.hand_over import _run
@@ -60,7 +61,7 @@ def by_path(state, path=()):
 def found_and_expected(folder):
     """Return the leaves of all states after step 8: those of the resumed run, and those of the release."""
     found, former = by_path(resumed(folder)), by_path(saved(folder, 8))
-    expected = {tuple(run_checkpoints.FORMER_KEYS.get(key, key) for key in path): former[path] for path in former}
+    expected = {tuple(FORMER_KEYS.get(key, key) for key in path): former[path] for path in former}
     assert found.keys() == expected.keys()
     assert not any(str(key).startswith("_") for path in found for key in path)
     return found, expected

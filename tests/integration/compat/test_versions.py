@@ -195,6 +195,17 @@ def test_a_run_that_began_with_an_earlier_version_stays_outdated():
     assert f"0.1.0 resumed with {__version__} (1 run)" in psgdsim.compare("run").remarks[0]
 
 
+def test_only_an_outdated_run_says_that_it_continues_under_the_corrected_rules():
+    saved = SCENARIO | {"checkpoint": {"every": "2 steps"}}
+    backdate(psgdsim.run(saved, out="old").folder)
+    psgdsim.run(saved, out="new")
+    assert psgdsim.resume("old", overrides="max_steps=6").summary["remarks"] == [
+        f"the run began with psgdsim 0.1.0, and results were corrected up to {LAST_CORRECTION} (see the changelog); "
+        "it continues under the corrected rules"
+    ]
+    assert "remarks" not in psgdsim.resume("new", overrides="max_steps=6").summary
+
+
 def test_the_releases_that_share_a_version_are_told_apart(old):
     archive = Path(__file__).parents[2] / "support" / "sweeps_and_checkpoints_of_0_1_0.tar.xz"
     shutil.unpack_archive(archive, "early", filter="data")

@@ -21,7 +21,7 @@ from psgdsim.report.compare.groups import read
 from psgdsim.report.html import index
 from psgdsim.runs import execute
 from psgdsim.runs.results import backup, recovery
-from psgdsim.runs.results.progress import scenario_data
+from psgdsim.scenario.stored import scenario_data
 
 SCENARIO: dict[str, Any] = {
     "name": "killed", "world_size": 2, "batch_size": 2, "max_steps": 4, "checkpoint": {"every": "2 steps", "keep": 1},

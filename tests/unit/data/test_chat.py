@@ -7,10 +7,10 @@ import json
 
 import pytest
 
+from psgdsim.compat.settings import old_overrides
 from psgdsim.data import chat, report, text
 from psgdsim.data.language.messages import messages_in
 from psgdsim.errors import PsgdsimError
-from psgdsim.runs.results.old_settings import old_overrides
 
 HI, HELLO = {"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}
 CALL = {"role": "assistant", "content": None, "tool_calls": [{"function": {"name": "f", "arguments": '{"a": 1}'}}]}

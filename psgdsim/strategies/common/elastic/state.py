@@ -11,7 +11,7 @@ from psgdsim.base.io.treedef import filled, named_like, outline
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Payload
 from psgdsim.codecs.base import Carried
-from psgdsim.core.run_checkpoints import FORMER_KEYS
+from psgdsim.compat.checkpoints import with_present_keys
 
 RESET: Final = "start anew"
 """In a state, the placeholder for a part that takes its initial value."""
@@ -27,7 +27,7 @@ def renewed(state: Any, initial: Any) -> Any:
         >>> renewed({"step": 7, "codec": RESET}, {"step": 0, "codec": [0.0]})
         {'step': 7, 'codec': [0.0]}
     """
-    return named_like(_merged(named_like(state, initial, FORMER_KEYS), initial), initial)
+    return named_like(_merged(with_present_keys(state, initial), initial), initial)
 
 
 def _merged(state: Any, initial: Any) -> Any:
@@ -61,15 +61,6 @@ def carried_over(initial: Any, own: Any, step: int) -> Any:
     kept = {} if own is None else {name: getattr(own, name) for name in private}
     counts = {name: np.asarray(step, getattr(initial, name).dtype) for name in counters}
     return cast(Any, initial)._make(children)._replace(**kept, **counts)
-
-
-def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:
-    """Return a component's state under the keys with which it is copied to a new member; `renewed` reads those too.
-
-    They are its former keys, because the size of a frame and its checksum in a record depend on them.
-    """
-    former = {new: old for old, new in FORMER_KEYS.items()}
-    return {former.get(key, key): value for key, value in entries.items()}
 
 
 def packed(state: Any) -> list[Payload]:

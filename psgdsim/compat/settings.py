@@ -1,19 +1,25 @@
 """The settings with which a stored run of an earlier release computes as it began, and so fits its saved state.
 
-Its `scenario.yaml` lacks their keys, which all later runs write.
+Its `scenario.yaml` lacks their keys, which all later runs write. The list is closed: a correction adds no key.
+
+| runs up to | get |
+|---|---|
+| 0.3 | `model.outputs_last`, `strategy.local_state` |
+| 0.4 | `model.legacy_loading`, `data.raw_cells`, `data.quoting`, `line_search`, `guess_positive` |
+| 0.6 | no `strategy.chunk` and `strategy.channels` beside buckets or a double buffer, where they were ignored |
 """
 
 from __future__ import annotations
 
 import itertools
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.models.base import models
 from psgdsim.models.weights import run_of
-from psgdsim.runs.results.progress import scenario_data
+from psgdsim.scenario.stored import scenario_data
 
 _Meanings = Iterator[tuple[str, str]]
 
@@ -38,14 +44,30 @@ def old_meanings(folder: Path) -> dict[str, str]:
     )
 
 
-def with_override(settings: Any, override: str) -> Any:
+def continued_warnings(meanings: Mapping[str, str]) -> Iterator[str]:
+    """Yield the warning of a resumed run for each of `old_meanings`."""
+    for override, meaning in meanings.items():
+        key = override.partition("=")[0]
+        yield f"{key}: the run continues as it began, {meaning}"
+
+
+def overridden_sections(settings: Mapping[str, Any], overrides: Iterable[str]) -> dict[str, Any]:
+    """Return the top-level sections of a scenario's plain data that `old_overrides` change, with these changes."""
+    sections: dict[str, Any] = {}
+    for override in overrides:
+        section = override.partition(".")[0]
+        sections[section] = _with_override({**settings, **sections}, override)[section]
+    return sections
+
+
+def _with_override(settings: Any, override: str) -> Any:
     """Return a copy of a scenario's plain data with one of `old_overrides`."""
     key, dot, rest = override.partition(".")
     if not dot:
         return {**settings, key.partition("=")[0]: json.loads(key.partition("=")[2])}
     if isinstance(settings, list):
-        return [with_override(each, rest) if str(i) == key else each for i, each in enumerate(settings)]
-    return {**settings, key: with_override(settings[key], rest)}
+        return [_with_override(each, rest) if str(i) == key else each for i, each in enumerate(settings)]
+    return {**settings, key: _with_override(settings[key], rest)}
 
 
 def _of_model(data: Mapping[str, Any]) -> _Meanings:

@@ -1,4 +1,7 @@
-"""Replay the records of releases that made other calls. A record identifies each call by its number."""
+"""Replay the records of releases that made other calls, because a record identifies each call by its number.
+
+Release `bba5c55` did not fuse the calls of a step. Up to 0.5, elastic workers followed other rules.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,9 @@ class UnfusedTask(Task):
 
 def as_recorded(task: Task, begin: Entry) -> Task:
     """Return the task with which programs make the calls of a record, given its first entry."""
-    task = replace(task, has_former_views=not any(begin.answer[3:4]))
-    if any(begin.answer[2:]):
+    # After the format and the first step, each change of the calls has appended one flag.
+    flags = begin.answer[2:]
+    task = replace(task, has_former_views=not any(flags[1:2]))
+    if any(flags):
         return task
     return UnfusedTask(**{each.name: getattr(task, each.name) for each in fields(task)}, is_unfused=True)

@@ -1,0 +1,16 @@
+"""Code that exists only for the programs and the stored files of earlier releases.
+
+| module | keeps working | of releases |
+|---|---|---|
+| `arguments` | the flat arguments of `Strategy` and `Model` | up to 0.2 |
+| `checkpoints` | run checkpoints in format 1 | up to 0.2 |
+| `folders` | run folders without a fingerprint or a status | the first two |
+| `keys` | the scenario keys that select an old behaviour | up to 0.4 |
+| `records` | the replay of records with other calls | up to 0.5 |
+| `settings` | resuming, replaying and exporting a run with the settings that it began with | up to 0.6 |
+| `summaries` | summaries that lack keys | up to 0.8 |
+| `sweeps` | the reuse of runs by their old lookup key | `bba5c55` |
+
+`records` and `settings` use scenarios and tasks, so only `runs` and the packages above it may import them. The other
+modules work on plain data, and any package but `base` may import them.
+"""

@@ -1,0 +1,41 @@
+"""Scenario keys that exist only so that the runs of releases up to 0.4 continue as they began (see `settings`).
+
+They are accepted, and every `scenario.yaml` has them, because their absence marks an old run. No list of keys and no
+hint names them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Annotated, Any, Final
+
+from pydantic import GetJsonSchemaHandler
+from pydantic.fields import FieldInfo
+from pydantic_core import CoreSchema
+
+_UNSUGGESTED: Final = "doNotSuggest"
+"""The keyword with which the YAML and JSON language servers leave a key out of their completions."""
+
+
+@dataclass(frozen=True)
+class _OfOldRuns:
+    """Marks the annotation of such a key."""
+
+    def __get_pydantic_json_schema__(self, schema: CoreSchema, handler: GetJsonSchemaHandler) -> dict[str, Any]:
+        # The key stays in the schema, or editors would mark it as an error in every `scenario.yaml`.
+        return {**handler(schema), _UNSUGGESTED: True}
+
+
+OldFlag = Annotated[bool, _OfOldRuns()]
+"""The type of such a key in a factory's signature."""
+
+
+def is_old_field(field: FieldInfo) -> bool:
+    """Whether a field of a part's parameters is such a key."""
+    return _OfOldRuns() in field.metadata
+
+
+def is_old_property(schema: Mapping[str, Any]) -> bool:
+    """Whether a property in the JSON schema of a part is such a key."""
+    return _UNSUGGESTED in schema

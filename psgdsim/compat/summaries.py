@@ -1,0 +1,40 @@
+"""The values that the summaries of earlier releases lack, computed from their other keys."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+Summary = Mapping[str, Any]
+
+FIRST_VERSION: Final = "0.1.0"
+"""The version of the first three releases, whose folders do not record the version that began them."""
+
+EARLY_RELEASE: Final = f"{FIRST_VERSION} before 7c463f5"
+"""The name of the first two releases in messages."""
+
+
+def is_of_early_release(summary: Summary) -> bool:
+    """Whether a release before 7c463f5 ended a run; they have the same version as that one, but count no samples."""
+    return summary.get("versions", {}).get("psgdsim") == FIRST_VERSION and "samples" not in summary
+
+
+def former_num_models(summary: Summary) -> int:
+    """Return `num_models`, which releases up to 0.8 lack."""
+    return int(summary.get("coded", {}).get("jobs") or len(summary.get("models", [None])))
+
+
+def former_is_lock_step(summary: Summary) -> bool:
+    """Return `is_lock_step` where it is missing; only ranks that run freely have a histogram of staleness."""
+    return "histogram" not in summary.get("staleness", {})
+
+
+def former_samples(summary: Summary, scenario: Mapping[str, Any], *, is_lock_step: bool, models: int) -> float | None:
+    """Return `samples`, which releases before 7c463f5 lack; None for a federated run, whose steps vary in size."""
+    if "local_epochs" in scenario["strategy"]:
+        return None
+    per_step = scenario.get("global_batch_size") or scenario["batch_size"] * scenario["world_size"]
+    if is_lock_step or "num_servers" in summary:
+        return float(per_step * summary["steps"] * models)
+    worker_steps = sum(summary["staleness"]["histogram"].values())
+    return float(per_step * worker_steps / summary["world_size"])

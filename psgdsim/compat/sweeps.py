@@ -1,0 +1,86 @@
+"""The runs in a sweep of release `bba5c55`, which have no fingerprint, but a lookup key of their own."""
+
+from __future__ import annotations
+
+import hashlib
+import importlib.util
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.compat.folders import Inputs, newer_inputs
+
+Document = Mapping[str, Any]
+
+_LATER_KEYS: Final = frozenset(
+    {"device", "utilisation", "tokens", "context", "memory_bandwidth", "memory", "launch_time"}
+)
+"""The keys that compute models have got since."""
+
+
+@dataclass(frozen=True)
+class OldRun:
+    """A run of that release.
+
+    Attributes:
+        folder: its folder.
+        key: the lookup key in its record.
+        stored: its `scenario.yaml`.
+        version: the version in its summary.
+        file_hash: returns the SHA-256 of a file.
+    """
+
+    folder: Path
+    key: str
+    stored: Document
+    version: str
+    file_hash: Callable[[Path], str]
+
+    def requested(self, computes: Iterable[Document], mode: str) -> tuple[Document, str] | None:
+        """Return the scenario and the mode that give its key; None if none does, as after a change of its files.
+
+        Args:
+            computes: the compute models that it may have had. `stored` has a constant in place of a time that was
+                measured or counted.
+            mode: `sim` or `real`.
+        """
+        for compute in [self.stored["compute"], *map(_without_later_keys, computes)]:
+            given = {**self.stored, "compute": compute}
+            for how in (mode, f"{mode} on hosts"):
+                if self._key_of(given, how) == self.key:
+                    return given, how
+        return None
+
+    def has_newer_files(self, given: Document, inputs: Inputs) -> bool:
+        """Whether a file that the key does not cover, such as one in a folder, was written after the run began."""
+        return any(newer_inputs(self.folder, inputs, spared=set(_old_files(given))))
+
+    def _key_of(self, data: Document, mode: str) -> str:
+        hashes = [self.file_hash(file) for file in dict.fromkeys(_old_files(data))]
+        content = json.dumps([json.dumps(data, ensure_ascii=False), mode, self.version, hashes])
+        return hashlib.sha256(content.encode()).hexdigest()
+
+
+def _without_later_keys(compute: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a compute model as release bba5c55 wrote it, unless it uses a key that has been added since."""
+    return {key: value for key, value in compute.items() if value is not None or key not in _LATER_KEYS}
+
+
+def _old_files(data: Mapping[str, Any]) -> Iterator[Path]:
+    yield from _named_files(data)
+    for module in data["plugins"]:
+        found = importlib.util.find_spec(module.partition(".")[0])
+        if found is not None and found.origin is not None:
+            origin = Path(found.origin)
+            yield from sorted(origin.parent.rglob("*.py")) if found.submodule_search_locations else [origin]
+
+
+def _named_files(data: Any) -> Iterable[Path]:
+    if isinstance(data, Mapping):
+        yield from (Path(value) for key, value in data.items() if key in ("path", "file") and isinstance(value, str))
+        data = list(data.values())
+    if isinstance(data, list):
+        for each in data:
+            yield from _named_files(each)

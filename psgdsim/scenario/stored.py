@@ -1,0 +1,20 @@
+"""The scenario in a run folder, as plain data."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from pathlib import Path
+from typing import Any
+
+from psgdsim.scenario.yaml.reader import parse
+
+
+def scenario_data(folder: Path) -> Mapping[str, Any]:
+    """Return the `scenario.yaml` of a run as plain data, which needs neither its plugins nor its files."""
+    return _parsed((folder / "scenario.yaml").read_text(encoding="utf-8"))
+
+
+@lru_cache(maxsize=10_000)
+def _parsed(text: str) -> Mapping[str, Any]:
+    return dict(parse(text, "scenario.yaml").data)
