@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Protocol
 
+from psgdsim.base.types import PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.handles import Computed, Digests, Value, known, numbers, unwrap, wrap
+from psgdsim.sim.values.handles import Arguments, Computed, Digests, Value, known, numbers, unwrap, wrap
 
 __all__ = ["Computed", "Digests", "Value", "Values", "known", "numbers", "unwrap", "wrap"]
 
@@ -13,8 +14,8 @@ __all__ = ["Computed", "Digests", "Value", "Values", "known", "numbers", "unwrap
 class Values(Protocol):
     """A backend that computes the values of a run."""
 
-    def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+    def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of handles; it may be computed later."""
 
-    def read(self, value: Any) -> Any:
+    def read(self, value: PyTree) -> PyTree:
         """Return the contents of a value, or of a pytree of values."""

@@ -18,9 +18,10 @@ import numpy as np
 
 from psgdsim.base.errors import PsgdsimError, told
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.handles import Value, code_of
-from psgdsim.sim.values.one_by_one import Known, OneByOne
+from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, code_of, leaf_array
+from psgdsim.sim.values.one_by_one import Known, OneByOne, make_read_only
 from psgdsim.sim.values.shapes import Shapes
 from psgdsim.sim.values.tracing import Traced
 
@@ -34,10 +35,12 @@ class Awaited(Value):
 
     __slots__ = ("__weakref__", "code", "dtype", "ended", "found", "shape")
 
-    def __init__(self, like: Any, ended: Future[None]) -> None:
-        self.shape, self.dtype, self.code = tuple(like.shape), like.dtype, code_of(tuple(like.shape), like.dtype)
+    def __init__(self, like: jax.ShapeDtypeStruct, ended: Future[None]) -> None:
+        self.shape = tuple(like.shape)
+        self.dtype = like.dtype
+        self.code = code_of(self.shape, self.dtype)
         self.ended = ended
-        self.found: Any = None
+        self.found: Array = None
 
     @property
     def is_ready(self) -> bool:
@@ -45,7 +48,7 @@ class Awaited(Value):
         return self.found is not None
 
     @property
-    def array(self) -> Any:
+    def array(self) -> Array:
         """The tensor; raises the call's error."""
         if self.found is None:
             self.ended.result()
@@ -57,24 +60,28 @@ class Ahead(OneByOne):
 
     def __init__(self, num: int) -> None:
         super().__init__()
-        self._num, self._threads, self._shapes = num, ThreadPoolExecutor(num, "gradient"), Shapes()
+        self._num = num
+        self._threads = ThreadPoolExecutor(num, "gradient")
+        self._shapes = Shapes()
         self._is_deferrable: dict[Traced, bool] = {}
         self._gradients: deque[Future[None]] = deque()
         self._calls: deque[Future[None]] = deque()
+        # A `with` block changes jax's settings for this thread only; other threads would compute without them.
         config = jax.config
-        self._has_own_settings = self._threads.submit(lambda: config.values).result() != config.values
+        in_other_thread = self._threads.submit(lambda: config.values).result()
+        self._has_own_settings = in_other_thread != config.values
 
     def _new_known(self, kernel: Kernel) -> Known:
         return _KnownAhead(kernel, weakref.proxy(self))
 
-    def defer(self, kernel: Kernel, leaves: list[Any], tree: Any) -> tuple[list[Any], Any] | None:
+    def defer(self, kernel: Kernel, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef] | None:
         """Start a call, and return its handles and their structure; None if it is better made at once."""
         awaited = {leaf.ended for leaf in leaves if type(leaf) is Awaited and leaf.found is None}
         is_gradient = kernel.kind == "gradient"
         if not (is_gradient or awaited) or self._has_own_settings:
             return None
-        if kernel.is_concurrent and sum(not each.done() for each in self._gradients) >= self._num:
-            return None  # all cores are busy, and a collective's many small calls are cheaper in this thread
+        if kernel.is_concurrent and self._are_all_busy:
+            return None  # a collective's many small calls are cheaper in this thread
         traced = self._shapes.of(kernel, tree.unflatten(leaves))
         if traced is None or not self._returns_arrays(traced, leaves, tree):
             return None
@@ -86,17 +93,27 @@ class Ahead(OneByOne):
             _hold_back(self._gradients, call.ended, GRADIENTS_AHEAD * self._num)
         return handles, traced.out_tree
 
-    def _returns_arrays(self, traced: Traced, leaves: list[Any], tree: Any) -> bool:
-        """Whether a call returns no plain numbers, which programs may use at once."""
+    @property
+    def _are_all_busy(self) -> bool:
+        unfinished = [each for each in self._gradients if not each.done()]
+        return len(unfinished) >= self._num
 
-        def examine(*arrays: Any) -> None:
-            given = iter(arrays)
-            result = traced.kernel.function(*tree.unflatten([next(given) if _is_array(x) else x for x in leaves]))
+    def _returns_arrays(self, traced: Traced, leaves: list[Leaf], tree: TreeDef) -> bool:
+        """Whether a call returns no plain numbers, which programs may use at once."""
+        if traced in self._is_deferrable:
+            return self._is_deferrable[traced]
+        places = [place for place, leaf in enumerate(leaves) if _is_array(leaf)]
+
+        # The answer is taken inside the trace, because `eval_shape` reports plain numbers as arrays too.
+        def examine(*arrays: Array) -> None:
+            filled = list(leaves)
+            for place, array in zip(places, arrays, strict=True):
+                filled[place] = array
+            result = traced.kernel.function(*tree.unflatten(filled))
             self._is_deferrable[traced] = all(map(_is_array, jax.tree.leaves(result)))
 
-        if traced not in self._is_deferrable:
-            like: Any = jax.ShapeDtypeStruct
-            jax.eval_shape(examine, *[like(leaf.shape, leaf.dtype) for leaf in leaves if _is_array(leaf)])
+        like: Any = jax.ShapeDtypeStruct
+        jax.eval_shape(examine, *[like(leaves[place].shape, leaves[place].dtype) for place in places])
         return self._is_deferrable[traced]
 
     def close(self) -> None:
@@ -104,26 +121,34 @@ class Ahead(OneByOne):
         self._threads.shutdown(cancel_futures=True)
 
 
-def wait_for(tree: Any) -> None:
+def wait_for(tree: PyTree) -> None:
     """Return when the values in a pytree have been computed, or raise their error."""
     for leaf in jax.tree.leaves(tree):
         if type(leaf) is Awaited:
             leaf.ended.result()
 
 
-def are_ready(tree: Any) -> bool:
+def are_ready(tree: PyTree) -> bool:
     """Return whether all values in a pytree have been computed."""
     return all(leaf.is_ready for leaf in jax.tree.leaves(tree) if isinstance(leaf, Value))
 
 
 def _hold_back(unfinished: deque[Future[None]], new: Future[None], most: int) -> None:
+    """Record a new call, and wait for the oldest ones until at most `most` remain."""
     unfinished.append(new)
     while len(unfinished) > most:
         unfinished.popleft().result()
 
 
-def _is_array(leaf: Any) -> bool:
+def _is_array(leaf: Leaf) -> bool:
     return hasattr(leaf, "dtype")
+
+
+def _snapshot(leaf: Leaf) -> Leaf:
+    """Copy a numpy array, because the program may change it before a deferred call runs."""
+    if type(leaf) is np.ndarray:
+        return leaf.copy()
+    return leaf
 
 
 class _KnownAhead(Known):
@@ -131,16 +156,21 @@ class _KnownAhead(Known):
         super().__init__(kernel)
         self._owner = owner
 
-    def _run(self, leaves: list[Any], tree: Any) -> tuple[list[Any], Any]:
-        return self._owner.defer(self._kernel, leaves, tree) or super()._run(leaves, tree)
+    def _run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
+        deferred = self._owner.defer(self._kernel, leaves, tree)
+        if deferred is not None:
+            return deferred
+        return super()._run(leaves, tree)
 
 
 class _Deferred:
     """A call that runs after the calls that it depends on; unreferenced results are dropped."""
 
-    def __init__(self, kernel: Kernel, leaves: list[Any], tree: Any, traced: Traced) -> None:
-        self._kernel, self._tree, self._likes = kernel, tree, traced.out_avals
-        self._leaves = [leaf.copy() if type(leaf) is np.ndarray else leaf for leaf in leaves]
+    def __init__(self, kernel: Kernel, leaves: list[Leaf], tree: TreeDef, traced: Traced) -> None:
+        self._kernel = kernel
+        self._tree = tree
+        self._likes = traced.out_avals
+        self._leaves = list(map(_snapshot, leaves))
         self._results: list[weakref.ref[Awaited]] = []
         self.ended: Future[None] = Future()
 
@@ -150,14 +180,19 @@ class _Deferred:
         self._results = list(map(weakref.ref, handles))
         return handles
 
-    def start(self, awaited: set[Future[None]], submit: Callable[[Callable[[], None]], Any]) -> None:
-        """Have the call made when some others have ended."""
-        left, lock, waiting = [len(awaited) + 1], threading.Lock(), [self]
+    def start(self, awaited: set[Future[None]], submit: Callable[[Callable[[], None]], object]) -> None:
+        """Pass the call to `submit` once the calls that it depends on have ended."""
+        # The extra count is this method's own, so the call also starts if nothing is awaited.
+        num_left = len(awaited) + 1
+        lock = threading.Lock()
+        # A future keeps its callbacks after it ends. Popping the call from a list keeps them from holding it.
+        waiting = [self]
 
-        def count(_: Any = None) -> None:
+        def count(_: Future[None] | None = None) -> None:
+            nonlocal num_left
             with lock:
-                left[0] -= 1
-                if left[0]:
+                num_left -= 1
+                if num_left:
                     return
             try:
                 submit(waiting.pop()._make)
@@ -168,26 +203,33 @@ class _Deferred:
             each.add_done_callback(count)
         count()
 
-    def _compute(self, arguments: tuple[Any, ...]) -> list[Any]:
+    def _compute(self, arguments: Arguments) -> list[Array]:
         kernel = self._kernel
-        result = kernel.on_host(*arguments) if kernel.is_concurrent and kernel.on_host else NotImplemented
-        results = jax.tree.leaves(kernel.function(*arguments) if result is NotImplemented else result)
+        result = NotImplemented
+        if kernel.is_concurrent and kernel.on_host is not None:
+            result = kernel.on_host(*arguments)
+        if result is NotImplemented:
+            result = kernel.function(*arguments)
+        results = jax.tree.leaves(result)
         if kernel.kind == "gradient":
             jax.block_until_ready(results[:1])  # type: ignore[no-untyped-call]
-        for array in results:
-            if type(array) is np.ndarray:
-                array.flags.writeable = False  # `Node.read` returns it without a copy
+        make_read_only(results)
         return results
 
     def _make(self) -> None:
-        leaves, self._leaves = self._leaves, []
+        leaves = self._leaves
+        self._leaves = []  # so that the arguments are freed with this frame
         try:
-            arguments = self._tree.unflatten([leaf.array if isinstance(leaf, Value) else leaf for leaf in leaves])
+            arguments = self._tree.unflatten(list(map(leaf_array, leaves)))
             results = self._compute(arguments)
         except BaseException as error:  # it is raised where the result is needed, which may be in another rank
-            self.ended.set_exception(error if isinstance(error, PsgdsimError) else PsgdsimError(told(error)))
+            if isinstance(error, PsgdsimError):
+                self.ended.set_exception(error)
+            else:
+                self.ended.set_exception(PsgdsimError(told(error)))
             return
         for reference, array in zip(self._results, results, strict=True):
-            if (handle := reference()) is not None:
+            handle = reference()
+            if handle is not None:
                 handle.found = array
         self.ended.set_result(None)

@@ -9,6 +9,7 @@ from typing import Any, Final
 import numpy as np
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, PyTree
 from psgdsim.base.xla.jit import device_name
 from psgdsim.sim.values import processes
 
@@ -43,14 +44,16 @@ class Devices:
         if device.platform == "cpu":
             return None
         # Chunks decide the order of sums, so they follow the total memory, rounded down, and not the free memory.
-        limit = int((device.memory_stats() or {}).get("bytes_limit", ASSUMED_NBYTES))
-        return (1 << limit.bit_length() - 1) // MEMORY_PARTS
+        stats = device.memory_stats() or {}
+        limit = int(stats.get("bytes_limit", ASSUMED_NBYTES))
+        power_of_two = 1 << (limit.bit_length() - 1)
+        return power_of_two // MEMORY_PARTS
 
     @cached_property
-    def _mesh(self) -> Any:
+    def _mesh(self) -> jax.sharding.Mesh:
         return jax.sharding.Mesh(self._devices, (AXIS,))
 
-    def put(self, array: Any, *, is_row: bool) -> Any:
+    def put(self, array: Array, *, is_row: bool) -> Array:
         """Shard or replicate an array; return it unchanged if it is already placed correctly."""
         if self.num == 1:
             return array
@@ -62,16 +65,21 @@ class Devices:
             return jax.device_put(array, sharding)
         shape = np.shape(array)  # every process has all of it
         places = sharding.addressable_devices_indices_map(shape)
-        parts = [jax.device_put(array[place] if is_row else array, device) for device, place in places.items()]
+        if is_row:
+            parts = [jax.device_put(array[place], device) for device, place in places.items()]
+        else:
+            parts = [jax.device_put(array, device) for device in places]
         return jax.make_array_from_single_device_arrays(shape, sharding, parts)
 
-    def settled(self, rows: Any) -> Any:
+    def settled(self, rows: Array) -> Array:
         """Return the results of all rows; with several processes, wait for them and replicate per-row scalars."""
         if not processes.are_several():
             return rows
-        return (part(rows.block_until_ready(), np.arange(len(rows))) if rows.ndim == 1 else rows).block_until_ready()
+        if rows.ndim == 1:
+            rows = part(rows.block_until_ready(), np.arange(len(rows)))
+        return rows.block_until_ready()
 
-    def spread(self, function: Callable[..., Any], are_rows: Sequence[bool]) -> Callable[..., Any]:
+    def spread(self, function: Callable[..., PyTree], are_rows: Sequence[bool]) -> Callable[..., PyTree]:
         """Return a function that is run on all devices, on each with its part of the rows; totals are added up.
 
         Its signature is `(consts, inputs, weights) -> (leaves of all rows, totals)`; `are_rows` marks the per-row
@@ -80,15 +88,17 @@ class Devices:
         if self.num == 1:
             return function
 
-        def on_each(consts: Any, inputs: Any, weights: Any) -> tuple[Any, Any]:
+        def on_each(consts: PyTree, inputs: PyTree, weights: Array) -> tuple[PyTree, PyTree]:
             rows, totals = function(consts, inputs, weights)
             add_up: Any = jax.lax.psum
             return rows, add_up(totals, AXIS)
 
-        in_specs = _spec(is_row=False), [_spec(is_row=is_row) for is_row in are_rows], _spec(is_row=True)
-        out_specs = _spec(is_row=True), _spec(is_row=False)
+        sharded = _spec(is_row=True)
+        replicated = _spec(is_row=False)
+        in_specs = replicated, [_spec(is_row=is_row) for is_row in are_rows], sharded
+        out_specs = sharded, replicated
         # Unchecked: else gradients at shared parameters would be added up over the devices at every chunk.
-        spread: Callable[..., Any] = jax.shard_map(
+        spread: Callable[..., PyTree] = jax.shard_map(
             on_each, mesh=self._mesh, in_specs=in_specs, out_specs=out_specs, check_vma=False
         )
         return spread
@@ -99,19 +109,25 @@ def _spec(*, is_row: bool) -> Any:
     return spec(AXIS) if is_row else spec()
 
 
-def part(rows: Any, place: Any) -> Any:
+def part(rows: Array, place: int | Array) -> Array:
     """Return some of the rows on one device; all processes that they are spread over must ask for them."""
-    return on_one(rows[place] if rows.is_fully_addressable else _taker(rows.sharding.mesh)(rows, place))
+    if rows.is_fully_addressable:
+        return on_one(rows[place])
+    take = _taker(rows.sharding.mesh)
+    return on_one(take(rows, place))
 
 
 @cache
-def _taker(mesh: Any) -> Any:
-    return jax.jit(lambda rows, place: rows[place], out_shardings=jax.sharding.NamedSharding(mesh, _spec(is_row=False)))
+def _taker(mesh: jax.sharding.Mesh) -> Callable[..., Array]:
+    """Return a function that indexes sharded rows, and gives every device a copy of the result."""
+    replicated = jax.sharding.NamedSharding(mesh, _spec(is_row=False))
+    return jax.jit(lambda rows, place: rows[place], out_shardings=replicated)
 
 
-def on_one(array: Any) -> Any:
+def on_one(array: Array) -> Array:
     """Return an array on one device, where single values are computed."""
     if len(array.devices()) == 1:
         return array
-
-    return array.addressable_data(0) if array.is_fully_replicated else jax.device_put(array, jax.local_devices()[0])
+    if array.is_fully_replicated:
+        return array.addressable_data(0)
+    return jax.device_put(array, jax.local_devices()[0])

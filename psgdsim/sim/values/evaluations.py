@@ -8,6 +8,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Params
 from psgdsim.core.metrics.base import Best
 from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal
@@ -29,8 +30,8 @@ class Snapshot:
 
     time: float
     step: int
-    models: Sequence[Any]
-    replicas: Mapping[int, Sequence[Any]]
+    models: Sequence[Params]
+    replicas: Mapping[int, Sequence[Params]]
     num_awaited: int = 0
     rows: list[dict[str, Any]] | None = None
 
@@ -55,11 +56,13 @@ class Evaluations:
     def __init__(
         self, experiment: Experiment, journal: Journal | None, saved: tuple[int, Sequence[dict[str, Any]]] = (0, ())
     ) -> None:
-        self._experiment, self._task, self._journal = experiment, experiment.task, journal
+        self._experiment = experiment
+        self._task = experiment.task
+        self._journal = journal
         self._last, self._saved = saved
         if self._task.measures.needs_replicas:  # the checkpoint lacks evaluations that were still awaiting workers
             self._last = max((row["step"] for row in self._saved), default=0)
-        self._replicas: dict[int, dict[int, Sequence[Any]]] = {}
+        self._replicas: dict[int, dict[int, Sequence[Params]]] = {}
         self._kept: list[Snapshot] = []
         self._rows: list[dict[str, Any]] = []
 
@@ -69,23 +72,27 @@ class Evaluations:
         if self._task.schedule.evaluates_start and not self._rows:
             self._kept.append(Snapshot(0.0, 0, self._experiment.initial_models(), {}))
 
-    def add_replicas(self, step: int, replicas: Mapping[int, Sequence[Any]]) -> None:
+    def add_replicas(self, step: int, replicas: Mapping[int, Sequence[Params]]) -> None:
         """Keep the models of some workers, by rank, for the evaluation of a step; they may come before or after it."""
         if step > self._last:
             self._replicas.setdefault(step, {}).update(replicas)
             self._settle(len(self._kept))
 
-    def add(self, time: float, step: int, models: Sequence[Any], num_awaited: int = 0) -> Score:
+    def add(self, time: float, step: int, models: Sequence[Params], num_awaited: int = 0) -> Score:
         """Evaluate models after a step, once `num_awaited` workers have added theirs; return `Schedule.score`."""
-        schedule, needs_replicas = self._task.schedule, self._task.measures.needs_replicas
+        schedule = self._task.schedule
+        needs_replicas = self._task.measures.needs_replicas
         if step <= self._last:
             saved = [row for row in self._saved if row["step"] == step]
             self._rows += saved
             return schedule.score(saved, self._rows)  # the checkpoint may be that of the run's last step
-        replicas = self._replicas.setdefault(step, {}) if needs_replicas else {}
+        replicas: dict[int, Sequence[Params]] = {}
+        if needs_replicas:  # the snapshot shares this dict with `add_replicas`, which may fill it later
+            replicas = self._replicas.setdefault(step, {})
         self._kept.append(Snapshot(time, step, models, replicas, num_awaited))
         if schedule.has_target or needs_replicas:
-            return schedule.score([row for row in self._settle(len(self._kept)) if row["step"] == step], self._rows)
+            settled = self._settle(len(self._kept))
+            return schedule.score([row for row in settled if row["step"] == step], self._rows)
         if len(self._kept) > MAX_KEPT or processes.are_several():
             self._settle(MAX_KEPT // 2)
         return None
@@ -95,11 +102,16 @@ class Evaluations:
         self._rows = [row for row in self._rows if row["step"] <= step]
         self._kept = [snapshot for snapshot in self._kept if snapshot.step <= step]
         self._replicas = {at: models for at, models in self._replicas.items() if at <= step}
-        self._last = min(self._last, step) if has_caught_up else self._last
+        if has_caught_up:
+            self._last = min(self._last, step)
 
-    def end_with(self, time: float, step: int, models: Sequence[Any], replicas: Mapping[int, Sequence[Any]]) -> None:
+    def end_with(
+        self, time: float, step: int, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]
+    ) -> None:
         """Evaluate the models of the step that a run has gone back to for good, unless that has been done."""
-        if step not in (*(row["step"] for row in self._rows), *(snapshot.step for snapshot in self._kept)):
+        is_evaluated = any(row["step"] == step for row in self._rows)
+        is_deferred = any(snapshot.step == step for snapshot in self._kept)
+        if not (is_evaluated or is_deferred):
             self._kept.append(Snapshot(time, step, models, replicas))
 
     def _settle(self, num: int, *, is_end: bool = False) -> list[dict[str, Any]]:
@@ -113,13 +125,18 @@ class Evaluations:
         return rows
 
     def _evaluate(self, snapshot: Snapshot) -> list[dict[str, Any]]:
-        if snapshot.rows is None:
-            models, replicas = unwrap((list(snapshot.models), snapshot.replicas if snapshot.is_complete else None))
-            rows = self._task.measures.after(snapshot.step, self._task.evaluator.evaluate_all(models, replicas))
-            start = {"time": snapshot.time, "step": snapshot.step}
-            snapshot.rows = [{**start, "model": i, **row} for i, row in enumerate(rows)]
-            criterion = self._task.schedule.keep_best
-            best = None if criterion is None else Best.of(criterion, snapshot.step, rows)
+        if snapshot.rows is not None:
+            return snapshot.rows
+        replicas = snapshot.replicas if snapshot.is_complete else None
+        models, replicas = unwrap((list(snapshot.models), replicas))
+        measured = self._task.evaluator.evaluate_all(models, replicas)
+        rows = self._task.measures.after(snapshot.step, measured)
+        start = {"time": snapshot.time, "step": snapshot.step}
+        snapshot.rows = [{**start, "model": i, **row} for i, row in enumerate(rows)]
+
+        criterion = self._task.schedule.keep_best
+        if criterion is not None:
+            best = Best.of(criterion, snapshot.step, rows)
             if best is not None and self._journal is not None:
                 self._journal.keep_best(best, models[best.model])
         return snapshot.rows

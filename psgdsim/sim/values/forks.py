@@ -22,8 +22,9 @@ import warnings
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from multiprocessing import Pipe
+from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 import msgspec
 import numpy as np
@@ -32,19 +33,26 @@ from psgdsim.base import global_rng
 from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import PsgdsimError, told
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array
 from psgdsim.models.host import PROCESSES_VARIABLE, Call, Host
 from psgdsim.scenario.building.memory import machine_memory
+from psgdsim.sim.values.handles import DType
 
 WARM_UP: Final = 0.2
 """Calls are made in this process until they have taken this long [s]; a shorter run would not repay the forks."""
 
 MEMORY_SHARE: Final = 0.5
-"""The share of the memory that this process leaves, which its forks may take."""
+"""The forks may take this share of the memory that this process does not use."""
 
 ALIGNMENT: Final = 64
 
-_Layout = tuple[str, tuple[tuple[tuple[str, tuple[int, ...], Any], ...], ...]]
-"""A call's function, and the names, shapes and dtypes of its inputs and of its outputs."""
+
+class _Slot(NamedTuple):
+    """One array of a call, without its contents."""
+
+    name: str
+    shape: tuple[int, ...]
+    dtype: DType
 
 
 def num_processes(host: Host | None) -> int:
@@ -52,15 +60,18 @@ def num_processes(host: Host | None) -> int:
     if host is None or not host.can_fork or jax.default_backend() != "cpu":
         return 1
     asked = os.environ.get(PROCESSES_VARIABLE, "")
-    if asked and not (asked.isdecimal() and int(asked)):
+    if not asked:
+        return max(1, num_cores() // host.num_threads)
+    if not asked.isdecimal() or int(asked) == 0:
         raise PsgdsimError(f"{PROCESSES_VARIABLE}: expected a number of processes, at least 1; got {asked!r}")
-    return int(asked) if asked else max(1, num_cores() // host.num_threads)
+    return int(asked)
 
 
 @contextlib.contextmanager
 def forking(host: Host | None) -> Iterator[None]:
     """Spread a host's calls over the cores within a block; no fork outlives it."""
-    if host is None or (most := num_processes(host)) == 1:
+    most = num_processes(host)
+    if host is None or most == 1:
         yield
         return
     forks = Forks(host.compute, most)
@@ -76,7 +87,8 @@ class Forks:
     """Forks that are started as calls need them: one at first, then as many as its peak memory allows, up to `most`."""
 
     def __init__(self, compute: Callable[[Call], None], most: int) -> None:
-        self._compute, self._most = compute, most
+        self._compute = compute
+        self._most = most
         self._seconds = 0.0
         self._all: list[_Fork] = []
         self._idle: list[_Fork] = []
@@ -88,16 +100,19 @@ class Forks:
     def run(self, calls: Sequence[Call]) -> None:
         """Make calls side by side; any thread may use this."""
         if len(calls) == 1:
-            return self._make(calls[0])
+            self._make(calls[0])
+            return
         futures = [self._threads.submit(self._make, call) for call in calls]
         wait(futures)  # also after an error, because the buffers are the caller's
         for future in futures:
             future.result()
-        return None
 
     def _make(self, call: Call) -> None:
-        if self._seconds < WARM_UP and self._has_made_here(call):
-            return
+        if self._seconds < WARM_UP:
+            with global_rng.LOCK:
+                if self._seconds < WARM_UP:  # another thread may have ended the warm-up while this one waited
+                    self._make_here(call)
+                    return
         fork = self._take(call.function)
         try:
             nbytes = fork.make(call)
@@ -107,29 +122,28 @@ class Forks:
                 self._idle.append(fork)
                 self._changed.notify_all()
 
-    def _has_made_here(self, call: Call) -> bool:
-        with global_rng.LOCK:
-            if self._seconds >= WARM_UP:
-                return False
-            start = time.perf_counter()
-            self._compute(call)
-            self._seconds += time.perf_counter() - start
-            return True
+    def _make_here(self, call: Call) -> None:
+        start = time.perf_counter()
+        self._compute(call)
+        self._seconds += time.perf_counter() - start
 
     def _take(self, function: str) -> _Fork:
+        """Return an idle fork or a new one, once the memory allows another call of a function."""
         with self._changed:
             self._changed.wait_for(lambda: len(self._all) - len(self._idle) < self._num_allowed(function))
             if self._idle:
                 return self._idle.pop()
             # A new thread has none of PyTorch's settings, nor a team of OpenMP threads, which a fork would wait for.
             with ThreadPoolExecutor(1) as fresh:
-                self._all.append(fresh.submit(_Fork, self._compute, self._all).result())
-            return self._all[-1]
+                fork = fresh.submit(_Fork, self._compute, self._all).result()
+                self._all.append(fork)
+            return fork
 
     def _num_allowed(self, function: str) -> int:
-        if function not in self._peak_nbytes:
+        if function not in self._peak_nbytes:  # its first call runs alone, and shows how much memory it takes
             return 1
-        return max(1, int(min(self._most, self._spare_nbytes / max(1, *self._peak_nbytes.values()))))
+        peak_nbytes = max(1, *self._peak_nbytes.values())
+        return max(1, int(min(self._most, self._spare_nbytes / peak_nbytes)))
 
     def close(self) -> None:
         """End the forks."""
@@ -142,9 +156,10 @@ class _Fork:
     """One fork, with the memory that it shares with this process."""
 
     def __init__(self, compute: Callable[[Call], None], others: Sequence[_Fork]) -> None:
-        self._shared, (self._pipe, theirs) = _Shared(), Pipe()
+        self._shared = _Shared()
+        self._pipe, theirs = Pipe()
         self._death = ""
-        _flush()
+        _flush()  # otherwise the fork would inherit the buffered output, and print it again
         with global_rng.LOCK, warnings.catch_warnings(action="ignore"):  # jax warns, but the fork does not use it
             self._pid = os.fork()
         if not self._pid:
@@ -155,8 +170,8 @@ class _Fork:
 
     def make(self, call: Call) -> int:
         """Make a call, and return the most memory that the fork has added so far [byte]."""
-        layout = call.function, tuple(tuple((name, a.shape, a.dtype) for name, a in some.items()) for some in call[1:])
-        shared = self._shared.call(request := _request(layout))
+        request = _request(call.function, _slots(call.inputs), _slots(call.outputs))
+        shared = self._shared.call(request)
         for name, array in call.inputs.items():
             np.copyto(shared.inputs[name], array)
         try:
@@ -172,9 +187,8 @@ class _Fork:
 
     def _how_it_died(self) -> str:
         if not self._death:
-            code = os.waitstatus_to_exitcode(os.waitpid(self._pid, 0)[1])
-            how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
-            how += ", perhaps for lack of memory" * (code == -signal.SIGKILL)
+            _, status = os.waitpid(self._pid, 0)
+            how = _describe_exit(os.waitstatus_to_exitcode(status))
             self._death = f"model: a process that computed it ended with {how}; {PROCESSES_VARIABLE}=1 starts none"
         return self._death
 
@@ -188,10 +202,24 @@ class _Fork:
         os.close(self._shared.file)
 
 
+def _describe_exit(code: int) -> str:
+    """Describe an exit code; a negative one is the number of the signal that ended the process."""
+    if code >= 0:
+        return f"exit code {code}"
+    if code == -signal.SIGKILL:
+        return "SIGKILL, perhaps for lack of memory"
+    return signal.Signals(-code).name
+
+
+def _slots(arrays: dict[str, Array]) -> tuple[_Slot, ...]:
+    return tuple(_Slot(name, array.shape, array.dtype) for name, array in arrays.items())
+
+
 @functools.lru_cache(maxsize=64)
-def _request(layout: _Layout) -> bytes:
-    function, both = layout
-    return msgspec.msgpack.encode([function, [[(name, shape, d.name) for name, shape, d in some] for some in both]])
+def _request(function: str, inputs: tuple[_Slot, ...], outputs: tuple[_Slot, ...]) -> bytes:
+    """Encode a call without its contents, which pass through shared memory."""
+    both = [[(slot.name, slot.shape, slot.dtype.name) for slot in slots] for slots in (inputs, outputs)]
+    return msgspec.msgpack.encode([function, both])
 
 
 class _Shared:
@@ -199,31 +227,38 @@ class _Shared:
 
     def __init__(self) -> None:
         self.file = os.memfd_create("psgdsim")
-        self._memory: Any = b""
+        self._memory: mmap.mmap | bytes = b""
         self._calls: dict[bytes, Call] = {}
 
     def call(self, request: bytes) -> Call:
         """Return a call whose arrays are in this memory, at the same places in both processes."""
-        if request not in self._calls:
-            function, both = msgspec.msgpack.decode(request)
-            sizes = [_aligned(math.prod(shape) * np.dtype(dtype).itemsize) for some in both for _, shape, dtype in some]
-            self._reserve(sum(sizes))
-            starts = iter(np.cumsum([0, *sizes]).tolist())
-            arrays = [{name: np.ndarray(s, d, self._memory, next(starts)) for name, s, d in some} for some in both]
-            self._calls[request] = Call(function, *arrays)
-        return self._calls[request]
+        if request in self._calls:
+            return self._calls[request]
+        function, (inputs, outputs) = msgspec.msgpack.decode(request)
+        sizes = [_aligned(math.prod(shape) * np.dtype(dtype).itemsize) for _, shape, dtype in inputs + outputs]
+        self._reserve(sum(sizes))
+        starts = iter(np.cumsum([0, *sizes]).tolist())
+        call = Call(function, {}, {})
+        for arrays, slots in ((call.inputs, inputs), (call.outputs, outputs)):
+            for name, shape, dtype in slots:
+                arrays[name] = np.ndarray(shape, dtype, buffer=self._memory, offset=next(starts))
+        self._calls[request] = call
+        return call
 
     def _reserve(self, nbytes: int) -> None:
         if nbytes > len(self._memory):
+            # The other process may have grown the file already; it must never shrink.
             os.ftruncate(self.file, max(nbytes, os.fstat(self.file).st_size))
-            self._memory, self._calls = mmap.mmap(self.file, nbytes), {}
+            self._memory = mmap.mmap(self.file, nbytes)
+            self._calls = {}  # their arrays are views of the old mapping
 
 
 def _aligned(nbytes: int) -> int:
-    return nbytes + -nbytes % ALIGNMENT
+    padding = -nbytes % ALIGNMENT
+    return nbytes + padding
 
 
-def _serve(compute: Callable[[Call], None], pipe: Any, shared: _Shared) -> NoReturn:
+def _serve(compute: Callable[[Call], None], pipe: Connection, shared: _Shared) -> NoReturn:
     """Make calls until the pipe is closed."""
     code = 1
     try:
@@ -232,7 +267,8 @@ def _serve(compute: Callable[[Call], None], pipe: Any, shared: _Shared) -> NoRet
         _reopen_files()
         start = _memory("VmRSS")
         while True:
-            call, error = shared.call(pipe.recv_bytes()), None
+            call = shared.call(pipe.recv_bytes())
+            error = None
             try:
                 compute(call)
             except Exception as failure:
@@ -240,9 +276,10 @@ def _serve(compute: Callable[[Call], None], pipe: Any, shared: _Shared) -> NoRet
             _flush()
             pipe.send_bytes(msgspec.msgpack.encode([error, _peak_memory() - start]))
     except SystemExit as end:
-        code = end.code if isinstance(end.code, int) else 1
+        if isinstance(end.code, int):
+            code = end.code
     finally:
-        os._exit(code)
+        os._exit(code)  # a fork must not return into its parent's stack, nor run its exit handlers
 
 
 def _reopen_files() -> None:
@@ -252,9 +289,12 @@ def _reopen_files() -> None:
     for link in list(Path("/proc/self/fd").iterdir()):
         with contextlib.suppress(OSError):
             file = int(link.name)
-            if stat.S_ISREG(os.fstat(file).st_mode) and fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+            is_regular = stat.S_ISREG(os.fstat(file).st_mode)
+            access = fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE
+            if is_regular and access == os.O_RDONLY:
                 again = os.open(link, os.O_RDONLY)
-                os.lseek(again, os.lseek(file, 0, os.SEEK_CUR), os.SEEK_SET)
+                position = os.lseek(file, 0, os.SEEK_CUR)
+                os.lseek(again, position, os.SEEK_SET)
                 os.dup2(again, file, inheritable=False)
                 os.close(again)
 
@@ -262,7 +302,10 @@ def _reopen_files() -> None:
 def _memory(key: str) -> int:
     """Return a figure of this process's memory [byte]."""
     lines = Path("/proc/self/status").read_text(encoding="utf-8").splitlines()
-    return next((1024 * int(line.split()[1]) for line in lines if line.startswith(key)), 0)
+    for line in lines:
+        if line.startswith(key):
+            return 1024 * int(line.split()[1])
+    return 0
 
 
 def _peak_memory() -> int:

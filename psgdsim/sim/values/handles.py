@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TypeAlias
 
 from psgdsim.base import trees
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.types import Array, Params, PyTree
+
+Arguments: TypeAlias = tuple[PyTree, ...]
+"""The arguments of a kernel."""
+
+Leaf: TypeAlias = Any
+"""A leaf of a kernel's arguments or result: a handle, an array, a plain number or text."""
+
+DType: TypeAlias = "np.dtype[Any]"
+TreeDef: TypeAlias = "jax.tree_util.PyTreeDef"
 
 ADVICE: Final = "pass it to node.compute(kernel, ...), or read it with await node.read(value)"
 
-_codes: dict[tuple[tuple[int, ...], Any], int] = {}
+_codes: dict[tuple[tuple[int, ...], DType], int] = {}
 
 
-def code_of(shape: tuple[int, ...], dtype: Any) -> int:
+def code_of(shape: tuple[int, ...], dtype: DType) -> int:
     """Return an integer that identifies a shape and a dtype within this process."""
     return _codes.setdefault((shape, dtype), len(_codes))
 
@@ -24,9 +34,9 @@ class Value:
 
     __slots__ = ()
 
-    array: Any
+    array: Array
     shape: tuple[int, ...]
-    dtype: Any
+    dtype: DType
     code: int
 
     @property
@@ -35,7 +45,7 @@ class Value:
         return True
 
     @property
-    def numbers(self) -> Any:
+    def numbers(self) -> Array:
         """The contents as a numpy array."""
         return np.asarray(self.array)
 
@@ -51,12 +61,17 @@ class Value:
     def __eq__(self, other: object) -> bool:
         if self is other:
             return True
-        return self._refuse() if isinstance(other, int | float) or hasattr(other, "dtype") else False
+        # A comparison with a number or a tensor asks about the contents; one with None or a string does not.
+        if isinstance(other, int | float) or hasattr(other, "dtype"):
+            self._refuse()
+        return False
 
     __hash__ = object.__hash__
 
     def __format__(self, form: str) -> str:
-        return self._refuse() if form else repr(self)
+        if form:  # such as `.3f`, which asks for the number
+            self._refuse()
+        return repr(self)
 
     __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = __rtruediv__ = __matmul__ = _refuse
     __floordiv__ = __rfloordiv__ = __mod__ = __rmod__ = __pow__ = __rpow__ = __rmatmul__ = _refuse
@@ -69,33 +84,47 @@ class Computed(Value):
 
     __slots__ = ("__weakref__", "array", "code", "dtype", "shape")
 
-    def __init__(self, array: Any) -> None:
-        self.array, self.shape, self.dtype = array, tuple(array.shape), array.dtype
+    def __init__(self, array: Array) -> None:
+        self.array = array
+        self.shape = tuple(array.shape)
+        self.dtype = array.dtype
         self.code = code_of(self.shape, self.dtype)
 
 
-def wrap(tree: Any) -> Any:
+def leaf_handle(leaf: Leaf) -> Leaf:
+    """Return the handle of an array, or any other leaf unchanged."""
+    return Computed(leaf) if hasattr(leaf, "dtype") else leaf
+
+
+def leaf_array(leaf: Leaf) -> Leaf:
+    """Return the array of a handle, or any other leaf unchanged."""
+    return leaf.array if isinstance(leaf, Value) else leaf
+
+
+def wrap(tree: PyTree) -> PyTree:
     """Return a pytree with every array replaced by a handle."""
-    return jax.tree.map(lambda leaf: Computed(leaf) if hasattr(leaf, "dtype") else leaf, tree)
+    return jax.tree.map(leaf_handle, tree)
 
 
-def unwrap(tree: Any) -> Any:
+def unwrap(tree: PyTree) -> PyTree:
     """Return a pytree with every handle replaced by its array."""
-    return jax.tree.map(lambda leaf: leaf.array if isinstance(leaf, Value) else leaf, tree)
+    return jax.tree.map(leaf_array, tree)
 
 
-def numbers(tree: Any) -> Any:
+def numbers(tree: PyTree) -> PyTree:
     """Return a pytree with every handle or array replaced by a numpy array."""
 
-    def number(leaf: Any) -> Any:
+    def number(leaf: Leaf) -> Leaf:
         if isinstance(leaf, Value):
             return leaf.numbers
-        return np.asarray(leaf) if hasattr(leaf, "dtype") else leaf
+        if hasattr(leaf, "dtype"):
+            return np.asarray(leaf)
+        return leaf
 
     return jax.tree.map(number, tree)
 
 
-def known(leaf: Any) -> Any:
+def known(leaf: Leaf) -> Leaf:
     """Return a leaf's contents if they are ready, otherwise None; this never triggers a computation."""
     if not isinstance(leaf, Value):
         return leaf
@@ -108,7 +137,7 @@ class Digests:
     def __init__(self) -> None:
         self._known: dict[tuple[int, ...], str] = {}
 
-    def of(self, models: Sequence[Any]) -> str:
+    def of(self, models: Sequence[Params]) -> str:
         """Return the sha256 of models (see `trees.digest`); they must stay alive as long as this cache."""
         key = tuple(map(id, jax.tree.leaves(list(models))))
         if key not in self._known:

@@ -16,8 +16,10 @@ def last_loss(log: RankLog) -> float | None:
     """Return a rank's most recent computed loss, without triggering a computation."""
     for row in itertools.islice(reversed(log.rows), MAX_LOOK_BACK):
         loss = row.get("loss")
+        if loss is None:
+            return None
         if not isinstance(loss, Value):
-            return None if loss is None else float(loss)
+            return float(loss)
         if loss.is_ready:
             return float(loss.numbers.ravel()[0])
     return None

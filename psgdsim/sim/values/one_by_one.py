@@ -5,14 +5,15 @@ from __future__ import annotations
 import operator
 import weakref
 from collections import deque
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Hashable
+from typing import Final
 
 import numpy as np
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.handles import Computed, Value, numbers
+from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, leaf_array, leaf_handle, numbers
 from psgdsim.sim.values.tracing import trace
 
 MAX_MISSES: Final = 256
@@ -39,30 +40,35 @@ class OneByOne:
     def __init__(self) -> None:
         self._known: dict[int, Known] = {}
 
-    def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+    def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of handles."""
         return piecewise(self._call, kernel, arguments)
 
-    def read(self, value: Any) -> Any:
+    def read(self, value: PyTree) -> PyTree:
         """Return the contents of a value, or of a pytree of values."""
         return numbers(value)
 
-    def _call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+    def _call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         known = self._known.get(id(kernel))
         if known is None:
-            known = self._known[id(kernel)] = self._new_known(kernel)
+            known = self._new_known(kernel)
+            self._known[id(kernel)] = known
         return known.result(arguments)
 
     def _new_known(self, kernel: Kernel) -> Known:
         return Known(kernel)
 
 
-def piecewise(call: Callable[[Kernel, tuple[Any, ...]], Any], kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+def piecewise(call: Callable[[Kernel, Arguments], PyTree], kernel: Kernel, arguments: Arguments) -> PyTree:
     """Return the result of a kernel; a mapped kernel is called once per list element."""
     if not kernel.is_mapped or len(arguments[0]) == 1:
         return call(kernel, arguments)
-    results = [call(kernel, tuple([each] for each in place)) for place in zip(*arguments, strict=True)]
-    return tuple([each for [each] in lists] for lists in zip(*results, strict=True))
+    results = []
+    for elements in zip(*arguments, strict=True):
+        singletons = tuple([element] for element in elements)
+        results.append(call(kernel, singletons))
+    # Each result is a tuple of lists of one element; join them into one tuple of lists.
+    return tuple([element for [element] in lists] for lists in zip(*results, strict=True))
 
 
 class Known:
@@ -70,66 +76,84 @@ class Known:
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
-        self._calls: dict[Any, _Call] = {}
-        self._num_missed, self._most = 0, MOST_KNOWN
-        self._kept: deque[Any] = deque(maxlen=0 if kernel.kind == "gradient" else NUM_KEPT)
-        self._num_unused: dict[Any, int] = {}
-        # For a collective's slices and additions, numpy takes less time than the dispatch of a compiled function.
-        self._on_host = kernel.on_host if kernel.is_concurrent and jax.default_backend() == "cpu" else None
+        self._calls: dict[Hashable, _Call] = {}
+        self._num_missed = 0
+        self._has_hit = False
+        self._most = MOST_KNOWN
+        num_kept = 0 if kernel.kind == "gradient" else NUM_KEPT
+        self._kept: deque[list[Leaf]] = deque(maxlen=num_kept)
+        self._num_unused: dict[TreeDef, int] = {}
+        self._on_host = None
+        if kernel.is_concurrent and jax.default_backend() == "cpu":
+            # For a collective's slices and additions, numpy takes less time than the dispatch of a compiled function.
+            self._on_host = kernel.on_host
 
-    def result(self, arguments: tuple[Any, ...]) -> Any:
+    def result(self, arguments: Arguments) -> PyTree:
         """Return the cached result of an identical call if it is still alive, otherwise run the kernel."""
         leaves, tree = jax.tree_util.tree_flatten(arguments)
-        key, objects = (None, []) if self._num_missed >= MAX_MISSES else self._key(leaves, tree)
+        key: Hashable = None
+        objects: list[Leaf] = []
+        if self._has_hit or self._num_missed < MAX_MISSES:
+            key, objects = self._key(leaves, tree)
         call = self._calls.get(key)
-        if call is not None and (known := call.result_of(objects)) is not None:
-            self._num_missed = -1 << 60
-            return known
+        if call is not None:
+            known = call.result_of(objects)
+            if known is not None:
+                self._has_hit = True
+                return known
         results, result_tree = self._run(leaves, tree)
         if key is not None:
             self._remember(key, _Call(objects, results, result_tree))
             self._kept.append(results)
         return result_tree.unflatten(results)
 
-    def _key(self, leaves: list[Any], tree: Any) -> tuple[Any, list[Any]]:
+    def _key(self, leaves: list[Leaf], tree: TreeDef) -> tuple[Hashable, list[Leaf]]:
         """Return a call's key and the arrays whose ids it contains; the key is None if one of them may change."""
-        key, objects = [tree], []
-        num_used = len(leaves) - self._count_unused(leaves, tree) if self._kernel.has_template else len(leaves)
+        key: list[Hashable] = [tree]
+        objects = []
+        num_used = len(leaves)
+        if self._kernel.has_template:
+            num_used -= self._count_unused(leaves, tree)
         for place, leaf in enumerate(leaves):
             if isinstance(leaf, Value) and place >= num_used:
-                key.append((leaf.code,))
+                key.append((leaf.code,))  # only its shape and dtype matter; the tuple cannot equal an id
             elif type(leaf) is np.ndarray and leaf.flags.writeable:
                 return None, []
             elif _is_object(leaf):
                 key.append(id(leaf))
                 objects.append(leaf)
             else:
-                key.append(repr(leaf))
+                key.append(repr(leaf))  # unlike `==`, this tells 1 from 1.0, and 0.0 from -0.0
         return tuple(key), objects
 
-    def _count_unused(self, leaves: list[Any], tree: Any) -> int:
+    def _count_unused(self, leaves: list[Leaf], tree: TreeDef) -> int:
         """Return the number of leaves of the template, or 0 if a trace shows that the kernel reads their contents."""
-        if tree not in self._num_unused:
-            num, traced = tree.children()[-1].num_leaves, trace(self._kernel, tree, leaves)
-            is_unused = traced is not None and all(place < len(leaves) - num for place in traced.dynamic)
-            self._num_unused[tree] = num if is_unused else 0
-            if traced is not None and is_unused and self._kernel.kind == "codec":
-                self._kept = deque(maxlen=min(MOST_KEPT, max(NUM_KEPT, KEPT_NBYTES // max(1, traced.nbytes))))
-        return self._num_unused[tree]
+        if tree in self._num_unused:
+            return self._num_unused[tree]
+        num: int = tree.children()[-1].num_leaves
+        traced = trace(self._kernel, tree, leaves)
+        if traced is None or any(place >= len(leaves) - num for place in traced.dynamic):
+            num = 0
+        elif self._kernel.kind == "codec":
+            num_fitting = KEPT_NBYTES // max(1, traced.nbytes)
+            self._kept = deque(maxlen=min(MOST_KEPT, max(NUM_KEPT, num_fitting)))
+        self._num_unused[tree] = num
+        return num
 
-    def _run(self, leaves: list[Any], tree: Any) -> tuple[list[Any], Any]:
+    def _run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
         """Run the kernel; return the leaves of its result, with handles for arrays, and its structure."""
-        arguments = tree.unflatten([leaf.array if isinstance(leaf, Value) else leaf for leaf in leaves])
-        result = NotImplemented if self._on_host is None else self._on_host(*arguments)
+        arguments = tree.unflatten(list(map(leaf_array, leaves)))
+        result = NotImplemented
+        if self._on_host is not None:
+            result = self._on_host(*arguments)
         if result is NotImplemented:
             result = self._kernel.function(*arguments)
         results, result_tree = jax.tree_util.tree_flatten(result)
-        for array in () if self._on_host is None else results:
-            if type(array) is np.ndarray:
-                array.flags.writeable = False  # `Node.read` returns it without a copy
-        return [Computed(leaf) if hasattr(leaf, "dtype") else leaf for leaf in results], result_tree
+        if self._on_host is not None:
+            make_read_only(results)
+        return list(map(leaf_handle, results)), result_tree
 
-    def _remember(self, key: Any, call: _Call) -> None:
+    def _remember(self, key: Hashable, call: _Call) -> None:
         self._num_missed += 1
         if len(self._calls) >= self._most:
             self._calls = {key: call for key, call in self._calls.items() if call.may_come_again}
@@ -140,23 +164,43 @@ class Known:
 class _Call:
     """Weak references to the array arguments and the result of one call."""
 
-    def __init__(self, objects: list[Any], leaves: list[Any], tree: Any) -> None:
-        self._objects, self._tree = list(map(weakref.ref, objects)), tree
-        self._leaves = [weakref.ref(leaf) if isinstance(leaf, Value) else lambda leaf=leaf: leaf for leaf in leaves]
+    def __init__(self, objects: list[Leaf], leaves: list[Leaf], tree: TreeDef) -> None:
+        self._objects: list[Callable[[], Leaf]] = list(map(weakref.ref, objects))
+        self._tree = tree
+        self._leaves = [_reference(leaf) for leaf in leaves]
 
     @property
     def may_come_again(self) -> bool:
         """Whether all arguments and the result are still alive."""
         return all(ref() is not None for ref in (*self._objects, *self._leaves))
 
-    def result_of(self, objects: list[Any]) -> Any:
+    def result_of(self, objects: list[Leaf]) -> PyTree:
         """Return the result if the call had these arguments and the result is still alive, otherwise None."""
-        if not all(map(operator.is_, map(operator.call, self._objects), objects)):
+        # Equal ids are not enough: a new object may have the id of one that has been freed.
+        own_objects = map(operator.call, self._objects)
+        if not all(map(operator.is_, own_objects, objects)):
             return None
-        leaves = [leaf for ref in self._leaves if (leaf := ref()) is not None]
-        return self._tree.unflatten(leaves) if len(leaves) == len(self._leaves) else None
+        leaves = [ref() for ref in self._leaves]
+        for leaf in leaves:
+            if leaf is None:
+                return None
+        return self._tree.unflatten(leaves)
 
 
-def _is_object(leaf: Any) -> bool:
+def _reference(leaf: Leaf) -> Callable[[], Leaf]:
+    """Return a weak reference to a handle; a plain number cannot have one, and is held by a function instead."""
+    if isinstance(leaf, Value):
+        return weakref.ref(leaf)
+    return lambda: leaf
+
+
+def make_read_only(results: list[Array]) -> None:
+    """Protect the numpy arrays among a kernel's results, because `Node.read` returns them without a copy."""
+    for array in results:
+        if type(array) is np.ndarray:
+            array.flags.writeable = False
+
+
+def _is_object(leaf: Leaf) -> bool:
     """Whether a leaf is an array or a value, which is compared by identity; all other leaves are numbers."""
     return isinstance(leaf, Value) or (hasattr(leaf, "dtype") and not isinstance(leaf, np.generic))

@@ -20,6 +20,7 @@ TIMEOUT: Final = 120
 """The timeout for the other processes to join, and to leave [s]."""
 
 STEPS_OF_GARBAGE: Final = 256
+"""The number of steps between garbage collections, which all processes make at the same point."""
 
 
 @contextlib.contextmanager
@@ -31,6 +32,7 @@ def joined(address: str, rank: int, size: int, gpus: list[int] | None) -> Iterat
     # in it. Those of the first process, which writes the run folder, differ; so may those of a cached program.
     config.update("jax_traceback_in_locations_limit", 0)
     config.update("jax_enable_compilation_cache", False)
+    bind_address = address if address.startswith("127.") else None
     try:
         jax.distributed.initialize(
             address,
@@ -40,7 +42,7 @@ def joined(address: str, rank: int, size: int, gpus: list[int] | None) -> Iterat
             cluster_detection_method="deactivate",
             initialization_timeout=TIMEOUT,
             shutdown_timeout_seconds=TIMEOUT,
-            coordinator_bind_address=address if address.startswith("127.") else None,
+            coordinator_bind_address=bind_address,
         )
     except RuntimeError as error:
         raise PsgdsimError(f"--distributed: process {rank} cannot meet the others at {address}: {error}") from None

@@ -5,12 +5,12 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 
-from psgdsim.base.lazy import np
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.types import Array
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.devices import part
-from psgdsim.sim.values.handles import Value, code_of
+from psgdsim.sim.values.handles import Leaf, Value, code_of
 from psgdsim.sim.values.tracing import Traced
 
 
@@ -33,17 +33,22 @@ class Rows(Value):
 
     __slots__ = ("__weakref__", "_numbers", "_run", "_stack", "call", "code", "dtype", "leaf", "shape")
 
-    def __init__(self, run: Callable[[list[Call]], object], aval: Any, call: Call | None, leaf: int) -> None:
-        self.shape, self.dtype, self.code = tuple(aval.shape), aval.dtype, code_of(tuple(aval.shape), aval.dtype)
+    def __init__(
+        self, run: Callable[[list[Call]], object], aval: jax.ShapeDtypeStruct | Value, call: Call | None, leaf: int
+    ) -> None:
+        self.shape = tuple(aval.shape)
+        self.dtype = aval.dtype
+        self.code = code_of(self.shape, self.dtype)
         self.call = call
         self.leaf = leaf
         self._run = run
-        self._stack: Any = None
-        self._numbers: Any = None
+        self._stack: Array = None
+        self._numbers: Array = None
 
-    def settle(self, array: Any) -> None:
+    def settle(self, array: Array) -> None:
         """Store the computed tensors, stacked along the first axis."""
-        self._stack, self.call = array, None
+        self._stack = array
+        self.call = None
 
     @property
     def is_blank(self) -> bool:
@@ -56,14 +61,14 @@ class Rows(Value):
         return self._stack is not None and bool(self._stack.is_ready())
 
     @property
-    def array(self) -> Any:
+    def array(self) -> Array:
         """The stacked tensors of all ranks, computed on demand."""
         if self.call is not None:
             self._run([self.call])
         return self._stack
 
     @property
-    def numbers(self) -> Any:
+    def numbers(self) -> Array:
         """The tensors of all ranks as a numpy array; cached, because they are read for each rank."""
         if self._numbers is None:
             self._numbers = np.asarray(self.array)
@@ -76,8 +81,11 @@ class Row(Value):
     __slots__ = ("__weakref__", "_place", "_rows", "code", "dtype", "shape")
 
     def __init__(self, rows: Rows, place: int) -> None:
-        self._rows, self._place = rows, place
-        self.shape, self.dtype, self.code = rows.shape, rows.dtype, rows.code
+        self._rows = rows
+        self._place = place
+        self.shape = rows.shape
+        self.dtype = rows.dtype
+        self.code = rows.code
 
     @property
     def is_ready(self) -> bool:
@@ -85,14 +93,16 @@ class Row(Value):
         return self._rows.is_ready
 
     @property
-    def array(self) -> Any:
+    def array(self) -> Array:
         """The tensor."""
         return part(self._rows.array, self._place)
 
     @property
-    def numbers(self) -> Any:
+    def numbers(self) -> Array:
         """The contents as a numpy array."""
-        return self._rows.numbers[self._place] if self.shape == () else np.asarray(self.array)
+        if self.shape == ():  # the scalars of all ranks, such as their losses, are fetched once
+            return self._rows.numbers[self._place]
+        return np.asarray(self.array)
 
 
 class Call:
@@ -104,17 +114,22 @@ class Call:
 
     __slots__ = ("__weakref__", "inputs", "results", "traced")
 
-    def __init__(self, traced: Traced, inputs: list[Any]) -> None:
-        self.traced, self.inputs = traced, inputs
+    def __init__(self, traced: Traced, inputs: list[Leaf]) -> None:
+        self.traced = traced
+        self.inputs = inputs
         self.results: list[weakref.ref[Rows] | None] = [None] * len(traced.out_avals)
 
     def wanted(self, leaf: int) -> Rows | None:
         """Return the handle of a result leaf if it is still referenced and not yet computed."""
         result = self.results[leaf]
-        rows = None if result is None else result()
-        return None if rows is None or rows.call is None else rows
+        if result is None:
+            return None
+        rows = result()
+        if rows is None or rows.call is None:
+            return None
+        return rows
 
 
-def row_of(leaf: Any, place: int) -> Any:
+def row_of(leaf: Leaf, place: int) -> Leaf:
     """Return one rank's `Row` if the leaf is a `Rows`, otherwise the leaf itself."""
     return Row(leaf, place) if type(leaf) is Rows else leaf

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Hashable
 
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.handles import Value, code_of
+from psgdsim.sim.values.handles import Arguments, DType, Leaf, Value, code_of
 from psgdsim.sim.values.one_by_one import piecewise
 from psgdsim.sim.values.tracing import Traced, trace
 
@@ -17,9 +18,11 @@ class Blank(Value):
 
     __slots__ = ("__weakref__", "_array", "code", "dtype", "shape")
 
-    def __init__(self, shape: tuple[int, ...], dtype: Any) -> None:
-        self.shape, self.dtype, self.code = shape, dtype, code_of(shape, dtype)
-        self._array: Any = None
+    def __init__(self, shape: tuple[int, ...], dtype: DType) -> None:
+        self.shape = shape
+        self.dtype = dtype
+        self.code = code_of(shape, dtype)
+        self._array: Array = None
 
     @property
     def is_ready(self) -> bool:
@@ -27,13 +30,13 @@ class Blank(Value):
         return self._array is not None
 
     @property
-    def array(self) -> Any:
+    def array(self) -> Array:
         """The supplied contents."""
         if self._array is None:
             raise ProgramError(f"a tensor of {self.dtype}{list(self.shape)} has a shape, but no numbers")
         return self._array
 
-    def give(self, array: Any) -> None:
+    def give(self, array: Array) -> None:
         """Supply the contents; None if there are none."""
         self._array = array
 
@@ -43,23 +46,23 @@ class Shapes:
 
     def __init__(self) -> None:
         self._kernels: list[Kernel] = []  # kept alive so that their ids are not reused
-        self._traced: dict[Any, Traced | None] = {}
+        self._traced: dict[Hashable, Traced | None] = {}
 
-    def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+    def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of blank values; fail if its shapes depend on numbers."""
         return piecewise(self._call, kernel, arguments)
 
-    def read(self, value: Any) -> Any:  # noqa: ARG002 - no value can be read
+    def read(self, value: PyTree) -> PyTree:  # noqa: ARG002 - no value can be read
         """Raise, because there are no contents to read."""
         raise ProgramError("the strategy reads values, but a model such as 'sized' has none: use one with values")
 
-    def _call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+    def _call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         traced = self.of(kernel, arguments)
         if traced is None:
             raise ProgramError(f"the result of {kernel.name!r} depends on numbers, but this is a run without values")
         return traced.out_tree.unflatten([Blank(tuple(aval.shape), aval.dtype) for aval in traced.out_avals])
 
-    def of(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Traced | None:
+    def of(self, kernel: Kernel, arguments: Arguments) -> Traced | None:
         """Return the cached trace of a call; None if the kernel needs concrete values."""
         leaves, tree = jax.tree.flatten(arguments)
         key = id(kernel), tree, *map(_kind, leaves)
@@ -67,7 +70,7 @@ class Shapes:
             self._kernels.append(kernel)
             self._traced[key] = trace(kernel, tree, leaves)
         traced = self._traced[key]
-        if traced is not None and traced.plain:
+        if traced is not None and traced.plain:  # the trace holds only for these values of its static numbers
             key = *key, *[leaves[i] for i in traced.plain]
             if key not in self._traced:
                 self._traced[key] = trace(kernel, tree, leaves)
@@ -75,8 +78,12 @@ class Shapes:
         return traced
 
 
-def _kind(leaf: Any) -> Any:
+def _kind(leaf: Leaf) -> object:
     """Return a leaf's key in the trace cache; different keys may give results of different shapes."""
     if isinstance(leaf, Value):
         return leaf.code
-    return (leaf.shape, leaf.dtype) if hasattr(leaf, "dtype") else type(leaf) if isinstance(leaf, int | float) else leaf
+    if hasattr(leaf, "dtype"):
+        return leaf.shape, leaf.dtype
+    if isinstance(leaf, int | float):
+        return type(leaf)
+    return leaf

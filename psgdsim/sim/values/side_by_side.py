@@ -13,17 +13,24 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.cores import num_cores
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, PyTree
 from psgdsim.base.xla import jaxprs
 from psgdsim.base.xla.jit import device_name
 from psgdsim.core.node import Kernel
 from psgdsim.scenario.building.memory import machine_memory
 from psgdsim.sim.values import Values, unwrap
 from psgdsim.sim.values.chains import Chains
+from psgdsim.sim.values.handles import Arguments, Leaf
 from psgdsim.sim.values.one_by_one import OneByOne
+from psgdsim.sim.values.tracing import results_nbytes
+
+if TYPE_CHECKING:
+    from jax import Device
+    from jax.extend.core import JaxprEqn
 
 LEAST_VALUES: Final = 50_000
 """With fewer values in its arguments, a gradient takes less time than the simulation's own work for it."""
@@ -44,19 +51,21 @@ class SideBySide(OneByOne):
         self._spread: dict[int, Kernel | Chains] = {}
         self._originals: list[Kernel] = []  # kept alive so that their ids are not reused
         self._num_ranks = 0
-        self.devices: list[Any] = []
+        self.devices: list[Device] = []
 
     def of_rank(self, rank: int) -> Values:
         """Return the values that one rank uses."""
         self._num_ranks = max(self._num_ranks, rank + 1)
-        return _OnDevice(self, rank) if len(_like_devices()) > 1 else self
+        if len(_like_devices()) > 1:
+            return _OnDevice(self, rank)
+        return self
 
     @property
     def device_names(self) -> list[str]:
         """The names of the devices that ranks have been spread over."""
         return [device_name(each) for each in self.devices[: self._num_ranks]]
 
-    def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+    def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of handles."""
         if kernel.kind != "gradient":
             return super().call(kernel, arguments)
@@ -64,36 +73,45 @@ class SideBySide(OneByOne):
             self._originals.append(kernel)
             self._spread[id(kernel)] = self._prepare(kernel, arguments)
         spread = self._spread[id(kernel)]
-        return spread.call(*arguments) if isinstance(spread, Chains) else super().call(spread, arguments)
+        if isinstance(spread, Chains):
+            return spread.call(*arguments)
+        return super().call(spread, arguments)
 
-    def _prepare(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Kernel | Chains:
+    def _prepare(self, kernel: Kernel, arguments: Arguments) -> Kernel | Chains:
         """Decide how a gradient's calls are started, by the arguments of the first."""
-        num, is_worth = 1, sum(_size(leaf) for leaf in jax.tree.leaves(arguments)) >= LEAST_VALUES
-        if is_worth and not self.devices and len(devices := _like_devices()) > 1:
-            self.devices = devices if _pure_equations(kernel.function, unwrap(arguments)) is not None else []
-        if self.devices:
-            num = len(self.devices)
-        elif is_worth and jax.default_backend() == "cpu":
-            if kernel.chained is None:
+        is_large = sum(_size(leaf) for leaf in jax.tree.leaves(arguments)) >= LEAST_VALUES
+        if is_large and not self.devices:
+            devices = _like_devices()
+            if len(devices) > 1 and _pure_equations(kernel.function, unwrap(arguments)) is not None:
+                self.devices = devices
+
+        uses_threads = is_large and not self.devices and jax.default_backend() == "cpu"
+        if kernel.chained is None:
+            if uses_threads:
                 return replace(kernel, function=Threads(kernel.function))
-            num, kernel = num_cores(), replace(kernel, chained=Threads(kernel.chained))
-        return kernel if kernel.chained is None else Chains(kernel, num)
+            return kernel
+        if uses_threads:
+            return Chains(replace(kernel, chained=Threads(kernel.chained)), num_cores())
+        return Chains(kernel, max(1, len(self.devices)))
 
 
 class _OnDevice:
     """The values of a rank that computes on its own device; jax moves arguments there that lie elsewhere."""
 
     def __init__(self, values: SideBySide, rank: int) -> None:
-        self._values, self._rank, self.read = values, rank, values.read
+        self._values = values
+        self._rank = rank
+        self.read = values.read
 
-    def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+    def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         devices = self._values.devices
         place = self._rank % max(1, len(devices))
-        with jax.default_device(devices[place] if place else None):
+        device = devices[place] if place else None  # None selects the default device, which is the first
+        with jax.default_device(device):
             return self._values.call(kernel, arguments)
 
 
-def _like_devices() -> list[Any]:
+def _like_devices() -> list[Device]:
     """Return the devices of the default one's kind, which give the same bits; none if the user has chosen one."""
     if jax.config.jax_default_device is not None:  # type: ignore[attr-defined]
         return []
@@ -104,23 +122,24 @@ def _like_devices() -> list[Any]:
 class Threads:
     """A function that is called from several threads in turn while its previous result is still being computed."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[..., PyTree]) -> None:
         self._function = function
         self._threads: deque[ThreadPoolExecutor] | None = None
-        self._latest: Any = None
+        self._latest: Array = None
 
     @property
     def is_behind(self) -> bool:
         """Whether the previous result is still being computed."""
         return self._latest is not None and not self._latest.is_ready()
 
-    def __call__(self, *arguments: Any) -> Any:
+    def __call__(self, *arguments: PyTree) -> PyTree:
         """Start the function, and return its result without waiting for the numbers."""
         is_behind = self.is_behind
         if is_behind and self._threads is None:
             self._threads = _start_threads(num_at_once(self._function, arguments))
         if is_behind and self._threads:
             self._threads.rotate()
+            # This waits only for the dispatch; jax computes in the background.
             result = self._threads[0].submit(self._function, *arguments).result()
         else:
             result = self._function(*arguments)
@@ -131,20 +150,26 @@ class Threads:
 
 def _start_threads(num: int) -> deque[ThreadPoolExecutor]:
     """Return `num` threads; none for fewer than two, or if this thread has settings of jax that they would lack."""
-    threads, config = deque(ThreadPoolExecutor(1, "gradient") for _ in range(num)), jax.config
-    return threads if num > 1 and threads[0].submit(lambda: config.values).result() == config.values else deque()
+    if num < 2:
+        return deque()
+    threads = deque(ThreadPoolExecutor(1, "gradient") for _ in range(num))
+    config = jax.config
+    in_other_thread = threads[0].submit(lambda: config.values).result()
+    if in_other_thread != config.values:
+        return deque()
+    return threads
 
 
-def num_at_once(function: Callable[..., Any], arguments: tuple[Any, ...]) -> int:
+def num_at_once(function: Callable[..., PyTree], arguments: Arguments) -> int:
     """Return how many calls the cores and the memory allow at once."""
-    if (equations := _pure_equations(function, arguments)) is None:
+    equations = _pure_equations(function, arguments)
+    if equations is None:
         return 1
-    avals = [var.aval for each in equations for var in each.outvars if hasattr(var.aval, "dtype")]
-    nbytes = sum(aval.size * aval.dtype.itemsize for aval in avals)
+    nbytes = sum(map(results_nbytes, equations))
     return max(1, int(min(num_cores(), MEMORY_SHARE * machine_memory() / max(1, nbytes))))
 
 
-def _pure_equations(function: Callable[..., Any], arguments: tuple[Any, ...]) -> list[Any] | None:
+def _pure_equations(function: Callable[..., PyTree], arguments: Arguments) -> list[JaxprEqn] | None:
     """Return the operations of a call; None if jax cannot trace it, or if it calls back into Python.
 
     Neither a PyTorch module nor a stream of data may be used by two threads.
@@ -154,8 +179,10 @@ def _pure_equations(function: Callable[..., Any], arguments: tuple[Any, ...]) ->
     except Exception:  # a real call reports any other error than one of tracing
         return None
     equations = list(jaxprs.equations(traced.jaxpr))
-    return None if any("callback" in each.primitive.name or each.effects for each in equations) else equations
+    if any("callback" in each.primitive.name or each.effects for each in equations):
+        return None
+    return equations
 
 
-def _size(leaf: Any) -> int:
+def _size(leaf: Leaf) -> int:
     return math.prod(getattr(leaf, "shape", ()))

@@ -6,13 +6,20 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.handles import Value
+from psgdsim.sim.values.handles import DType, Leaf, TreeDef, Value
 
-Leaves = Sequence[Any]
+if TYPE_CHECKING:
+    from jax.extend.core import Jaxpr, JaxprEqn, Literal, Var
+
+_JIT_NAMES: Final = ("jit", "pjit")
+"""The names that versions of jax give to the call of a jitted function."""
+
+Leaves = Sequence[Leaf]
 
 
 @dataclass(frozen=True, eq=False)
@@ -35,14 +42,14 @@ class Traced:
     """
 
     kernel: Kernel
-    out_tree: Any
-    out_avals: tuple[Any, ...]
+    out_tree: TreeDef
+    out_avals: tuple[jax.ShapeDtypeStruct, ...]
     dynamic: tuple[int, ...]
     plain: tuple[int, ...]
     forwards: tuple[int | None, ...]
-    program: Callable[[Leaves, Leaves], list[Any]]
-    consts: tuple[Any, ...]
-    dtypes: tuple[Any, ...]
+    program: Callable[[Leaves, Leaves], list[Array]]
+    consts: tuple[Array, ...]
+    dtypes: tuple[DType, ...]
     work_nbytes: int
     objective: Traced | None = None
 
@@ -52,51 +59,57 @@ class Traced:
         return sum(aval.size * aval.dtype.itemsize for aval in self.out_avals)
 
 
-def trace(kernel: Kernel, tree: Any, leaves: Leaves) -> Traced | None:
+def trace(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> Traced | None:
     """Trace a kernel from its arguments' structure and leaves; only shapes and dtypes of arrays and values matter.
 
     Returns None if jax cannot trace the function, for example because it reads concrete values.
     """
     numbers = [i for i, leaf in enumerate(leaves) if _is_data(leaf) or isinstance(leaf, int | float)]
-    objective = None if kernel.objective is None else trace(Kernel(kernel.name, kernel.objective), tree, leaves)
-    for dynamic in (numbers, [i for i in numbers if _is_data(leaves[i])]):
+    arrays = [i for i in numbers if _is_data(leaves[i])]
+    objective = None
+    if kernel.objective is not None:
+        objective = trace(Kernel(kernel.name, kernel.objective), tree, leaves)
+    # One trace serves all values of the plain numbers if they can be traced too; otherwise they must be static.
+    for dynamic in (numbers, arrays):
         try:
             traced = _trace(kernel, tree, leaves, tuple(dynamic))
-            return traced if objective is None else _with_objective(traced, objective)
-        except _Untraceable:  # retry with static numbers
+        except _Untraceable:
             continue
+        if objective is not None and _is_simple_gradient(traced, objective):
+            return dataclasses.replace(traced, objective=objective)
+        return traced
     return None
 
 
-def _with_objective(traced: Traced, objective: Traced) -> Traced:
-    """Attach the objective to a gradient's trace, if the gradient has the expected simple form."""
+def _is_simple_gradient(traced: Traced, objective: Traced) -> bool:
+    """Return whether a kernel computes one value of its objective, and the gradients of its first data."""
     [*values, _] = traced.out_avals[: len(objective.out_avals) + 1]
     gradients = traced.out_avals[len(values) :]
-    fits = (
+    return (
         len(values) == 1
         and objective.dynamic == traced.dynamic
         and list(traced.dtypes[: len(gradients)]) == [each.dtype for each in gradients]
         and objective.forwards == (None,)
         and set(traced.forwards) == {None}
     )
-    return dataclasses.replace(traced, objective=objective) if fits else traced
 
 
 class _Untraceable(Exception):
     """A kernel needs the contents of an argument that is traced."""
 
 
-def _trace(kernel: Kernel, tree: Any, leaves: Leaves, dynamic: tuple[int, ...]) -> Traced:
+def _trace(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ...]) -> Traced:
     from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
-    def function(*data: Any) -> Any:
+    def function(*data: Array) -> PyTree:
         filled = list(leaves)
         for i, leaf in zip(dynamic, data, strict=True):
             filled[i] = leaf
         return kernel.function(*tree.unflatten(filled))
 
     try:
-        closed, shapes = jax.make_jaxpr(function, return_shape=True)(*[_example(leaves[i]) for i in dynamic])
+        examples = [_example(leaves[i]) for i in dynamic]
+        closed, shapes = jax.make_jaxpr(function, return_shape=True)(*examples)
     except Exception as error:  # a user's kernel may raise anything for a tracer; a real call reports any other error
         raise _Untraceable from error
     if not kernel.is_weighted_sum:
@@ -104,23 +117,26 @@ def _trace(kernel: Kernel, tree: Any, leaves: Leaves, dynamic: tuple[int, ...]) 
     avals, out_tree = jax.tree.flatten(shapes)
     used = [place for place, is_used in enumerate(_used(closed.jaxpr)) if is_used]
 
-    def program(consts: Leaves, data: Leaves) -> list[Any]:
+    def program(consts: Leaves, data: Leaves) -> list[Array]:
+        # The result does not depend on the unused arguments, so zeros stand in for them.
         filled = [jax.numpy.zeros(aval.shape, aval.dtype) for aval in closed.in_avals]
         for place, leaf in zip(used, data, strict=True):
             filled[place] = leaf
         return jaxpr_as_fun(ClosedJaxpr(closed.jaxpr, consts))(*filled)  # type: ignore[no-any-return]
 
-    forwarded = tuple(
-        used.index(place) if place is not None and isinstance(leaves[dynamic[place]], Value) else None
-        for place in forwards(closed.jaxpr)
-    )
+    forwarded: list[int | None] = []
+    for place in forwards(closed.jaxpr):
+        if place is not None and isinstance(leaves[dynamic[place]], Value):
+            forwarded.append(used.index(place))
+        else:
+            forwarded.append(None)
     return Traced(
         kernel=kernel,
         out_tree=out_tree,
         out_avals=tuple(avals),
         dynamic=tuple(dynamic[place] for place in used),
         plain=tuple(i for i, leaf in enumerate(leaves) if isinstance(leaf, int | float) and i not in dynamic),
-        forwards=forwarded,
+        forwards=tuple(forwarded),
         program=program,
         consts=tuple(closed.consts),
         dtypes=tuple(closed.in_avals[place].dtype for place in used),
@@ -128,60 +144,87 @@ def _trace(kernel: Kernel, tree: Any, leaves: Leaves, dynamic: tuple[int, ...]) 
     )
 
 
-def _check_numbers(jaxpr: Any, places: Leaves) -> None:
+def _inner(equation: JaxprEqn) -> Jaxpr | None:
+    """Return the jitted function that an equation calls; None for any other operation."""
+    if equation.primitive.name not in _JIT_NAMES:
+        return None
+    jaxpr: Jaxpr = equation.params["jaxpr"].jaxpr
+    return jaxpr
+
+
+def _check_numbers(jaxpr: Jaxpr, places: Sequence[int]) -> None:
     """Raise unless plain numbers go directly to jitted functions, because Python's arithmetic differs from jax's."""
     numbers = {jaxpr.invars[place] for place in places}
     for equation in jaxpr.eqns:
-        if equation.primitive.name not in ("jit", "pjit"):
-            for var in equation.invars:
-                if not hasattr(var, "val") and var in numbers:
-                    raise _Untraceable
+        if _inner(equation) is None and not numbers.isdisjoint(_variables(equation.invars)):
+            raise _Untraceable
 
 
-def _work_nbytes(jaxpr: Any) -> int:
-    """Return the total size of all intermediate results, including those of nested jitted functions [byte]."""
-    inner = [equation.params["jaxpr"].jaxpr for equation in jaxpr.eqns if equation.primitive.name in ("jit", "pjit")]
-    outer = [equation for equation in jaxpr.eqns if equation.primitive.name not in ("jit", "pjit")]
-    avals = [var.aval for equation in outer for var in equation.outvars if hasattr(var.aval, "dtype")]
-    return int(sum(aval.size * aval.dtype.itemsize for aval in avals) + sum(map(_work_nbytes, inner)))
-
-
-def _used(jaxpr: Any) -> list[bool]:
-    """Return for each argument whether the result depends on it, following nested jitted functions."""
+def _variables(atoms: Sequence[Var | Literal]) -> list[Var]:
+    """Return the variables among operands; the others are literals, which cannot be hashed."""
     from jax.extend.core import Literal
 
-    live = {var for var in jaxpr.outvars if not isinstance(var, Literal)}
+    return [atom for atom in atoms if not isinstance(atom, Literal)]
+
+
+def _work_nbytes(jaxpr: Jaxpr) -> int:
+    """Return the total size of all intermediate results, including those of nested jitted functions [byte]."""
+    total = 0
+    for equation in jaxpr.eqns:
+        inner = _inner(equation)
+        if inner is None:
+            total += results_nbytes(equation)
+        else:
+            total += _work_nbytes(inner)
+    return total
+
+
+def results_nbytes(equation: JaxprEqn) -> int:
+    """Return the size of the arrays that an operation returns [byte]."""
+    avals: list[Array] = [var.aval for var in equation.outvars if hasattr(var.aval, "dtype")]
+    return int(sum(aval.size * aval.dtype.itemsize for aval in avals))
+
+
+def _used(jaxpr: Jaxpr) -> list[bool]:
+    """Return for each argument whether the result depends on it, following nested jitted functions."""
+    live = set(_variables(jaxpr.outvars))
     for equation in reversed(jaxpr.eqns):
-        if not (live & set(equation.outvars) or equation.effects):
+        if live.isdisjoint(equation.outvars) and not equation.effects:
             continue
-        is_call = equation.primitive.name in ("jit", "pjit")
-        flags = _used(equation.params["jaxpr"].jaxpr) if is_call else [True] * len(equation.invars)
-        inputs = [var for var, is_used in zip(equation.invars, flags, strict=True) if is_used]
-        live |= {var for var in inputs if not isinstance(var, Literal)}
+        inputs = equation.invars
+        inner = _inner(equation)
+        if inner is not None:
+            inputs = [var for var, is_used in zip(inputs, _used(inner), strict=True) if is_used]
+        live.update(_variables(inputs))
     return [var in live for var in jaxpr.invars]
 
 
-def forwards(jaxpr: Any) -> list[int | None]:
+def forwards(jaxpr: Jaxpr) -> list[int | None]:
     """Return for each result the argument that it forwards, also through nested jits; None if it is computed."""
     from jax.extend.core import Literal
 
-    known: dict[Any, int | None] = {var: i for i, var in enumerate(jaxpr.invars)}
+    known: dict[Var, int | None] = {var: i for i, var in enumerate(jaxpr.invars)}
 
-    def find(var: Any) -> int | None:
-        return None if isinstance(var, Literal) else known.get(var)
+    def find(atom: Var | Literal) -> int | None:
+        return None if isinstance(atom, Literal) else known.get(atom)
 
     for equation in jaxpr.eqns:
-        if equation.primitive.name in ("jit", "pjit"):
-            inner = forwards(equation.params["jaxpr"].jaxpr)
-            for var, place in zip(equation.outvars, inner, strict=True):
-                known[var] = None if place is None else find(equation.invars[place])
+        inner = _inner(equation)
+        if inner is None:
+            continue
+        for var, place in zip(equation.outvars, forwards(inner), strict=True):
+            if place is not None:
+                known[var] = find(equation.invars[place])
     return [find(var) for var in jaxpr.outvars]
 
 
-def _is_data(leaf: Any) -> bool:
+def _is_data(leaf: Leaf) -> bool:
     """Whether a leaf is an array or a value, not a plain number or text."""
     return hasattr(leaf, "dtype")
 
 
-def _example(leaf: Any) -> Any:
-    return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype) if _is_data(leaf) else leaf  # type: ignore[no-untyped-call]
+def _example(leaf: Leaf) -> Leaf:
+    """Return the shape and dtype of an array or a value, or a plain number unchanged."""
+    if _is_data(leaf):
+        return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype)  # type: ignore[no-untyped-call]
+    return leaf
