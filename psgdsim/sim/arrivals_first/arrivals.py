@@ -48,9 +48,12 @@ class Columns:
     """The workers' steps as columns, in chronological order."""
 
     def __init__(self) -> None:
-        self.worker, self.update = array("q"), array("q")  # the worker, and its gradient's index from 0
-        self.staleness, self.time = array("q"), array("d")  # staleness, and the step's end time [s]
-        self.computing, self.transfer = array("d"), array("d")  # in that step [s]
+        self.worker = array("q")
+        self.update = array("q")  # the index of the step's gradient among all updates, from 0
+        self.staleness = array("q")
+        self.time = array("d")  # when the step ends [s]
+        self.computing = array("d")  # the step's compute time [s]
+        self.transfer = array("d")  # the step's time with a message in flight [s]
 
     def __len__(self) -> int:
         return len(self.time)
@@ -65,7 +68,7 @@ class Arrivals:
 
     Args:
         draws: for each worker, a function from a computation's start time to its duration [s].
-        frames: how large messages are.
+        frames: the sizes of the messages.
         overhead: the size that each message adds to its frame on the links [byte].
         links: the links, with no message in flight yet.
         occupancy: tracks which messages are on which links.
@@ -78,10 +81,10 @@ class Arrivals:
         now: the time [s].
         num_workers: the number of workers.
         num_updates: how many gradients the server has applied.
-        num_told: how many workers it has told to end.
+        num_told: how many workers it has told to stop.
         idle: the total time with no message in flight, during which the server only waited [s].
-        update: the number of the last gradient of each worker that was applied, from 0; negative before the first, and
-            once one has come too late.
+        update: for each worker, the index of its last applied gradient among all updates, from 0; negative before its
+            first gradient, and once one has arrived after the last step.
     """
 
     def __init__(
@@ -94,32 +97,51 @@ class Arrivals:
         series: Series,
         timeline: Timeline | None = None,
     ) -> None:
-        num = self.num_workers = len(draws)
-        self._draws, self._frames, self._series, self._timeline = draws, frames, series, timeline
-        sizes = frames.question, frames.push, frames.answer, frames.end
-        self._question, self._push, self._answer, self._end = (8.0 * (size[0] + overhead) for size in sizes)  # [bit]
-        self._answered = [0.0] * num  # when the server last replied to each worker
-        self._links, self._occupancy = links, occupancy
-        self._up, self._down = links.up.link, links.down.link
+        num = len(draws)
+        self.num_workers = num
+        self._draws = draws
+        self._frames = frames
+        self._links = links
+        self._up = links.up.link
+        self._down = links.down.link
+        self._occupancy = occupancy
+        self._series = series
+        self._timeline = timeline
+
+        # The sizes of the messages on the links [bit].
+        self._question = _nbits(frames.question, overhead)
+        self._push = _nbits(frames.push, overhead)
+        self._answer = _nbits(frames.answer, overhead)
+        self._end = _nbits(frames.end, overhead)
+
         self.columns = Columns()
         self.taken: list[tuple[int, int]] = []
-        self.now, self.idle, self.num_updates, self.num_told = 0.0, 0.0, 0, 0
-        self._computing = [0.0] * num  # compute time per worker, including the current computation
-        self._through = [-math.inf] * num  # when the latest computation ends
-        self._waiting = [0.0] * num  # each worker's total wait for the server
-        self._alone = [math.inf] * num  # when its current wait began, or it stopped
-        self._version = [_ASKING] * num  # of the parameters that each worker has, or is being sent
+        self.now = 0.0
+        self.idle = 0.0
+        self.num_updates = 0
+        self.num_told = 0
+
+        # The state of each worker; times are in seconds.
         self.update = [_ASKING] * num
+        self._version = [_ASKING] * num  # of the parameters that it has, or is being sent
         self._staleness = [0] * num  # of its last gradient
-        self._pull = [0.0] * num  # duration of the first model request, until it is counted
-        self._took = [0.0] * num  # how long its last computation takes
-        self._number = num
-        # Entries: the time of entering the links, the time and order of sending, and the worker.
-        delay = links.up.delay
-        self._pushes: list[tuple[float, float, int, int]] = [(delay, 0.0, worker, worker) for worker in range(num)]
-        self._answers: deque[tuple[float, int, float]] = deque()  # time, worker and size
-        self._queue: deque[int] = deque()  # who has pushed and waits to be told to end
-        self._is_over = self._is_ending = False
+        self._computing = [0.0] * num  # its total compute time, including the current computation
+        self._took = [0.0] * num  # the duration of its latest computation
+        self._through = [-math.inf] * num  # when that computation ends
+        self._waiting = [0.0] * num  # its total wait for the server
+        self._alone = [math.inf] * num  # when its current wait began, or it stopped
+        self._answered = [0.0] * num  # when the server last replied to it
+        self._pull = [0.0] * num  # the duration of its first model request, until a step counts it
+
+        # A heap of (time of entering the links, time of sending, order of sending, worker). It starts with each
+        # worker's request for the model.
+        self._pushes = [(links.up.delay, 0.0, worker, worker) for worker in range(num)]
+        self._number = num  # the order of the next push
+        # (time of entering the links, worker, bits); all answers have the same delay, so they need no heap.
+        self._answers: deque[tuple[float, int, float]] = deque()
+        self._queue: deque[int] = deque()  # the workers that wait to be told to stop
+        self._is_over = False  # whether the server has ended its last step
+        self._is_ending = False  # whether a message that stops a worker is in flight
 
     def end(self) -> None:
         """Continue until each worker has pushed once more and has been told to stop."""
@@ -128,11 +150,19 @@ class Arrivals:
 
     def run_until(self, num_updates: float) -> None:
         """Continue until the server has made `num_updates` updates, or no events remain."""
-        up, down, pushes, answers = self._up, self._down, self._pushes, self._answers
-        occupancy, ups, downs = self._occupancy, self._links.up.routes, self._links.down.routes
-        version, series = self._version, self._series
+        # Local names are faster than attributes, and this loop runs four times per gradient.
+        up = self._up
+        down = self._down
+        pushes = self._pushes
+        answers = self._answers
+        occupancy = self._occupancy
+        ups = self._links.up.routes
+        downs = self._links.down.routes
+        version = self._version
+        series = self._series
         while self.num_updates < num_updates:
-            taken, arrived = up.next_finish, down.next_finish
+            taken = up.next_finish
+            arrived = down.next_finish
             start = pushes[0][0] if pushes else math.inf
             answer = answers[0][0] if answers else math.inf
             time = min(taken, arrived, start, answer)
@@ -140,7 +170,9 @@ class Arrivals:
                 return
             if time > series.edge:
                 series.advance(time)
-            self.now = self._links.now = time
+            self.now = time
+            self._links.now = time
+            # The order of the branches is the order of simultaneous events.
             if time == taken:
                 worker = up.finish()
                 occupancy.leave(ups[worker], time)
@@ -150,9 +182,12 @@ class Arrivals:
                 occupancy.leave(downs[worker], time)
                 self._receive_answer(worker, time)
             elif time == start:
-                worker = heappop(pushes)[3]
+                _, _, _, worker = heappop(pushes)
                 occupancy.enter(ups[worker], time)
-                up.enter(worker, self._question if version[worker] == _ASKING else self._push, time)
+                if version[worker] == _ASKING:
+                    up.enter(worker, self._question, time)
+                else:
+                    up.enter(worker, self._push, time)
             else:
                 _, worker, nbits = answers.popleft()
                 occupancy.enter(downs[worker], time)
@@ -160,7 +195,9 @@ class Arrivals:
 
     def num_pushed_since(self, worker: int) -> int:
         """Return how many gradients a worker has pushed since its last step ended."""
-        return int(-math.inf < self._through[worker] <= self.now)
+        through = self._through[worker]
+        has_pushed = -math.inf < through <= self.now  # it is -inf before the first computation
+        return 1 if has_pushed else 0
 
     def seconds(self, worker: int) -> dict[str, float]:
         """Return the seconds of a worker by activity until now."""
@@ -172,8 +209,9 @@ class Arrivals:
     # --- the server -------------------------------------------------------------------------------------------
 
     def _take(self, worker: int, now: float) -> None:
-        """Take what a worker has pushed, and answer."""
-        version, timeline = self._version[worker], self._timeline
+        """Handle a worker's request or gradient at the server, and reply."""
+        version = self._version[worker]
+        timeline = self._timeline
         self._answered[worker] = now
         if timeline is not None:
             self._note_push(timeline, worker, now)
@@ -186,8 +224,9 @@ class Arrivals:
             self._end_next(now)
             return
         else:
-            self._staleness[worker] = self.num_updates - version
-            self.taken.append((worker, self.num_updates - version))
+            staleness = self.num_updates - version
+            self._staleness[worker] = staleness
+            self.taken.append((worker, staleness))
             self.update[worker] = self.num_updates
             self.num_updates += 1
             self._version[worker] = self.num_updates
@@ -203,7 +242,7 @@ class Arrivals:
         timeline.push(worker, through, now, self._frames.push[0])
 
     def _end_next(self, now: float) -> None:
-        """Tell the next worker to end, unless one is being told."""
+        """Tell the next worker to stop, unless such a message is still in flight."""
         if self._queue and not self._is_ending:
             worker = self._queue.popleft()
             self._waiting[worker] += now - self._alone[worker]
@@ -216,35 +255,59 @@ class Arrivals:
     # --- workers ----------------------------------------------------------------------------------------------
 
     def _receive_answer(self, worker: int, now: float) -> None:
-        """Take an answer, end the step, and compute the next gradient."""
-        update, columns = self.update[worker], self.columns
+        """Handle the server's reply at a worker: end its step, and compute the next gradient."""
+        update = self.update[worker]
         if self._timeline is not None:
-            size = self._frames.end if update == _LEAVING else self._frames.answer
-            self._timeline.pull(worker, self._answered[worker], now, size[0])
-            if update not in (_LEAVING, _ASKING):
-                self._timeline.end_step(worker)
+            self._note_answer(self._timeline, worker, now)
         if update == _LEAVING:
             self._is_ending = False
             self._alone[worker] = now
             self._end_next(now)
+        elif update == _ASKING:
+            self._pull[worker] = now
+            self._compute(worker, now)
         else:
-            if update == _ASKING:
-                self._pull[worker] = now
-            else:
-                columns.worker.append(worker)
-                columns.update.append(update)
-                columns.staleness.append(self._staleness[worker])
-                columns.time.append(now)
-                columns.computing.append(self._took[worker])
-                columns.transfer.append(now - self._through[worker] + self._pull[worker])
-                self._pull[worker] = 0.0
-            took = self._took[worker] = self._draws[worker](now)
-            if not took < math.inf:
-                raise Parted(f"worker {worker} is never through")
-            self._computing[worker] += took
-            self._through[worker] = now + took
-            through = self._through[worker]
-            heappush(self._pushes, (through + self._links.up.delay, through, self._number, worker))
-            self._number += 1
-        if not (self._up or self._down or self._answers) and self._pushes:
-            self.idle += max(0.0, self._pushes[0][0] - self._links.up.delay - now)
+            self._end_step(worker, update, now)
+            self._compute(worker, now)
+
+        # With nothing in flight, the server is idle until the next push is sent.
+        is_in_flight = self._up or self._down or self._answers
+        if not is_in_flight and self._pushes:
+            next_send = self._pushes[0][0] - self._links.up.delay
+            self.idle += max(0.0, next_send - now)
+
+    def _note_answer(self, timeline: Timeline, worker: int, now: float) -> None:
+        """Record the server's reply, and the end of the step that it completes."""
+        update = self.update[worker]
+        nbytes, _ = self._frames.end if update == _LEAVING else self._frames.answer
+        timeline.pull(worker, self._answered[worker], now, nbytes)
+        if update not in (_LEAVING, _ASKING):
+            timeline.end_step(worker)
+
+    def _end_step(self, worker: int, update: int, now: float) -> None:
+        columns = self.columns
+        columns.worker.append(worker)
+        columns.update.append(update)
+        columns.staleness.append(self._staleness[worker])
+        columns.time.append(now)
+        columns.computing.append(self._took[worker])
+        columns.transfer.append(now - self._through[worker] + self._pull[worker])
+        self._pull[worker] = 0.0
+
+    def _compute(self, worker: int, now: float) -> None:
+        """Draw the duration of a worker's next gradient, and schedule its push."""
+        took = self._draws[worker](now)
+        self._took[worker] = took
+        if not took < math.inf:  # also true for NaN
+            raise Parted(f"worker {worker} is never through")
+        self._computing[worker] += took
+        through = now + took
+        self._through[worker] = through
+        heappush(self._pushes, (through + self._links.up.delay, through, self._number, worker))
+        self._number += 1
+
+
+def _nbits(size: FrameSize, overhead: int) -> float:
+    """Return the size of a frame on the links [bit]."""
+    nbytes, _ = size
+    return 8.0 * (nbytes + overhead)

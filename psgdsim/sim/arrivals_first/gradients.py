@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 
 from psgdsim.base import trees
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.per_rank import Parted
+from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core.task import Task, TrainState
+from psgdsim.sim.network.max_min import Ints
+from psgdsim.sim.values.handles import TreeDef
 from psgdsim.sim.values.tracing import forwards
 from psgdsim.strategies.async_updates import AsyncUpdates
+
+if TYPE_CHECKING:
+    from jax.extend.core import ClosedJaxpr
 
 LONGEST: Final = 1024
 """The number of updates dispatched to jax at once; the simulation runs at most one more such batch ahead."""
@@ -28,56 +34,117 @@ class Kept(NamedTuple):
         compensator: the state of the delay compensation.
     """
 
-    params: Any
-    encoder: Any
-    decoder: Any
-    compensator: Any
+    params: Params
+    encoder: PyTree
+    decoder: PyTree
+    compensator: PyTree
+
+
+class Batch(NamedTuple):
+    """Consecutive updates: the worker, the loss and the codec's mark of each.
+
+    `losses` and `marks` may be padded to `LONGEST` entries, and may still be being computed.
+    """
+
+    workers: Ints
+    losses: Array
+    marks: Array
+
+
+class _Updated(NamedTuple):
+    """The result of one update: the server's state, the worker's state, the loss and the codec's mark."""
+
+    state: TrainState
+    kept: Kept
+    loss: Array
+    mark: Array
+
+
+class _Trace(NamedTuple):
+    """The trace of one update, with the shapes of its result and of the payload that the worker sends."""
+
+    jaxpr: ClosedJaxpr
+    result: _Updated
+    payload: Payload
+
+
+_Carry = tuple[TrainState, list[Array]]
+"""The server's state, and the leaves of all workers' `Kept`."""
 
 
 class Values:
     """The model and the state of all workers. Raises `Parted` if an update cannot be the body of a compiled loop.
 
-    `payload` is what a worker sends, as shapes and dtypes. `has_marked` says whether the codec has marked an update, as
-    far as is known. A resumed run gives `saved`, the result of `state`; its gradients up to there are only recalled.
+    `payload` is what a worker sends, as shapes and dtypes. `has_marked` says whether the codec has marked any of the
+    updates whose results have been read. A resumed run passes `saved`, the result of `state`; the gradients up to that
+    checkpoint are not computed again.
     """
 
     def __init__(
         self, task: Task, rule: AsyncUpdates, num_workers: int, saved: Mapping[str, Any] | None = None
     ) -> None:
-        self._task, self._rule, self._num = task, rule, num_workers
+        self._task = task
+        self._rule = rule
+        self._num = num_workers
         self._order = task.blocks(num_workers)
         self._steps = np.zeros(num_workers, np.int64)  # steps done by each worker
         self._todo = np.zeros(0, np.int64)  # the workers of the pending gradients
-        self._done: list[tuple[Any, Any, Any]] = []  # workers, losses and codec marks of applied batches
+        self._done: list[Batch] = []  # applied since the last `take`
+        self._unsaved: list[Batch] = []  # applied since the last checkpoint
         self._num_done = 0
-        self._state: TrainState = task.init.function(0, None)
-        params = self._state.params
-        codec = task.init_codec.function(params)
-        compensator = () if rule.compensation is None else rule.compensation.start.function(params)
+        self._losses = np.zeros(0, np.float32)  # of all updates that are saved
+        self._marks = np.zeros(0, np.int32)  # likewise
         self.has_marked = False
-        self.payload, self._consts, self._run, self._kept = self._traced(Kept(params, codec, codec, compensator))
-        self._losses, self._marks = np.zeros(0, np.float32), np.zeros(0, np.int32)  # of all updates that are saved
-        self._unsaved: list[tuple[Any, Any, Any]] = []  # like `_done`, since the last checkpoint
+
+        self._state: TrainState = task.init.function(0, None)
+        row = self._initial_row()
+        trace = self._trace(row)
+        is_fixed = self._fixed_leaves(trace)
+        self.payload = trace.payload
+        self._consts = tuple(trace.jaxpr.consts)
+        self._run = jax.jit(_many(_one(trace, row), is_fixed), donate_argnums=1)
+        self._kept = _for_all_workers(row, is_fixed, num_workers)
         if saved is not None:
-            self._losses, self._marks = saved["losses"], saved["marks"]
-            copies = [jnp.array(leaf) for leaf in saved["tensors"]]  # they are donated, and may be one array
-            self._state, self._kept = jax.tree.unflatten(jax.tree.structure((self._state, self._kept)), copies)
+            self._restore(saved)
+
+    def _initial_row(self) -> Kept:
+        """Return the state with which every worker starts."""
+        params = self._state.params
+        codec = self._task.init_codec.function(params)
+        compensator = ()
+        if self._rule.compensation is not None:
+            compensator = self._rule.compensation.start.function(params)
+        return Kept(params, codec, codec, compensator)
+
+    def _restore(self, saved: Mapping[str, Any]) -> None:
+        self._losses = saved["losses"]
+        self._marks = saved["marks"]
+        copies = [jnp.array(leaf) for leaf in saved["tensors"]]  # they are donated, and may be one array
+        structure = jax.tree.structure((self._state, self._kept))
+        self._state, self._kept = jax.tree.unflatten(structure, copies)
 
     def state(self) -> dict[str, Any]:
         """Return the state needed to resume. It has a loss per update, because a resumed run writes all rows again."""
         self._apply(len(self._todo))
-        (_, losses, marks), self._unsaved = _joined(self._unsaved), []
-        self.has_marked |= bool(marks.any())
-        self._losses, self._marks = np.append(self._losses, losses), np.append(self._marks, marks)
+        _, losses, marks = _joined(self._unsaved)
+        self._unsaved = []
+        self._note(marks)
+        self._losses = np.append(self._losses, losses)
+        self._marks = np.append(self._marks, marks)
         return {"tensors": jax.tree.leaves((self._state, self._kept)), "losses": self._losses, "marks": self._marks}
 
     # --- what has been computed -------------------------------------------------------------------------------
 
-    def add(self, workers: Any) -> None:
+    def _note(self, marks: Array) -> None:
+        """Update `has_marked`; this waits until the marks have been computed."""
+        if np.asarray(marks).any():
+            self.has_marked = True
+
+    def add(self, workers: Ints) -> None:
         """Queue the workers of the next gradients, which are computed in full batches or on demand."""
-        if self._num_done < len(self._losses):
+        if self._num_done < len(self._losses):  # a resumed run has not reached its checkpoint yet
             known = slice(self._num_done, self._num_done + len(workers))
-            self._done.append((workers, self._losses[known], self._marks[known]))
+            self._done.append(Batch(workers, self._losses[known], self._marks[known]))
             self._steps += np.bincount(workers, minlength=self._num)
             self._num_done = known.stop
             return
@@ -85,22 +152,27 @@ class Values:
         while len(self._todo) >= LONGEST:
             self._apply(LONGEST)
 
-    def params(self) -> Any:
+    def params(self) -> Params:
         """Return the parameters after all updates so far."""
         self._apply(len(self._todo))
         return jax.tree.map(lambda leaf: leaf.copy(), self._state.params)  # the originals are donated to jax
 
-    def take(self) -> tuple[Any, Any, Any]:
-        """Return the workers, losses and codec marks of the gradients applied since the last call."""
+    def take(self) -> Batch:
+        """Return the updates applied since the last call, without padding."""
         self._apply(len(self._todo))
-        (workers, losses, marks), self._done = _joined(self._done), []
-        self.has_marked |= bool(marks.any())
-        return workers, losses, marks
+        batch = _joined(self._done)
+        self._done = []
+        self._note(batch.marks)
+        return batch
 
     def last_loss(self) -> float | None:
         """Return a recent loss of the first worker that is already computed, or None."""
-        for workers, losses, _ in self._done[-1:-4:-1]:
-            if (type(losses) is np.ndarray or losses.is_ready()) and (places := np.flatnonzero(workers == 0)).size:
+        for workers, losses, _ in reversed(self._done[-3:]):
+            is_ready = type(losses) is np.ndarray or losses.is_ready()
+            if not is_ready:
+                continue
+            places = np.flatnonzero(workers == 0)
+            if places.size:
                 return float(np.asarray(losses)[places[-1]])
         return None
 
@@ -111,154 +183,181 @@ class Values:
         if not num:
             return
         if len(self._done) > 1:  # the last batch may be in flight; wait for the one before
-            self.has_marked |= bool(np.asarray(self._done[-2][2]).any())
-        workers, self._todo = self._todo[:num], self._todo[num:]
+            self._note(self._done[-2].marks)
+        workers = self._todo[:num]
+        self._todo = self._todo[num:]
         steps, ids = self._draw(workers)
         server_steps = (self._num_done + np.arange(num)) // self._num
+        # Padding gives every batch the same shapes, so that the loop is compiled once.
         inputs = [_filled_up(each) for each in (workers, ids, steps, server_steps)]
         state, losses, marks = self._run(self._consts, (self._state, self._kept), inputs, np.int32(num))
         self._state, self._kept = state
-        self._done.append((workers, losses, marks))
+        batch = Batch(workers, losses, marks)
+        self._done.append(batch)
         if self._task.schedule.is_saved:
-            self._unsaved.append(self._done[-1])
+            self._unsaved.append(batch)
         self._num_done += num
 
-    def _draw(self, workers: Any) -> tuple[Any, Any]:
+    def _draw(self, workers: Ints) -> tuple[Ints, Ints]:
         """Return the step of each gradient, counted by its worker, and its sample ids."""
+        # Sorted by worker, each one's gradients are consecutive steps, whose samples one call returns.
         order = np.argsort(workers, kind="stable")
         present, firsts, counts = np.unique(workers[order], return_index=True, return_counts=True)
-        steps = np.empty(len(workers), np.int64)
-        steps[order] = 1 + np.arange(len(workers)) - np.repeat(firsts - self._steps[present], counts)
-        starts = (1 + self._steps[present]).tolist()
-        spans = map(self._order.span, starts, counts.tolist(), present.tolist())
-        ids = np.concatenate(list(spans))[np.argsort(order)]
+        starts = 1 + self._steps[present]
+        position = np.arange(len(workers)) - np.repeat(firsts, counts)
+        steps = np.repeat(starts, counts) + position
+        spans = map(self._order.span, starts.tolist(), counts.tolist(), present.tolist())
+        ids = np.concatenate(list(spans))
         self._steps[present] += counts
-        return steps, ids
+        unsort = np.argsort(order)
+        return steps[unsort], ids[unsort]
 
-    def _traced(self, row: Kept) -> tuple[Any, Any, Callable[..., Any], list[Any]]:
-        """Trace an update.
+    def _trace(self, row: Kept) -> _Trace:
+        """Trace an update, given a worker's initial state; raise `Parted` if it cannot be the body of a loop."""
+        payload: Payload = None
 
-        Args:
-            row: a worker's initial state.
-
-        Returns:
-            The payload's shapes, the kernels' constants, a jitted function for many updates, and the leaves of the
-            per-worker state. Each leaf has one row per worker, unless no update changes it.
-        """
-        from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
-
-        payload: Any = None
-
-        def update(*arguments: Any) -> Any:
+        def update(*arguments: PyTree) -> _Updated:
             nonlocal payload
             result, sent = self._update(*arguments)
             payload = jax.tree.map(_shape, sent)
             return result
 
-        numbers: Any = np.int32(0)
-        example = self._state, row, numbers, self._order.span(1, 1, 0)[0], numbers, numbers
+        zero = np.int32(0)
+        ids = self._order.span(1, 1, 0)[0]
         try:
-            closed, shapes = jax.make_jaxpr(update, return_shape=True)(*example)
+            jaxpr, result = jax.make_jaxpr(update, return_shape=True)(self._state, row, zero, ids, zero, zero)
         except (jax.errors.JAXTypeError, jax.errors.JAXIndexError):
             raise Parted("a kernel reads its values") from None
-        if trees.types(shapes[0]) != trees.types(self._state) or _shapes(shapes[1]) != _shapes(row):
+        if trees.types(result.state) != trees.types(self._state) or _shapes(result.kept) != _shapes(row):
             raise Parted("an update changes the type of a state")
-        structure: Any = jax.tree.structure(shapes)
+        return _Trace(jaxpr, result, payload)
 
-        rows: list[Any]
-        kind: Any
-        rows, kind = jax.tree.flatten(row)
+    def _fixed_leaves(self, trace: _Trace) -> list[bool]:
+        """Return for each leaf of `Kept` whether an update leaves it unchanged; all workers then share one copy."""
+        # Both the arguments and the result begin with the leaves of the server's state, and then those of `Kept`.
         first = len(jax.tree.leaves(self._state))
-        came_from = forwards(closed.jaxpr)[first : first + len(rows)]
-        is_fixed = [place == first + i for i, place in enumerate(came_from)]
+        num = len(jax.tree.leaves(trace.result.kept))
+        came_from = forwards(trace.jaxpr.jaxpr)
+        return [came_from[place] == place for place in range(first, first + num)]
 
-        def one(consts: Any, state: Any, row: list[Any], *others: Any) -> Any:
-            arguments = jax.tree.leaves((state, kind.unflatten(row), *others))
-            state, kept, loss, mark = structure.unflatten(jaxpr_as_fun(ClosedJaxpr(closed.jaxpr, consts))(*arguments))
-            return state, jax.tree.leaves(kept), loss, mark
-
-        run = jax.jit(_many(one, is_fixed), donate_argnums=1)
-        # Copy, because the carry is donated and both ends of a codec start with the same arrays.
-        pairs = zip(rows, is_fixed, strict=True)
-        kept = [jax.numpy.array(leaf) if is_one else _repeat(leaf, self._num) for leaf, is_one in pairs]
-        return payload, tuple(closed.consts), run, kept
-
-    def _update(self, state: TrainState, kept: Kept, worker: Any, ids: Any, step: Any, server_step: Any) -> Any:
+    def _update(
+        self, state: TrainState, kept: Kept, worker: Array, ids: Array, step: Array, server_step: Array
+    ) -> tuple[_Updated, Payload]:
         """Compute one gradient and apply it, as the programs of `parameter_server` do.
 
         Args:
-            state: of the server.
-            kept: of the worker.
-            worker: its rank.
-            ids: of the samples.
-            step: the worker's.
-            server_step: how many steps the server has ended.
+            state: the server's state.
+            kept: the worker's state.
+            worker: the worker's rank.
+            ids: the ids of the samples.
+            step: the worker's step.
+            server_step: the number of steps that the server has ended.
 
         Returns:
-            The state, what is kept, the loss and the codec's mark; and what was sent.
+            The result of the update, and the payload that the worker sent.
         """
-        task, compensation, compensator = self._task, self._rule.compensation, kept.compensator
+        task = self._task
         [loss], [gradient] = task.gradients.function([kept.params], [ids], *task.draws(step))
         encoded = task.encode.function(gradient, kept.encoder, worker, step)
-        (payload, encoder), mark = encoded if task.encode.judge is not None else (encoded, np.int32(0))
+        mark: Array = np.int32(0)
+        if task.encode.judge is not None:  # a kernel with a judge returns a mark beside its result
+            encoded, mark = encoded
+        payload, encoder = encoded
         gradient, decoder = task.decode.function(payload, kept.decoder, state.params)
+
+        compensation = self._rule.compensation
+        compensator = kept.compensator
         if compensation is not None:
             gradient, compensator = compensation.compensate.function(gradient, state.params, kept.params, compensator)
-        if task.optimizer.schedule is not None:
+        if task.optimizer.schedule is not None:  # a schedule counts the server's steps, not single updates
             state = state._replace(step=server_step)
         state = task.apply.function(state, gradient)
-        return (state, Kept(state.params, encoder, decoder, compensator), loss, mark), payload
+        return _Updated(state, Kept(state.params, encoder, decoder, compensator), loss, mark), payload
 
 
-def _many(one: Callable[..., Any], is_fixed: Sequence[bool]) -> Callable[..., Any]:
+def _one(trace: _Trace, example: Kept) -> Callable[..., _Updated]:
+    """Return a traced update as a function `(consts, state, leaves of a row, worker, ...)`."""
+    from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
+
+    row_structure: TreeDef = jax.tree.structure(example)
+    result_structure: TreeDef = jax.tree.structure(trace.result)
+
+    def one(consts: Sequence[Array], state: TrainState, row: list[Array], *others: Array) -> _Updated:
+        arguments = jax.tree.leaves((state, row_structure.unflatten(row), *others))
+        function = jaxpr_as_fun(ClosedJaxpr(trace.jaxpr.jaxpr, consts))
+        result: _Updated = result_structure.unflatten(function(*arguments))
+        return result
+
+    return one
+
+
+def _many(one: Callable[..., _Updated], is_fixed: Sequence[bool]) -> Callable[..., PyTree]:
     """Return a function that takes a padded batch of updates and applies the first `num`.
 
     Args:
-        one: an update, `(consts, state, row, worker, ...) -> (state, row, loss, mark)`.
-        is_fixed: for each leaf of what is kept whether it is the same for all workers, and stays so.
+        one: a single update; see `_one`.
+        is_fixed: for each leaf of `Kept`, whether all workers share one copy that never changes.
     """
+    changing = [place for place, is_shared in enumerate(is_fixed) if not is_shared]
 
-    def many(consts: Any, carry: Any, inputs: Any, num: Any) -> Any:
-
-        def body(i: Any, carry: Any) -> Any:
-            (state, kept), losses, marks = carry
+    def many(consts: Sequence[Array], carry: _Carry, inputs: list[Array], num: Array) -> PyTree:
+        def body(i: Array, loop: PyTree) -> PyTree:
+            (state, kept), losses, marks = loop
             worker, *others = [each[i] for each in inputs]
-            row = [leaf if is_one else leaf[worker] for leaf, is_one in zip(kept, is_fixed, strict=True)]
-            state, row, loss, mark = one(consts, state, row, worker, *others)
-            kept = [
-                rows if is_one else rows.at[worker].set(leaf)
-                for rows, leaf, is_one in zip(kept, row, is_fixed, strict=True)
-            ]
-            return (state, kept), losses.at[i].set(loss), marks.at[i].set(mark)
+            row = list(kept)
+            for place in changing:
+                row[place] = kept[place][worker]
 
-        blank = jnp.zeros(LONGEST, jnp.float32), jnp.zeros(LONGEST, jnp.int32)
-        return jax.lax.fori_loop(0, num, body, (carry, *blank))
+            updated = one(consts, state, row, worker, *others)
+            row = jax.tree.leaves(updated.kept)
+            kept = list(kept)
+            for place in changing:
+                kept[place] = kept[place].at[worker].set(row[place])
+            return (updated.state, kept), losses.at[i].set(updated.loss), marks.at[i].set(updated.mark)
+
+        losses = jnp.zeros(LONGEST, jnp.float32)
+        marks = jnp.zeros(LONGEST, jnp.int32)
+        return jax.lax.fori_loop(0, num, body, (carry, losses, marks))
 
     return many
 
 
-def _joined(batches: Sequence[tuple[Any, Any, Any]]) -> list[Any]:
-    """Return the workers, losses and codec marks of batches, without their padding."""
-    parts = [[np.asarray(each)[: len(batch[0])] for each in batch] for batch in batches]
-    blank = np.zeros(0, np.int64), np.zeros(0, np.float32), np.zeros(0, np.int32)
-    return [np.concatenate(each) for each in zip(blank, *parts, strict=True)]
+def _for_all_workers(row: Kept, is_fixed: Sequence[bool], num: int) -> list[Array]:
+    """Return the leaves of a state, with a row for each of `num` workers unless the leaf is fixed."""
+    leaves = []
+    for leaf, is_shared in zip(jax.tree.leaves(row), is_fixed, strict=True):
+        if is_shared:
+            # Copy, because the carry is donated and both ends of a codec start with the same arrays.
+            leaves.append(jnp.array(leaf))
+        else:
+            leaves.append(jnp.repeat(jnp.asarray(leaf)[None], num, axis=0))
+    return leaves
 
 
-def _repeat(leaf: Any, num: int) -> Any:
-    """Stack `num` copies of a leaf."""
-    return jnp.repeat(jnp.asarray(leaf)[None], num, axis=0)
+def _joined(batches: Sequence[Batch]) -> Batch:
+    """Concatenate batches, without their padding."""
+    # The empty arrays give the result its dtypes, also if there are no batches.
+    workers = [np.zeros(0, np.int64)]
+    losses = [np.zeros(0, np.float32)]
+    marks = [np.zeros(0, np.int32)]
+    for batch in batches:
+        num = len(batch.workers)
+        workers.append(batch.workers)
+        losses.append(np.asarray(batch.losses)[:num])
+        marks.append(np.asarray(batch.marks)[:num])
+    return Batch(np.concatenate(workers), np.concatenate(losses), np.concatenate(marks))
 
 
-def _filled_up(numbers: Any) -> Any:
+def _filled_up(numbers: Ints) -> Array:
     """Pad integers with zeros to `LONGEST` rows."""
     found = np.zeros((LONGEST, *numbers.shape[1:]), np.int32)
     found[: len(numbers)] = numbers
     return found
 
 
-def _shapes(tree: Any) -> Any:
+def _shapes(tree: PyTree) -> tuple[TreeDef, list[tuple[int, ...]]]:
     return jax.tree.structure(tree), [np.shape(leaf) for leaf in jax.tree.leaves(tree)]
 
 
-def _shape(leaf: Any) -> Any:
+def _shape(leaf: Array) -> jax.ShapeDtypeStruct:
     return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype)  # type: ignore[no-untyped-call]

@@ -8,12 +8,14 @@ from typing import Any
 
 import numpy as np
 
+from psgdsim.base.types import Array
 from psgdsim.core.columns import ACTIVITIES, Step, row_of
 from psgdsim.core.trace import RankReport
 from psgdsim.sim.arrivals_first.arrivals import Arrivals, Columns, Frames, FrameSize
+from psgdsim.sim.network.max_min import Ints
 
 
-def _rows(table: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
+def _rows(table: Mapping[str, Array]) -> Iterator[dict[str, Any]]:
     """Yield the rows of a table that is given by its columns."""
     for values in zip(*(column.tolist() for column in table.values()), strict=True):
         yield dict(zip(table, values, strict=True))
@@ -21,7 +23,12 @@ def _rows(table: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
 
 def _total(*parts: tuple[int, FrameSize]) -> FrameSize:
     """Return the total size of frames, given as pairs of a count and a size."""
-    return sum(num * size[0] for num, size in parts), sum(num * size[1] for num, size in parts)
+    nbytes = 0
+    payload_nbytes = 0
+    for num, (frame, payload) in parts:
+        nbytes += num * frame
+        payload_nbytes += num * payload
+    return nbytes, payload_nbytes
 
 
 class WorkerRows:
@@ -29,25 +36,27 @@ class WorkerRows:
 
     Args:
         arrivals: the run's event loop.
-        frames: how large messages are.
+        frames: the sizes of the messages.
         batch_size: the samples of one gradient.
         keeps_all: whether to keep the rows of all steps, or only each worker's last one.
     """
 
     def __init__(self, arrivals: Arrivals, frames: Frames, batch_size: int, *, keeps_all: bool) -> None:
         self._batch_size = batch_size
-        self._arrivals, self._frames, self._keeps_all = arrivals, frames, keeps_all
+        self._arrivals = arrivals
+        self._frames = frames
+        self._keeps_all = keeps_all
         num = arrivals.num_workers
         self._steps = np.zeros(num, np.int64)  # steps finished by each worker
         self._first_update = 0  # the first update that is not yet settled
         self._losses = np.zeros(num, np.float32)  # of earlier updates whose reply is still in flight
         self._num_marked = np.zeros(num, np.int64)
         self._staleness = [Counter[int | float]() for _ in range(num)]
-        self._tables: list[dict[str, Any]] = []
+        self._tables: list[dict[str, Array]] = []
         self._num_told = 0  # tables already returned by `new`
 
-    def settle(self, workers: Any, losses: Any, marks: Any) -> None:
-        """Take the steps that have ended since the last time.
+    def settle(self, workers: Ints, losses: Array, marks: Array) -> None:
+        """Make the rows of the steps that have ended since the last call.
 
         Args:
             workers: the workers of the gradients applied since then, shape (n,).
@@ -55,52 +64,75 @@ class WorkerRows:
             marks: their codec marks, shape (n,).
         """
         arrivals = self._arrivals
-        columns, arrivals.columns = arrivals.columns, Columns()
-        worker, update = (np.array(each) for each in (columns.worker, columns.update))
-        place = update - self._first_update
+        columns = arrivals.columns
+        arrivals.columns = Columns()
+        worker = np.array(columns.worker)
+
+        # A step ends when its reply arrives. Its gradient is among `losses`, or was applied before the last call.
+        place = np.array(columns.update) - self._first_update
+        is_new = place >= 0
         loss = self._losses[worker]
-        loss[place >= 0] = losses[place[place >= 0]]
+        loss[is_new] = losses[place[is_new]]
         self._add(columns, worker, loss)
         self.mark(workers, marks)
-        last = np.array(arrivals.update) - self._first_update
-        self._losses[last >= 0] = losses[last[last >= 0]]
+
+        # Keep each worker's latest loss, because its reply may still be in flight.
+        latest = np.array(arrivals.update) - self._first_update
+        has_new = latest >= 0
+        self._losses[has_new] = losses[latest[has_new]]
         self._first_update += len(workers)
 
-    def mark(self, workers: Any, marks: Any) -> None:
-        """Count what the codec has marked.
+    def mark(self, workers: Ints, marks: Array) -> None:
+        """Count the updates that the codec has marked.
 
         Args:
-            workers: whose updates they were, shape (n,).
-            marks: of these, 0 for none, shape (n,).
+            workers: the worker of each update, shape (n,).
+            marks: the mark of each update, 0 for none, shape (n,).
         """
         np.add.at(self._num_marked, workers, marks != 0)
 
-    def _add(self, columns: Columns, worker: Any, loss: Any) -> None:
+    def _add(self, columns: Columns, worker: Ints, loss: Array) -> None:
         order = np.argsort(worker, kind="stable")  # by worker, and each one's steps in their order
-        mine = worker[order]
-        counts = np.bincount(mine, minlength=len(self._steps))
-        ends = np.cumsum(counts)
-        step = 1 + np.arange(len(mine)) - (ends - counts - self._steps)[mine]
-        self._steps += counts
+        rank = worker[order]
+        step = self._count_steps(rank)
         staleness = np.array(columns.staleness)[order]
-        pairs, numbers = np.unique(np.stack([mine, staleness]), axis=1, return_counts=True)
-        for (rank, value), number in zip(pairs.T.tolist(), numbers.tolist(), strict=True):
-            self._staleness[rank][value] += number
-        idle = np.zeros(len(mine))
-        spent = np.array(columns.computing)[order], idle, np.array(columns.transfer)[order], idle
-        time, nbytes = np.array(columns.time)[order], self._frames.question[0] + step * self._frames.push[0]
-        table = row_of(Step(mine, step, time, nbytes, spent, np.full(len(mine), self._batch_size), staleness))
-        self._tables.append(table | {"loss": loss[order], "version": np.array(columns.update)[order] + 1})
+        self._count_staleness(rank, staleness)
+
+        computing = np.array(columns.computing)[order]
+        transfer = np.array(columns.transfer)[order]
+        zero = np.zeros(len(rank))
+        spent = computing, zero, transfer, zero  # in the order of `ACTIVITIES`
+        time = np.array(columns.time)[order]
+        nbytes = self._frames.question[0] + step * self._frames.push[0]
+        samples = np.full(len(rank), self._batch_size)
+        table = row_of(Step(rank, step, time, nbytes, spent, samples, staleness))
+        version = np.array(columns.update)[order] + 1
+        self._tables.append(table | {"loss": loss[order], "version": version})
         if not self._keeps_all:
             self._keep_last()
 
+    def _count_steps(self, rank: Ints) -> Ints:
+        """Count new steps, given their ranks in ascending order; return the number of each within its worker."""
+        counts = np.bincount(rank, minlength=len(self._steps))
+        firsts = np.cumsum(counts) - counts
+        position = np.arange(len(rank)) - firsts[rank]
+        step: Ints = self._steps[rank] + 1 + position
+        self._steps += counts
+        return step
+
+    def _count_staleness(self, rank: Ints, staleness: Ints) -> None:
+        pairs, numbers = np.unique(np.stack([rank, staleness]), axis=1, return_counts=True)
+        for (worker, value), number in zip(pairs.T.tolist(), numbers.tolist(), strict=True):
+            self._staleness[worker][value] += number
+
     def _keep_last(self) -> None:
-        """Forget all rows but the last one of each worker."""
-        rank = np.concatenate([table["rank"] for table in self._tables])
-        last = len(rank) - 1 - np.unique(rank[::-1], return_index=True)[1]
-        self._tables = [
-            {name: np.concatenate([table[name] for table in self._tables])[last] for name in self._tables[0]}
-        ]
+        """Drop all rows but the last one of each worker."""
+        joined = {name: np.concatenate([table[name] for table in self._tables]) for name in self._tables[0]}
+        rank = joined["rank"]
+        # `unique` finds first occurrences, so it searches from the end.
+        _, from_end = np.unique(rank[::-1], return_index=True)
+        last = len(rank) - 1 - from_end
+        self._tables = [{name: column[last] for name, column in joined.items()}]
 
     @property
     def sent_nbytes(self) -> int:
@@ -108,16 +140,21 @@ class WorkerRows:
         num = len(self._steps)
         num_in_flight = sum(self._arrivals.num_pushed_since(worker) for worker in range(num))
         num_pushed = int(self._steps.sum()) + len(self._arrivals.columns) + num_in_flight
-        return _total((num, self._frames.question), (num_pushed, self._frames.push))[0]
+        nbytes, _ = _total((num, self._frames.question), (num_pushed, self._frames.push))
+        return nbytes
 
     @property
     def num_new(self) -> int:
-        """How many rows have been settled since `new` was asked last, if all are kept."""
-        return sum(len(table["step"]) for table in self._tables[self._num_told :]) if self._keeps_all else 0
+        """The number of rows settled since the last call of `new`; 0 unless all rows are kept."""
+        if not self._keeps_all:
+            return 0
+        return sum(len(table["step"]) for table in self._tables[self._num_told :])
 
     def new(self, every: int) -> Iterator[dict[str, Any]]:
         """Yield the rows settled since the last call, for the steps that are multiples of `every`."""
-        tables = self._tables[self._num_told :] if self._keeps_all else []
+        if not self._keeps_all:
+            return
+        tables = self._tables[self._num_told :]
         self._num_told += len(tables)
         for table in tables:
             places = np.flatnonzero(table["step"] % every == 0)
@@ -138,7 +175,8 @@ class WorkerRows:
     def _report(self, rank: int, rows: list[dict[str, Any]], digest: str) -> RankReport:
         num_pushed = int(self._steps[rank]) + self._arrivals.num_pushed_since(rank)
         sent = _total((1, self._frames.question), (num_pushed, self._frames.push))
-        seconds, num_replaced = self._arrivals.seconds(rank), int(self._num_marked[rank])
+        seconds = self._arrivals.seconds(rank)
+        num_replaced = int(self._num_marked[rank])
         report = _report(rank, rows, seconds, sent, digest, dict(self._staleness[rank]), num_replaced)
         report.samples = int(self._steps[rank]) * self._batch_size
         return report
@@ -148,40 +186,44 @@ class ServerRows:
     """The rows of the server's steps.
 
     Args:
-        rank: the server's.
+        rank: the server's rank.
         arrivals: the run's event loop.
-        frames: how large messages are.
+        frames: the sizes of the messages.
     """
 
     def __init__(self, rank: int, arrivals: Arrivals, frames: Frames) -> None:
-        self._rank, self._arrivals, self._frames = rank, arrivals, frames
+        self._rank = rank
+        self._arrivals = arrivals
+        self._frames = frames
         self.rows: list[dict[str, Any]] = []
-        self._since, self._idle = 0.0, 0.0
+        self._since = 0.0  # when the current step began [s]
+        self._idle = 0.0  # the server's total idle time until then [s]
 
     def add(self, staleness: Sequence[int]) -> dict[str, Any]:
-        """Close a step, now, and return its row.
-
-        Args:
-            staleness: of its gradients.
-        """
+        """End the current step, given the staleness of its gradients, and return its row."""
         arrivals = self._arrivals
-        idle, seconds = arrivals.idle - self._idle, arrivals.now - self._since
-        spent, mean = (0.0, 0.0, seconds - idle, idle), sum(staleness) / len(staleness)
-        row = row_of(Step(self._rank, len(self.rows) + 1, arrivals.now, self._sent()[0], spent, 0, mean))
+        idle = arrivals.idle - self._idle
+        seconds = arrivals.now - self._since
+        spent = (0.0, 0.0, seconds - idle, idle)  # in the order of `ACTIVITIES`
+        mean = sum(staleness) / len(staleness)
+        nbytes, _ = self._sent()
+        row = row_of(Step(self._rank, len(self.rows) + 1, arrivals.now, nbytes, spent, 0, mean))
         row["version"] = arrivals.num_updates
         self.rows.append(row)
-        self._since, self._idle = arrivals.now, arrivals.idle
+        self._since = arrivals.now
+        self._idle = arrivals.idle
         return row
 
     def _sent(self) -> FrameSize:
         arrivals = self._arrivals
-        num_answers = arrivals.num_updates + arrivals.num_workers
+        num_answers = arrivals.num_updates + arrivals.num_workers  # one per gradient, and one per first request
         return _total((num_answers, self._frames.answer), (arrivals.num_told, self._frames.end))
 
     def report(self, digest: str) -> RankReport:
         """Return the server's report."""
         arrivals = self._arrivals
-        seconds = dict(zip(ACTIVITIES, (0.0, 0.0, arrivals.now - arrivals.idle, arrivals.idle), strict=True))
+        spent = (0.0, 0.0, arrivals.now - arrivals.idle, arrivals.idle)
+        seconds = dict(zip(ACTIVITIES, spent, strict=True))
         staleness = dict(Counter(row["staleness"] for row in self.rows))
         return _report(self._rank, self.rows, seconds, self._sent(), digest, staleness, 0)
 
@@ -192,17 +234,18 @@ def _report(
     seconds: Mapping[Any, float],
     sent: FrameSize,
     digest: str,
-    staleness: dict[Any, int],
+    staleness: dict[int | float, int],
     num_replaced: int,
 ) -> RankReport:
+    sent_nbytes, payload_nbytes = sent
     return RankReport(
         rank=rank,
         rows=rows,
         events=[],
         dropped_events=0,
         seconds=dict(seconds),
-        sent_nbytes=sent[0],
-        payload_nbytes=sent[1],
+        sent_nbytes=sent_nbytes,
+        payload_nbytes=payload_nbytes,
         relay_nbytes=0,
         digest=digest,
         unread=0,

@@ -9,16 +9,17 @@ class Timeline:
     """The compute, send and receive events of each rank.
 
     Args:
-        num_workers: how many workers there are; the server comes after them.
-        max_events: how many events are kept of each rank; with 0, they are not even counted.
+        num_workers: the number of workers; the server's rank follows theirs.
+        max_events: the maximum number of events kept per rank; with 0, dropped events are not counted either.
 
     Attributes:
-        events: by rank.
-        num_dropped: how many more there were, by rank.
+        events: the events that are kept, by rank.
+        num_dropped: the number of further events, by rank.
     """
 
     def __init__(self, num_workers: int, max_events: int) -> None:
-        self._server, self._max_events = num_workers, max_events
+        self._server = num_workers
+        self._max_events = max_events
         self.events: list[list[Event]] = [[] for _ in range(num_workers + 1)]
         self.num_dropped = [0] * (num_workers + 1)
         self._steps = [1] * (num_workers + 1)  # each rank's current step
@@ -28,16 +29,16 @@ class Timeline:
         self._steps[rank] += 1
 
     def compute(self, worker: int, start: float, end: float) -> None:
-        """Add a gradient."""
+        """Record the computation of a gradient."""
         self._add(worker, "compute", "gradients", start, end)
 
     def push(self, worker: int, start: float, end: float, nbytes: int) -> None:
-        """Add a message of a worker."""
+        """Record a message from a worker to the server."""
         self._add(worker, "send", "push", start, end, self._server, nbytes)
         self._add(self._server, "receive", "push", start, end, worker, nbytes)
 
     def pull(self, worker: int, start: float, end: float, nbytes: int) -> None:
-        """Add an answer of the server."""
+        """Record a reply from the server to a worker."""
         self._add(self._server, "send", "pull", start, end, worker, nbytes)
         self._add(worker, "receive", "pull", start, end, self._server, nbytes)
 
