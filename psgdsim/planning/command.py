@@ -16,7 +16,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.base.log import log_progress
 from psgdsim.models.base import Model
-from psgdsim.planning import arguments, text
+from psgdsim.planning import arguments, figure, text
 from psgdsim.planning import notes as remarks
 from psgdsim.planning.answer import Plan, candidates_of, first_of_each, missed_of
 from psgdsim.planning.candidates import Candidates
@@ -240,8 +240,6 @@ def _listing(found: Plan, trials: Trials) -> Listing:
 
 def _write(found: Plan, source: Source, listing: Listing) -> None:
     """Write the table, the plot, the text, and the winner at the value that is closest to the scenario's own."""
-    from psgdsim.planning.figure import save
-
     for name in ("winner.yaml", *text.PLOTS):
         (found.folder / name).unlink(missing_ok=True)
     write_text(found.folder / "plan.csv", table_text([], list(text.rows(found))))
@@ -252,5 +250,5 @@ def _write(found: Plan, source: Source, listing: Listing) -> None:
         title = "the first of several that may win" if found.undecided(found.own) else "the winner"
         write_text(found.folder / "winner.yaml", f"# {winner.name}: {title} for {found.target}\n{write(keys)}")
     if any(found.points):
-        save(found, [found.folder / name for name in text.PLOTS])
+        figure.save(found, [found.folder / name for name in text.PLOTS])
     write_text(found.folder / ANSWER, "\n".join(text.all_lines(found)) + "\n")

@@ -5,18 +5,16 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from statistics import fmean
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from psgdsim.planning.standings import Standings
 from psgdsim.report.units import bytes_text, time_text
-
-if TYPE_CHECKING:
-    from psgdsim.planning.answer import Plan
 
 MAX_VALUES: Final = 5
 """The most values of the setting in the table; `plan.csv` has all."""
 
 
-def table(plan: Plan) -> list[list[str]]:
+def table(plan: Standings) -> list[list[str]]:
     """Return the steps of each method's best candidate, and its cost of a step with the break-even."""
     indices = [i for i in range(len(plan.points)) if plan.baseline in plan.points[i]]
     indices = indices[:: math.ceil(len(indices) / MAX_VALUES) or 1]
@@ -33,7 +31,7 @@ def table(plan: Plan) -> list[list[str]]:
     return [["candidate", "steps", *(plan.axis.values[index] for index in indices)], *body] if indices else []
 
 
-def caption(plan: Plan) -> str:
+def caption(plan: Standings) -> str:
     """Say what the table has."""
     return (
         f"guessed from small models: the steps, over those of {plan.baseline}; known: the {plan.objective} of a step, "
@@ -41,13 +39,13 @@ def caption(plan: Plan) -> str:
     )
 
 
-def _cost(plan: Plan, method: str, index: int) -> str:
+def _cost(plan: Standings, method: str, index: int) -> str:
     text = time_text if plan.objective == "time" else bytes_text
     even = f" ({plan.break_even(method, index):.3g})" * (method != plan.baseline)
     return text(plan.point(method, index).per_step(plan.objective)) + even
 
 
-def _steps(plan: Plan, method: str, indices: list[int]) -> str:
+def _steps(plan: Standings, method: str, indices: list[int]) -> str:
     if method == plan.baseline:
         return f"1 ({fmean(plan.point(method, indices[0]).steps):.0f} steps)"
     ends = [end for index in indices for end in plan.steps(method, index)]
@@ -58,7 +56,7 @@ def _span(low: float, high: float) -> str:
     return f"{low:.2f} or more" if high == math.inf else " to ".join(dict.fromkeys([f"{low:.2f}", f"{high:.2f}"]))
 
 
-def sentences(plan: Plan) -> Iterator[str]:
+def sentences(plan: Standings) -> Iterator[str]:
     """Yield the break-even of the first method at the scenario's own value, what would decide, and the compression."""
     for index, points in enumerate(plan.points):
         first, at = next(iter(points), ""), f"at {plan.axis.values[index]}, " * bool(plan.axis.key)
@@ -78,7 +76,7 @@ def sentences(plan: Plan) -> Iterator[str]:
         yield f"compression of the small and the large model{how}: {'; '.join(ratios)}"
 
 
-def _break_even(plan: Plan, index: int, method: str, rival: str) -> str:
+def _break_even(plan: Standings, index: int, method: str, rival: str) -> str:
     (low, high), (rival_low, rival_high) = plan.steps(method, index), plan.steps(rival, index)
     return (
         f"{method} beats {rival} if it needs fewer than {plan.break_even(method, index, rival):.3g} times its steps; "
@@ -86,7 +84,7 @@ def _break_even(plan: Plan, index: int, method: str, rival: str) -> str:
     )
 
 
-def columns(plan: Plan, method: str, index: int) -> dict[str, Any]:
+def columns(plan: Standings, method: str, index: int) -> dict[str, Any]:
     """Return the further columns of `plan.csv`."""
     has_baseline = plan.baseline in plan.points[index]
     return {

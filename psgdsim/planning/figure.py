@@ -9,6 +9,7 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.lazy import np
+from psgdsim.planning.standings import Standings
 from psgdsim.report.plots.colours import method_styles
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.files import save_plot
@@ -18,14 +19,12 @@ from psgdsim.report.units import bytes_text, time_text
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-    from psgdsim.planning.answer import Plan
-
 _ROUND_TIMES = (1e-3, 1e-2, 0.1, 1, 10, 30, 120, 600, 1800, 7200, 36000, 172800, 864000, 8640000)
 _MISSED: dict[str, Any] = {"marker": r"$\uparrow$", "markersize": 9, "linestyle": "", "markeredgewidth": 0.6}
 _BAND: dict[str, Any] = {"linewidth": 7, "alpha": 0.3}
 
 
-def save(plan: Plan, files: Iterable[Path]) -> None:
+def save(plan: Standings, files: Iterable[Path]) -> None:
     """Write the plot to some files."""
     from matplotlib.figure import Figure
 
@@ -34,7 +33,7 @@ def save(plan: Plan, files: Iterable[Path]) -> None:
         save_plot(axes, file)
 
 
-def draw(plan: Plan, ax: Axes | None) -> Axes:
+def draw(plan: Standings, ax: Axes | None) -> Axes:
     """Draw a curve for each method that was run, and mark the crossovers."""
     axes, axis = new_axes(ax), plan.axis
     places, indices = axis.numbers or range(len(axis.values)), range(len(plan.points))
@@ -64,7 +63,7 @@ def draw(plan: Plan, ax: Axes | None) -> Axes:
     return finish(axes, as_typed(in_words(plan.target)))
 
 
-def _draw_method(axes: Axes, plan: Plan, method: str, places: Sequence[float], style: dict[str, Any]) -> None:
+def _draw_method(axes: Axes, plan: Standings, method: str, places: Sequence[float], style: dict[str, Any]) -> None:
     """Draw a method's means; a marker is filled where it has several seeds, and an arrow where it has missed."""
     colour, found = style["color"], {i: points[method] for i, points in enumerate(plan.points) if method in points}
     means = [plan.mean(method, i) if i in found else math.nan for i in range(len(places))]
@@ -87,7 +86,7 @@ def _draw_method(axes: Axes, plan: Plan, method: str, places: Sequence[float], s
             axes.plot(places[index], 1.2 * low, **style | _MISSED)
 
 
-def _explain_marks(axes: Axes, plan: Plan) -> None:
+def _explain_marks(axes: Axes, plan: Standings) -> None:
     """Add the marks that the plot has to its legend."""
     points = [point for each in plan.points for point in each.values()]
     dot: dict[str, Any] = {"marker": "o", "linestyle": ""}
@@ -102,7 +101,7 @@ def _explain_marks(axes: Axes, plan: Plan) -> None:
             axes.plot([], [], color="0.3", label=label, **style)
 
 
-def _label_values(axes: Axes, plan: Plan) -> None:
+def _label_values(axes: Axes, plan: Standings) -> None:
     text = time_text if plan.objective == "time" else bytes_text
     low, high = axes.get_ylim()
     axes.minorticks_off()

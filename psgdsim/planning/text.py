@@ -6,21 +6,19 @@ import itertools
 import math
 from collections.abc import Iterator
 from statistics import fmean
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from psgdsim.base.display import Block, Table, as_lines
 from psgdsim.planning import factors
+from psgdsim.planning.standings import Standings
 from psgdsim.report.compare.plans import ANSWER
 from psgdsim.report.units import bytes_text, time_text
-
-if TYPE_CHECKING:
-    from psgdsim.planning.answer import Plan
 
 MAX_LINES: Final = 15
 PLOTS: Final = ("plan.svg", "plan.pdf")
 
 
-def lines(plan: Plan) -> list[str]:
+def lines(plan: Standings) -> list[str]:
     """Return the answer; what does not fit is only in `plan.txt`. That of a large model is never cut short."""
     every = all_lines(plan)
     if len(every) <= MAX_LINES or plan.is_timed:
@@ -29,12 +27,12 @@ def lines(plan: Plan) -> list[str]:
     return [*every[:num], f"more in {plan.folder / ANSWER}", every[-1]]
 
 
-def all_lines(plan: Plan) -> list[str]:
+def all_lines(plan: Standings) -> list[str]:
     """Return the whole answer as text."""
     return as_lines(blocks(plan))
 
 
-def blocks(plan: Plan) -> Iterator[Block]:
+def blocks(plan: Standings) -> Iterator[Block]:
     """Yield the target, the winner of each range, the close calls, the notes and the files."""
     yield f"target: {plan.target}"
     header = [plan.axis.key, "winner", "time", "sent", f"against {plan.baseline}"]
@@ -49,12 +47,12 @@ def blocks(plan: Plan) -> Iterator[Block]:
     yield f"in {plan.folder}: {files}"
 
 
-def winners(plan: Plan) -> list[str]:
+def winners(plan: Standings) -> list[str]:
     """Return each range with its winner."""
     return [": ".join(filter(None, [where, _winner(plan, span[0])])) for span, where in _spans(plan).items()]
 
 
-def _winner(plan: Plan, index: int) -> str:
+def _winner(plan: Standings, index: int) -> str:
     if not plan.points[index]:
         return "no method reaches the target"
     method, point = next(iter(plan.points[index].items()))
@@ -65,7 +63,7 @@ def _winner(plan: Plan, index: int) -> str:
     )
 
 
-def _spans(plan: Plan) -> dict[range, str]:
+def _spans(plan: Standings) -> dict[range, str]:
     """Return the indices of each range with one winning candidate, and its ends in words."""
     axis, indices = plan.axis, range(len(plan.points))
     groups = ([*same] for _, same in itertools.groupby(indices, lambda index: _winner(plan, index)))
@@ -77,7 +75,7 @@ def _spans(plan: Plan) -> dict[range, str]:
     return {span: " to ".join(dict.fromkeys(pair)) for span, pair in zip(spans, ends, strict=True)}
 
 
-def _row(plan: Plan, span: range, where: str) -> list[str]:
+def _row(plan: Standings, span: range, where: str) -> list[str]:
     """Describe a range by the scenario's own value, or else by the one in its middle."""
     index = plan.own if plan.own in span else span[len(span) // 2]
     if not plan.points[index] or plan.undecided(index):
@@ -98,7 +96,7 @@ def _share(own: float, other: float) -> str:
     return f"1/{1 / share:.0f}" if 0 < share < 0.1 else f"{100 * share:.0f} %"
 
 
-def _close_calls(plan: Plan) -> Iterator[str]:
+def _close_calls(plan: Standings) -> Iterator[str]:
     places: dict[tuple[str, ...], list[int]] = {}
     for index, points in enumerate(plan.points):
         if (rivals := plan.rivals(index)) and not plan.undecided(index):
@@ -108,7 +106,7 @@ def _close_calls(plan: Plan) -> Iterator[str]:
         yield f"too close to call{at}: {', '.join(methods)}"
 
 
-def rows(plan: Plan) -> Iterator[dict[str, Any]]:
+def rows(plan: Standings) -> Iterator[dict[str, Any]]:
     """Yield the rows of `plan.csv`: one for each value of the setting, method and seed."""
     for index, points in enumerate(plan.points):
         for place, (method, point) in enumerate(points.items(), start=1):

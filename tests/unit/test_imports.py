@@ -32,11 +32,26 @@ def test_imports_go_only_downwards() -> None:
     assert " 0 broken" in ended.stdout
 
 
-def test_the_simulator_has_no_import_cycle_even_for_annotations() -> None:
-    graph = grimp.build_graph("psgdsim", exclude_type_checking_imports=False, cache_dir=None)
-    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.find_descendants("psgdsim.sim")}
+@pytest.fixture(scope="module")
+def graph() -> grimp.ImportGraph:
+    """All imports, also those for annotations and those inside functions."""
+    return grimp.build_graph("psgdsim", exclude_type_checking_imports=False, cache_dir=None)
+
+
+@pytest.mark.parametrize(
+    ("package", "lower", "upper"),
+    [
+        ("psgdsim.sim", "clock", "simulation"),
+        ("psgdsim.planning", "standings", "answer"),
+        ("psgdsim.runs.results", "trained", "read"),
+    ],
+)
+def test_a_package_has_no_import_cycle_even_for_annotations(
+    package: str, lower: str, upper: str, graph: grimp.ImportGraph
+) -> None:
+    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.find_descendants(package)}
     order = list(graphlib.TopologicalSorter(imports).static_order())  # its error names a cycle
-    assert order.index("psgdsim.sim.ranks.node") < order.index("psgdsim.sim.simulation")
+    assert order.index(f"{package}.{lower}") < order.index(f"{package}.{upper}")
 
 
 @pytest.mark.parametrize("module", ["psgdsim", "psgdsim.cli", "psgdsim.scenario"])

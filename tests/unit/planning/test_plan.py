@@ -12,11 +12,12 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.core.metrics.base import Criterion
-from psgdsim.planning.answer import Plan, Point
+from psgdsim.planning.answer import Plan
 from psgdsim.planning.axis import Axis, read_axis
 from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.methods import Variant, neighbour, of_sweep
 from psgdsim.planning.search import Search
+from psgdsim.planning.standings import Point
 from psgdsim.planning.trials import Arm, Cost, Progress, Runs, Trial, Trials
 from psgdsim.runs.sweeps.plan import as_assignments
 from psgdsim.scenario.experiment import build

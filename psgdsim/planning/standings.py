@@ -1,0 +1,164 @@
+"""The standings of a plan's methods at each value of the setting: who wins, by how much, and how surely."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import fmean
+from typing import Final, NamedTuple
+
+from psgdsim.planning.axis import Axis
+from psgdsim.planning.search import CLOSE, Objective
+from psgdsim.report.compare.statistics import CONFIDENCE, paired_chance
+
+TIE: Final = 1.05
+"""Means within this factor are too close to call, whatever the seeds say."""
+
+
+class Point(NamedTuple):
+    """A candidate at one value of the setting.
+
+    Attributes:
+        name: the method with its period or ratio, and its learning rate.
+        setting: its changes to the scenario; a run with them takes the first of the times.
+        times: the time to the target for each seed [s].
+        nbytes: the bytes sent until then, for each seed.
+        steps: the steps until then, for each seed.
+        folders: the folder of each seed's run.
+        wider: with `timed_as`, its steps with a wider small model; infinite if that missed, and None if not tried.
+        compression: with `timed_as` and a codec, how many times that compresses the small model and the large one.
+    """
+
+    name: str
+    setting: Mapping[str, str]
+    times: tuple[float, ...]
+    nbytes: tuple[float, ...]
+    steps: tuple[int, ...] = ()
+    folders: tuple[Path, ...] = ()
+    wider: float | None = None
+    compression: tuple[float, ...] = ()
+
+    def of(self, objective: Objective) -> tuple[float, ...]:
+        """Return the times or the bytes."""
+        return self.times if objective == "time" else self.nbytes
+
+    def per_step(self, objective: Objective) -> float:
+        """Return the mean time [s] or bytes of a step."""
+        return max(fmean(self.of(objective)), 1e-300) / fmean(self.steps)
+
+
+class Range(NamedTuple):
+    """The values of the setting, by index, at which one method wins."""
+
+    method: str
+    indices: range
+
+
+@dataclass(frozen=True, repr=False)
+class Standings:
+    """The numbers of a `Plan`, from which its text and its plot are made; `Plan` describes the attributes."""
+
+    folder: Path
+    target: str
+    objective: Objective
+    axis: Axis
+    points: tuple[Mapping[str, Point], ...]
+    baseline: str
+    notes: tuple[str, ...] = ()
+    samples: int = 0
+    missed: tuple[Mapping[str, Point], ...] = ()
+    candidates: tuple[Mapping[str, Point], ...] = ()
+    is_timed: bool = False
+    own: int = 0
+
+    @property
+    def ranges(self) -> list[Range]:
+        """The winner of each range of the setting; its name is empty where no method reaches the target."""
+        found, first = [], 0
+        for method, same in itertools.groupby(next(iter(each), "") for each in self.points):
+            found.append(Range(method, range(first, first := first + len(list(same)))))
+        return found
+
+    @property
+    def crossovers(self) -> list[float]:
+        """The number at which each range ends and the next begins; halfway on a logarithmic scale if it is unknown."""
+        numbers, firsts = self.axis.numbers, [each.indices[0] for each in self.ranges[1:]]
+        return [self.crossover(i) or math.sqrt(numbers[i - 1] * numbers[i]) for i in firsts] if numbers else []
+
+    def crossover(self, index: int) -> float | None:
+        """Return the number at which the winning candidate at one value overtakes that of the value before.
+
+        It is None unless both win clearly, and reach the target at both values.
+        """
+        ends = index - 1, index
+        if not (self.axis.numbers and all(self.points[i] and not self.undecided(i) for i in ends)):
+            return None
+        winners = [next(iter(self.points[i].values())).name for i in ends]
+        known = [
+            self.candidates[i] if self.candidates else {each.name: each for each in self.points[i].values()}
+            for i in ends
+        ]
+        costs = [[self._mean(each.get(name)) for name in winners] for each in known]
+        return self.axis.between(index, costs) if math.isfinite(sum(map(sum, costs))) else None
+
+    def mean(self, method: str, index: int) -> float:
+        """Return a method's mean time or bytes to the target at one value of the setting; infinite if it misses it."""
+        return self._mean(self.points[index].get(method))
+
+    def _mean(self, point: Point | None) -> float:
+        return math.inf if point is None else max(fmean(point.of(self.objective)), 1e-300)
+
+    def steps(self, method: str, index: int) -> tuple[float, float]:
+        """Return the fewest and the most steps that the small models needed, as multiples of the baseline's.
+
+        For a method that has missed the target, the fewest are those that it has made.
+        """
+        baseline = self.points[index].get(self.baseline)
+        unit, first = (fmean(baseline.steps), baseline.steps[0]) if baseline else (1, 1)
+        if (point := self.points[index].get(method)) is None:
+            return fmean(self.missed[index][method].steps) / unit, math.inf
+        found = [fmean(point.steps) / unit, *([] if point.wider is None else [point.wider / first])]
+        return min(found), max(found)
+
+    def band(self, method: str, index: int) -> tuple[float, float]:
+        """Return a method's least and most time or bytes to the target, from its steps with both small models."""
+        baseline, point = self.points[index].get(self.baseline), self.point(method, index)
+        scale = point.per_step(self.objective) * (fmean(baseline.steps) if baseline else 1)
+        low, high = self.steps(method, index)
+        return low * scale, high * scale
+
+    def break_even(self, method: str, index: int, rival: str | None = None) -> float:
+        """Return the multiple of a rival's steps, by default the baseline's, below which a method beats it."""
+        other, own = (self.point(each, index).per_step(self.objective) for each in (rival or self.baseline, method))
+        return other / own
+
+    def point(self, method: str, index: int) -> Point:
+        """Return a method's best candidate at one value of the setting, even if it has missed the target."""
+        return self.points[index].get(method) or self.missed[index][method]
+
+    def methods(self, index: int) -> list[str]:
+        """Return the methods that have run at one value of the setting, the best first."""
+        return [*self.points[index], *(self.missed[index] if self.missed else ())]
+
+    def undecided(self, index: int) -> list[str]:
+        """Return the methods whose band reaches below the top of the first one's; none without `timed_as`."""
+        if not (self.is_timed and self.points[index]):
+            return []
+        first, *others = self.methods(index)
+        return [each for each in others if self.band(each, index)[0] < self.band(first, index)[1] * (1 - 1e-9)]
+
+    def rivals(self, index: int) -> list[str]:
+        """Return the methods that the seeds do not tell from the winner at one value of the setting."""
+        winner, *others = self.points[index] or [""]
+        return [method for method in others if self._is_close(winner, method, index)]
+
+    def _is_close(self, winner: str, method: str, index: int) -> bool:
+        ratio = self.mean(method, index) / self.mean(winner, index)
+        if not TIE < ratio <= CLOSE:
+            return ratio <= TIE
+        first, second = (self.points[index][each].of(self.objective) for each in (winner, method))
+        first, second = first[: len(second)], second[: len(first)]  # the seeds that both have
+        return not (fmean(first) < fmean(second) and paired_chance(first, second) < 1 - CONFIDENCE)
