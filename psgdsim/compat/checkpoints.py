@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Any, Final
 
 from psgdsim.base.io.treedef import named_like
@@ -38,8 +39,26 @@ FORMER_KEYS: Final = {
 
 
 def with_present_keys(state: Any, like: Any) -> Any:
-    """Return a plain state with the types of the template `like`, and with its keys where the state has former ones."""
-    return named_like(state, like, FORMER_KEYS)
+    """Return a plain state with the types of the template `like`, and with its keys where the state has former ones.
+
+    Example:
+        >>> with_present_keys([{"_base": 1}, {"_base": 2}], [{"base": 0}, {"_base": 0}])
+        [{'base': 1}, {'_base': 2}]
+    """
+    return named_like(_renamed(state, like), like)
+
+
+def _renamed(state: Any, like: Any) -> Any:
+    if isinstance(state, dict) and isinstance(like, dict):
+        # A user's strategy may still have a key that the built-in ones have given up.
+        present = {old: new for old, new in FORMER_KEYS.items() if new in like and old not in like}
+        entries = {present.get(key, key): child for key, child in state.items()}
+        return {key: _renamed(child, like.get(key)) for key, child in entries.items()}
+    if isinstance(state, list | tuple) and isinstance(like, list | tuple):
+        templates = itertools.chain(like, itertools.repeat(None))
+        children = list(map(_renamed, state, templates))
+        return children if isinstance(state, list) else tuple(children)
+    return state
 
 
 def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:

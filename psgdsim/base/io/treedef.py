@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from psgdsim.base.errors import CheckpointError, shown
@@ -69,26 +69,20 @@ def filled(outline: Any, arrays: Sequence[Any]) -> Any:
     return children if kind == "list" else tuple(children)
 
 
-def named_like(tree: Any, like: Any, aliases: Mapping[str, str] | None = None) -> Any:
+def named_like(tree: Any, like: Any) -> Any:
     """Convert the tuples of a tree to named tuples wherever `like` has a named tuple at the same path.
-
-    A dict's key is replaced with its entry in `aliases` where `like` has only that one.
 
     Example:
         >>> from collections import namedtuple
         >>> Pair = namedtuple("Pair", "a b")
         >>> named_like(((1, 2), (3,)), (Pair(0, 0), None))
         (Pair(a=1, b=2), (3,))
-        >>> named_like([{"old": 1}, {"old": 2}], [{"new": 0}, {"old": 0}], {"old": "new"})
-        [{'new': 1}, {'old': 2}]
     """
     if isinstance(tree, dict) and isinstance(like, dict):
-        renamed = {old: new for old, new in (aliases or {}).items() if new in like and old not in like}
-        entries = {renamed.get(key, key): child for key, child in tree.items()}
-        return {key: named_like(child, like.get(key), aliases) for key, child in entries.items()}
+        return {key: named_like(child, like.get(key)) for key, child in tree.items()}
     if isinstance(tree, list | tuple):
         others = [*like, *[None] * len(tree)] if isinstance(like, list | tuple) else [None] * len(tree)
-        children = [named_like(child, other, aliases) for child, other in zip(tree, others, strict=False)]
+        children = [named_like(child, other) for child, other in zip(tree, others, strict=False)]
         if isinstance(tree, list):
             return children
         return type(like)(*children) if hasattr(like, "_fields") else tuple(children)
