@@ -56,8 +56,7 @@ class Case:
     @property
     def is_excused(self) -> bool:
         """Whether the run failed from a loss that it need not survive, or because it diverged."""
-        error = self.plain.summary["error"]
-        return may_fail(self.scenario, error) or "NaN or infinity" in error["message"]
+        return may_fail(self.scenario, self.plain.error) or "NaN or infinity" in str(self.plain.error)
 
 
 def _assert_same_course(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
@@ -126,6 +125,8 @@ def _check_what_if(case: Case) -> None:
 
 def _check_retiming(case: Case) -> None:
     """If the strategy declares that time does not matter, another clock gives the same values, with or without them."""
+    if "checkpoint" in case.scenario:
+        return  # checkpoints need the values, so no sweep retimes such a run
     if is_time_free(from_dict(case.scenario)) and case.plain.summary["params_sha256"] is not None:
         changes = {"compute": {"kind": "shifted_exponential", "shift": "1 us", "mean": "40 ms"}, "execution": "exact"}
         full = case.run("slower", **changes)
@@ -145,7 +146,9 @@ def _check_hook(case: Case) -> None:
         return
     plain, hooked = engines.run_sim(experiment), engines.run_sim(replace(experiment, strategy=strategy))
     is_silent = not any(each.rows and each.payload_nbytes for each in plain.reports[: experiment.world_size])
-    assert calls or is_silent  # no client was drawn, or lazy workers had nothing to send
+    # Shards within one group exchange no update, only the sizes of their parts.
+    is_only_timed = "shard" in case.scenario["strategy"] and case.plain.summary["params_sha256"] is None
+    assert calls or is_only_timed or is_silent  # no client was drawn, or lazy workers had nothing to send
     assert (hooked.time, [each.digest for each in hooked.reports]) == (
         plain.time,
         [each.digest for each in plain.reports],
@@ -155,10 +158,11 @@ def _check_hook(case: Case) -> None:
 def _check_keys(case: Case) -> None:
     """No key is accepted and ignored: beside the others, each changes a run, or a warning says that it does not."""
     strategy = case.scenario["strategy"]
-    keys = [f"strategy.{name}" for name in strategy if name != "kind"] + [
-        random.Random(case.seed).choice([*OF_SCENARIO])
-    ]
-    assert ignored_keys({"strategy": strategy}, keys) == []
+    keys = [f"strategy.{name}" for name in strategy if name != "kind"]
+    # One key may take dozens of runs, so the keys take turns over the seeds.
+    generator = random.Random(case.seed)
+    generator.shuffle(keys)
+    assert ignored_keys({"strategy": strategy}, [*keys[:2], generator.choice([*OF_SCENARIO])]) == []
 
 
 def _call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, str]:

@@ -33,6 +33,7 @@ FIXED = {
     ("chat", "path"): str(ROOT / "scenarios" / "pretrained" / "help_desks.jsonl"),
     ("chat", "length"): 96,
     ("none", "num_samples"): 600,
+    ("pareto", "shape"): 2.0,  # below 1 the mean is infinite, and a periodic change would go on for ages
     ("availability", "path"): str(ROOT / "tests" / "support" / "short_outages.csv"),
     ("bandwidth_trace", "rows"): [["5 ms", "host1.*", "5 Mbit/s"], ["15 ms", "host1.*", "50 Mbit/s"]],
     ("latency_trace", "rows"): [["5 ms", "host0.*", "4 ms"], ["15 ms", "host0.*", "100 us"]],
@@ -45,6 +46,9 @@ CHOICES: dict[tuple[str, str], list[Any]] = {
     ("change", "links"): ["host1.*", "*"],
     ("change", "from"): ["host0"],
     ("change", "to"): ["host1"],
+    ("change", "rate"): ["1 Mbit/s"],  # background traffic beyond a link's bandwidth piles up without end
+    ("change", "interval"): ["20 ms"],
+    ("topology", "levels"): [1, 2, 3],
     ("fault", "links"): ["host1.*"],
     ("fault", "rank"): [0, 1, 1, 2, 3, 4],
     ("fault", "mtbf"): ["50 ms", "500 ms"],

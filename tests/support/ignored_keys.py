@@ -43,6 +43,7 @@ SITUATIONS: list[dict[str, Any]] = [
         "optimizer": {"kind": "adam", "learning_rate": 0.1},
     },
     {"timed_as": LARGE, "world_size": 12},
+    {"timed_as": LARGE, "network": {"tcp": "nccl"}, "topology": PROBLEM["topology"] | {"latency": "100 ms"}},
     {"batch_size": 30, "max_steps": 25},
     {"world_size": 8, "compute": {"kind": "fixed_slow_set", "time": "1 ms", "delay": "50 ms", "ranks": [1]}},
 ]

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from psgdsim.base.errors import PeerLost, RankFailed
 from psgdsim.base.units import TIME
 from psgdsim.scenario import from_dict
-
-LOSSES = {"PeerLost", "RankFailed"}
-"""The types of the errors with which a lost rank ends a run."""
 
 HEARTBEAT_TIMEOUT = "10 s"
 
@@ -65,18 +63,18 @@ def _strategy_survives(scenario: dict[str, Any], losses: list[Loss]) -> bool:
     return False
 
 
-def _restart_gives_up(scenario: dict[str, Any], losses: list[Loss], message: str) -> bool:
+def _restart_gives_up(scenario: dict[str, Any], losses: list[Loss], notes: str) -> bool:
     """Return whether a run has met one of the two limits of restarts, and had the keys to meet it."""
-    if "max_time has passed before the first checkpoint" in message:
+    if "max_time has passed before the first checkpoint" in notes:
         return "max_time" in scenario
-    if "restarts have not reached the next checkpoint" in message:
+    if "restarts have not reached the next checkpoint" in notes:
         return any(loss.is_random for loss in losses)
     return False
 
 
-def may_fail(scenario: dict[str, Any], error: dict[str, Any]) -> bool:
-    """Return whether an error, as the summary has it, is a loss that the scenario need not survive."""
-    if error["type"] not in LOSSES:
+def may_fail(scenario: dict[str, Any], error: BaseException) -> bool:
+    """Return whether an error is a loss that the scenario need not survive."""
+    if not isinstance(error, PeerLost | RankFailed):
         return False
     if _has_long_cut(scenario):
         return True
@@ -86,5 +84,5 @@ def may_fail(scenario: dict[str, Any], error: dict[str, Any]) -> bool:
         return False
     has_restarts = "checkpoint" in scenario and scenario["checkpoint"].get("restart", True)
     if has_restarts and all(loss.is_temporary for loss in losses):
-        return _restart_gives_up(scenario, losses, error["message"])
+        return _restart_gives_up(scenario, losses, " ".join(getattr(error, "__notes__", ())))
     return True

@@ -10,6 +10,7 @@ from combinations import NOT_DRAWN, Draw, draw, is_valid, plain_scenario
 from drawn_parts import built_in, schema_of
 from survival import may_fail
 
+from psgdsim.base.errors import Deadlock, PeerLost
 from psgdsim.scenario.json_schema import json_schema
 
 
@@ -96,5 +97,5 @@ SERVER = {"strategy": {"kind": "parameter_server", "on_peer_loss": "drop"}}
 )
 def test_a_loss_is_excused_only_if_the_scenario_cannot_survive_it(keys, faults, is_excused):
     scenario = plain_scenario(2) | keys | {"faults": faults}
-    assert may_fail(scenario, {"type": "PeerLost", "message": ""}) == is_excused
-    assert not may_fail(scenario, {"type": "Deadlock", "message": ""})
+    assert may_fail(scenario, PeerLost(1, 0, "it crashed")) == is_excused
+    assert not may_fail(scenario, Deadlock("rank 0 waits"))
