@@ -3,21 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final, Protocol
 
+from psgdsim.base.types import Params
 from psgdsim.core.metrics.base import Row
 from psgdsim.core.stop_rules import EvaluationTimer, Schedule
-from psgdsim.real.worker.deadline import Deadline
-
-if TYPE_CHECKING:
-    from psgdsim.real.worker.node import RealNode
+from psgdsim.real.worker.deadline import Deadline, WaitingNode
 
 MAX_SNAPSHOTS: Final = 64
 """The maximum number of snapshots kept for evaluation after the run; further ones are evaluated immediately."""
 
 Rows = list[Row]
 """The results of an evaluation, one row per model."""
+
+
+class SteppingNode(WaitingNode, Protocol):
+    """A node that has ended a step, at `step_time` [s] and with `models`; see `RealNode`."""
+
+    step_time: float
+    models: Sequence[Params]
+
+    def busy(self) -> AbstractContextManager[None]:
+        """Mark the rank as busy, not blocked on a peer, for the duration of a block."""
 
 
 class SyncBarrier:
@@ -32,17 +41,20 @@ class SyncBarrier:
     def __init__(
         self, schedule: Schedule, meet: Callable[[int], Awaitable[bool]], deadline: Deadline | None = None
     ) -> None:
-        self._schedule, self._meet, self._deadline = schedule, meet, deadline
+        self._schedule = schedule
+        self._meet = meet
+        self._deadline = deadline
 
-    async def is_last(self, node: RealNode, step: int) -> bool:
+    async def is_last(self, node: SteppingNode, step: int) -> bool:
         """Return whether the run ends with a step."""
         if self._deadline is None:
             return step >= self._schedule.last_step
         return await self._deadline.is_last(node, self._schedule, step)
 
-    async def decide(self, node: RealNode, step: int) -> bool:
+    async def decide(self, node: SteppingNode, step: int) -> bool:
         """Return whether the rank continues after a step."""
-        if not (await self.is_last(node, step) or self._schedule.is_evaluation(step)):
+        is_last = await self.is_last(node, step)
+        if not is_last and not self._schedule.is_evaluation(step):
             return True
         with node.meeting():
             return await self._meet(step)
@@ -54,7 +66,7 @@ class Snapshot:
 
     step: int
     time: float
-    models: Sequence[Any]
+    models: Sequence[Params]
 
 
 class DeferredEvaluations:
@@ -68,12 +80,14 @@ class DeferredEvaluations:
 
     def __init__(
         self,
-        evaluate: Callable[[int, Sequence[Any]], Awaitable[Rows]],
+        evaluate: Callable[[int, Sequence[Params]], Awaitable[Rows]],
         on_result: Callable[[int, float, Rows], Awaitable[None]],
         *,
         is_urgent: bool,
     ) -> None:
-        self._evaluate, self._on_result, self._is_urgent = evaluate, on_result, is_urgent
+        self._evaluate = evaluate
+        self._on_result = on_result
+        self._is_urgent = is_urgent
         self._snapshots: list[Snapshot] = []
 
     async def take(self, snapshot: Snapshot) -> Rows:
@@ -114,7 +128,9 @@ class AsyncStop:
         deferred: DeferredEvaluations | None,
         meet: Callable[[int, bool], Awaitable[bool]] | None,
     ) -> None:
-        self._schedule, self._deferred, self._meet = schedule, deferred, meet
+        self._schedule = schedule
+        self._deferred = deferred
+        self._meet = meet
         self.must_end = False
         self.since_best: list[Row] = []
         self._timer = EvaluationTimer(schedule)
@@ -124,19 +140,22 @@ class AsyncStop:
         self._timer = EvaluationTimer(self._schedule, time)
         self.since_best = since_best
 
-    async def is_last(self, node: RealNode, step: int) -> bool:
+    async def is_last(self, node: SteppingNode, step: int) -> bool:
         """Return whether the time limit ends the run at this step."""
         return self._schedule.is_end(step, node.now, None)
 
-    async def decide(self, node: RealNode, step: int) -> bool:
+    async def decide(self, node: SteppingNode, step: int) -> bool:
         """Return whether the rank continues after a step."""
+        schedule = self._schedule
         # The time in the step's row decides, so that the last row of a run that `max_time` ended has reached it.
-        schedule, now, score = self._schedule, node.step_time, None
+        now = node.step_time
+        score = None
         is_end = self.must_end or schedule.is_end(step, now, None)
         if self._deferred is not None and (is_end or self._timer.is_due(step, now)):
             with node.busy():
                 rows = await self._deferred.take(Snapshot(step, now, node.models))
-            self.since_best = schedule.since_best([*self.since_best, *({"step": step, **row} for row in rows)])
+            new = [{"step": step, **row} for row in rows]
+            self.since_best = schedule.since_best([*self.since_best, *new])
             score = schedule.score(rows, self.since_best)
         is_reached = schedule.is_reached(score)
         if not (is_end or is_reached):

@@ -12,7 +12,7 @@ from typing import Any
 from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError, ProtocolError, StrategyError
 from psgdsim.base.io.treedef import filled, outline
-from psgdsim.base.types import Personal
+from psgdsim.base.types import Personal, PyTree
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import RankLog
 from psgdsim.real.control import messages
@@ -31,7 +31,8 @@ class CheckpointSender:
     """
 
     def __init__(self, experiment: Experiment, channel: Channel) -> None:
-        self._schedule, self._channel = experiment.task.schedule, channel
+        self._schedule = experiment.task.schedule
+        self._channel = channel
         self._counting_ranks = experiment.counting_ranks
         self._is_elastic = experiment.strategy.recovery.elasticity is not None
         self._last_steps: LastSteps | None = None
@@ -58,9 +59,11 @@ class CheckpointSender:
                 log.restore(saved["log"])
         return message
 
-    def restored(self, state: Any) -> Any:
+    def restored(self, state: PyTree) -> PyTree:
         """Return the saved state when resuming, and otherwise the given initial state."""
-        return state if self._saved is None else run_checkpoints.restored(self._saved["state"], state)
+        if self._saved is None:
+            return state
+        return run_checkpoints.restored(self._saved["state"], state)
 
     def guarded(
         self, welcome: messages.Welcome, log: RankLog, on_notice: Callable[[], None]
@@ -77,30 +80,36 @@ class CheckpointSender:
             folder = Path(os.fsdecode(welcome.folder))
         num_needed = None if self._is_elastic else len(self._counting_ranks)
         self._last_steps = LastSteps(folder, welcome.run_id, num_needed, log, is_only_last=not is_saved)
-        return self._last_steps.guarded(on_notice if self._is_elastic else None)
+        if self._is_elastic:
+            return self._last_steps.guarded(on_notice)
+        return self._last_steps.guarded(None)
 
     def forget(self) -> None:
         """Save nothing on exit, because the other workers have the model."""
-        self._last_steps, last_steps = None, self._last_steps
-        if last_steps is not None:
-            last_steps.folder = None
+        if self._last_steps is not None:
+            self._last_steps.folder = None  # the context of `guarded` may still hold the object
+            self._last_steps = None
 
     async def hand_over(self, *, is_deserted: bool) -> None:
         """Send the last steps to the coordinator if this rank could not save them, or if its machine is about to go."""
         last_steps = self._last_steps
-        if last_steps is None or not (is_deserted or (self._schedule.is_saved and last_steps.folder is None)):
+        if last_steps is None:
             return
+        cannot_save = self._schedule.is_saved and last_steps.folder is None
+        if not (is_deserted or cannot_save):
+            return
+        num_steps = 1 if is_deserted else MAX_STEPS
         with contextlib.suppress(CheckpointError):  # must not hide why the run ends
-            data = await asyncio.to_thread(last_steps.dumps, 1 if is_deserted else MAX_STEPS)
-            for part in messages.parts("last", data) if data else ():
-                await self._channel.send(part)
+            data = await asyncio.to_thread(last_steps.dumps, num_steps)
+            if data:
+                await self._send_parts(messages.parts("last", data))
 
     def note_evaluation(self, step: int, time: float, rows: Rows) -> None:
         """Keep an evaluation's results in case the coordinator cannot save them."""
         if self._last_steps is not None:
             self._last_steps.evals += [{"time": time, "step": step, "model": i, **row} for i, row in enumerate(rows)]
 
-    async def keep(self, log: RankLog, step: int, state: Any, personal: Personal, *, is_end: bool) -> None:
+    async def keep(self, log: RankLog, step: int, state: PyTree, personal: Personal, *, is_end: bool) -> None:
         """Send this rank's state in the background if the step is to be checkpointed."""
         if self._last_steps is not None and state is not None and not is_end:
             self._last_steps.hold(step, state, personal)
@@ -111,13 +120,19 @@ class CheckpointSender:
                 "the strategy cannot be saved: its program hands no state to node.checkpoint; use `checkpoint: null`"
             )
         if is_end or step in self.asked or self._schedule.is_checkpoint(step):
-            await self.finish()
+            await self.finish()  # the parts of two checkpoints must not interleave on the channel
             plain, leaves = outline(state)  # the program may change its containers
             rank = {"step": step, "state": filled(plain, leaves), "log": log.snapshot(trees.numbers)}
-            self._sending = asyncio.create_task(self._send(rank | ({"personal": personal} if personal else {})))
+            if personal:
+                rank["personal"] = personal
+            self._sending = asyncio.create_task(self._send(rank))
 
     async def _send(self, rank: dict[str, Any]) -> None:
-        for part in messages.parts("rank", await asyncio.to_thread(run_checkpoints.dumps, rank)):
+        data = await asyncio.to_thread(run_checkpoints.dumps, rank)
+        await self._send_parts(messages.parts("rank", data))
+
+    async def _send_parts(self, parts: list[messages.Part]) -> None:
+        for part in parts:
             await self._channel.send(part)
 
     async def finish(self) -> None:

@@ -14,7 +14,7 @@ import time
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from psgdsim.base.lazy import jax
 from psgdsim.base.xla import internals
@@ -35,7 +35,8 @@ class Turns:
     """
 
     def __init__(self, folder: Path, lock_file: int) -> None:
-        self._folder, self._file = folder, lock_file
+        self._folder = folder
+        self._file = lock_file
         self._timeout = TIMEOUT
 
     def take(self, key: str) -> None:
@@ -45,26 +46,33 @@ class Turns:
         does not cache, such as a program with callbacks.
         """
         place = zlib.crc32(f"{socket.gethostname()} {key}".encode())  # machines may share the folder
-        if not (self._folder / f"{key}-cache").exists() and self._lock("LOCK_EX", place):
-            return
+        is_cached = (self._folder / f"{key}-cache").exists()
+        if not is_cached:
+            has_turn = self._lock("LOCK_EX", place)
+            if has_turn:
+                return
+        # A shared lock succeeds once no process holds the exclusive one.
         deadline = time.monotonic() + self._timeout
         while not self._lock("LOCK_SH", place):
             if time.monotonic() >= deadline:
-                self._timeout = 0.0
+                self._timeout = 0.0  # do not wait again for each later program
                 return
             time.sleep(_PERIOD)
         self.release()
 
     def release(self) -> None:
         """Release all locks."""
-        self._lock("LOCK_UN", 0, length=0)
+        self._lock("LOCK_UN", 0, length=0)  # a length of 0 covers the whole file
 
     def _lock(self, kind: str, place: int, length: int = 1) -> bool:
         """Try to lock; a file system without locks counts as success, so that every rank compiles for itself."""
         import fcntl  # Windows has none, and imports this module for simulations
 
+        operation = getattr(fcntl, kind)
+        if kind != "LOCK_UN":
+            operation |= fcntl.LOCK_NB
         try:
-            fcntl.lockf(self._file, getattr(fcntl, kind) | (0 if kind == "LOCK_UN" else fcntl.LOCK_NB), length, place)
+            fcntl.lockf(self._file, operation, length, place)
         except OSError as error:
             return error.errno not in (errno.EACCES, errno.EAGAIN)
         return True
@@ -74,7 +82,8 @@ class Turns:
 def compiling_in_turns() -> Iterator[None]:
     """Take turns with the other processes of this machine within the block, if psgdsim's own cache is in use."""
     with contextlib.ExitStack() as stack:
-        if (folder := use_cache_on_disk()) is not None:
+        folder = use_cache_on_disk()
+        if folder is not None:
             with contextlib.suppress(OSError):
                 file = os.open(folder / ".compiling", os.O_RDWR | os.O_CREAT, 0o600)
                 stack.callback(os.close, file)
@@ -84,7 +93,7 @@ def compiling_in_turns() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _watching(turns: Turns) -> Iterator[None]:
-    def on_event(event: str, *_: Any, **__: Any) -> None:
+    def on_event(event: str, *_: object, **__: object) -> None:
         if event == "/jax/core/compile/backend_compile_duration":  # after the cache is written, also on an error
             turns.release()
 

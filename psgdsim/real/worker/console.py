@@ -21,13 +21,15 @@ def write_line(stream: TextIO | None, line: str) -> None:
 
 class _Console(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
-        write_line(sys.stderr if record.levelno >= logging.WARNING else sys.stdout, record.getMessage())
+        stream = sys.stderr if record.levelno >= logging.WARNING else sys.stdout
+        write_line(stream, record.getMessage())
 
 
 @contextlib.contextmanager
 def printing(level: int) -> Iterator[None]:
     """Print the logger's messages of at least this level within the block."""
-    public, handler = logging.getLogger(logger.name), _Console(level)
+    public = logging.getLogger(logger.name)
+    handler = _Console(level)
     public.addHandler(handler)
     try:
         yield

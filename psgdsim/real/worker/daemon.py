@@ -44,9 +44,11 @@ class _Stay:
         pause = SHORTEST_PAUSE
         while not self._signal.done():
             code = await self._take_part(host, port)
-            pause = SHORTEST_PAUSE if code == 0 else min(2 * pause, LONGEST_PAUSE)
+            pause = min(2 * pause, LONGEST_PAUSE)
+            if code == 0:
+                pause = SHORTEST_PAUSE
             await asyncio.wait({self._signal}, timeout=pause)
-        return 128 + self._signal.result()
+        return 128 + self._signal.result()  # the shell's exit code for a signal
 
     async def _take_part(self, host: str, port: int) -> int | None:
         process = await asyncio.create_subprocess_exec(
@@ -72,9 +74,10 @@ class _Stay:
         assert process.stdout is not None
         while True:
             try:
-                line = (await process.stdout.readline()).decode(errors="replace")
+                data = await process.stdout.readline()
             except ValueError:  # the line exceeds the length limit
                 continue
+            line = data.decode(errors="replace")
             if not line:
                 return
             if line != self._last_line:
@@ -90,7 +93,8 @@ def stay(host: str, port: int) -> int:
     """
 
     async def run() -> int:
-        loop, staying = asyncio.get_running_loop(), _Stay()
+        loop = asyncio.get_running_loop()
+        staying = _Stay()
 
         def interrupt(signum: int) -> None:
             loop.call_soon_threadsafe(staying.stop, signum)

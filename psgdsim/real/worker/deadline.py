@@ -4,13 +4,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from contextlib import AbstractContextManager
+from typing import Protocol
 
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control import messages
 
-if TYPE_CHECKING:
-    from psgdsim.real.worker.node import RealNode
+
+class WaitingNode(Protocol):
+    """A node that has a clock, and can wait for the coordinator; see `RealNode`."""
+
+    @property
+    def now(self) -> float:
+        """The time since the start of training [s]."""
+
+    def meeting(self) -> AbstractContextManager[None]:
+        """Mark the rank as waiting at a barrier for the duration of a block."""
 
 
 class Deadline:
@@ -29,7 +38,8 @@ class Deadline:
     def __init__(self, post: Callable[[messages.Message], None]) -> None:
         self._post = post
         self.is_late = False
-        self._passed = self._last = 0
+        self._passed = 0  # the highest step that this rank has found not to be the last
+        self._last = 0  # the last step, once the coordinator has named it
         self._is_named = asyncio.Event()
 
     def on_message(self, message: messages.TimeUp | messages.LastStep) -> None:
@@ -41,10 +51,12 @@ class Deadline:
             self._last = message.step
             self._is_named.set()
 
-    async def is_last(self, node: RealNode, schedule: Schedule, step: int) -> bool:
+    async def is_last(self, node: WaitingNode, schedule: Schedule, step: int) -> bool:
         """Return whether the run ends with a step; the call may be cancelled and repeated."""
-        if step >= schedule.last_step or step <= self._passed:
-            return step >= schedule.last_step
+        if step >= schedule.last_step:
+            return True
+        if step <= self._passed:  # a repeated step gets the same answer
+            return False
         if not (self.is_late or schedule.is_end(step, node.now, None)):
             self._passed = step
             return False

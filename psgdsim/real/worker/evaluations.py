@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Executor
-from typing import Any, Final
+from typing import Final
 
 from psgdsim.base.errors import PeerLost
-from psgdsim.base.types import Personal
+from psgdsim.base.types import Params, Personal
 from psgdsim.core import run_checkpoints
 from psgdsim.core.metrics.base import Best
 from psgdsim.real.control import messages
@@ -33,17 +33,22 @@ class RankEvaluations:
         node: the program's node.
         aside: another node of this rank, whose messages are neither counted nor traced as the program's.
         channel: the control channel, which carries the best model to the coordinator.
-        executor: where to compute.
+        executor: the thread that computes the evaluations.
     """
 
     def __init__(
         self, experiment: Experiment, node: RealNode, aside: RealNode, channel: Channel, executor: Executor
     ) -> None:
-        self._experiment, self._task = experiment, experiment.task
-        self._node, self._aside, self._channel, self._executor = node, aside, channel, executor
+        self._experiment = experiment
+        self._task = experiment.task
+        self._node = node
+        self._aside = aside
+        self._channel = channel
+        self._executor = executor
         self._needs_replicas = self._task.measures.needs_replicas
-        is_asked = self._needs_replicas or experiment.strategy.models.is_personal
-        self._answering = [asyncio.create_task(self._answer())] if is_asked else []
+        self._answering: list[asyncio.Task[None]] = []
+        if self._needs_replicas or experiment.strategy.models.is_personal:
+            self._answering.append(asyncio.create_task(self._answer()))
         self._best: Best | None = None
 
     def copy_personal(self, mesh: Mesh, saved: Personal) -> None:
@@ -56,7 +61,7 @@ class RankEvaluations:
         models = await asyncio.get_running_loop().run_in_executor(self._executor, self._experiment.initial_models)
         return await self._evaluate(0, models, {})
 
-    async def evaluate(self, step: int, models: Sequence[Any]) -> Rows:
+    async def evaluate(self, step: int, models: Sequence[Params]) -> Rows:
         """Evaluate this rank's models of a step, together with the workers' latest ones if they are needed."""
         if self._needs_replicas and self._node.copies is not None:
             personal = await self._node.copies.collect()
@@ -64,14 +69,19 @@ class RankEvaluations:
         others = [rank for rank in self._node.view.members if rank != self._node.rank]
         if not (self._needs_replicas and others):
             return await self._evaluate(step, models, {})
-        every = {self._node.rank: models, **dict(zip(others, await gather(list(map(self._ask, others))), strict=True))}
-        return await self._evaluate(step, models, {rank: each for rank, each in every.items() if each})
+        answers = await gather([self._ask(rank) for rank in others])
+        by_rank = zip([self._node.rank, *others], [models, *answers], strict=True)
+        replicas = {rank: each for rank, each in by_rank if each}
+        return await self._evaluate(step, models, replicas)
 
-    async def _evaluate(self, step: int, models: Sequence[Any], replicas: Mapping[int, Sequence[Any]]) -> Rows:
-        loop, criterion = asyncio.get_running_loop(), self._task.schedule.keep_best
+    async def _evaluate(self, step: int, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]) -> Rows:
+        loop = asyncio.get_running_loop()
+        criterion = self._task.schedule.keep_best
         rows = await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, replicas)
         rows = self._task.measures.after(step, rows)
-        best = None if criterion is None else Best.of(criterion, step, rows)
+        if criterion is None:
+            return rows
+        best = Best.of(criterion, step, rows)
         if best is not None and best.beats(self._best):
             self._best = best
             data = await asyncio.to_thread(run_checkpoints.dumps, (best, models[best.model]))
@@ -79,11 +89,12 @@ class RankEvaluations:
                 await self._channel.send(part)
         return rows
 
-    async def _ask(self, rank: int) -> Sequence[Any]:
+    async def _ask(self, rank: int) -> Sequence[Params]:
         """Return a worker's models, or its local parameters; none if it is lost or has not ended a step yet."""
         try:
             await self._aside.send(rank, None, tag=_QUESTION)
-            return list((await self._aside.recv(rank, tag=_ANSWER)).payload)
+            answer = await self._aside.recv(rank, tag=_ANSWER)
+            return list(answer.payload)
         except PeerLost:
             return []
 
@@ -92,7 +103,8 @@ class RankEvaluations:
             try:
                 question = await self._aside.recv(tag=_QUESTION)
                 node = self._node
-                await self._aside.send(question.src, [node.local] if node.local else list(node.models), tag=_ANSWER)
+                answer = [node.local] if node.local else list(node.models)
+                await self._aside.send(question.src, answer, tag=_ANSWER)
             except PeerLost:
                 await asyncio.sleep(_RETRY_SECONDS)  # while all others are lost, a receive fails at once
 

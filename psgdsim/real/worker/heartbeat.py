@@ -1,26 +1,15 @@
-"""A worker's messages to the coordinator: heartbeats, failures and the final report."""
+"""The heartbeats in which a worker tells the coordinator of its progress."""
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final
-
-import msgspec
+from typing import Any, Final, Literal
 
 from psgdsim.base import trees
-from psgdsim.base.errors import PeerLost, told
-from psgdsim.core import run_checkpoints, wire
+from psgdsim.base.types import Array
 from psgdsim.core.trace import plain_rows
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
-from psgdsim.real.control.messages import MAX_CAUSE
-from psgdsim.real.net.mesh import TRAINING, Mesh
+from psgdsim.real.net.mesh import TRAINING
 from psgdsim.real.worker.node import RealNode
-
-FLUSH_TIMEOUT: Final = 1.0
-"""How long a rank waits for outgoing messages to drain before it reports [s]."""
 
 MAX_WAITS: Final = 5
 """The maximum number of pending receives listed in a heartbeat."""
@@ -33,20 +22,35 @@ def heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
     """Return a heartbeat with a rank's progress."""
     if node is None:
         return messages.Heartbeat()
-    row: dict[str, Any] = node.log.rows[-1] if node.log.rows else {"step": 0, "time": 0.0}
-    loss = trees.numbers(row.get("loss"))
-    is_number = loss is not None and getattr(loss, "size", 1) == 1
+    last: dict[str, Any] = {"step": 0, "time": 0.0}
+    if node.log.rows:
+        last = node.log.rows[-1]
+    loss = _scalar(last.get("loss"))
+    state: Literal["busy", "waiting", "meeting", "ended"] = "ended"
+    if is_running:
+        state = node.state
+    rows = []
+    if node.phase == TRAINING:  # the row of the warm-up is no part of the run
+        rows = _read(node.log.new_rows(MAX_ROWS))
     return messages.Heartbeat(
-        step=row["step"],
-        time=row["time"],
-        loss=float(loss) if is_number else None,
+        step=last["step"],
+        time=last["time"],
+        loss=loss,
         nbytes=node.log.sent_nbytes,
-        state=node.state if is_running else "ended",
+        state=state,
         waits=node.waits[:MAX_WAITS],
         messages_sent=node.messages_sent,
         messages_received=node.messages_received,
-        rows=_read(node.log.new_rows(MAX_ROWS)) if node.phase == TRAINING else [],
+        rows=rows,
     )
+
+
+def _scalar(value: Array | float | None) -> float | None:
+    """Return a recorded value as a number; None unless it is exactly one."""
+    numbers = trees.numbers(value)
+    if numbers is None or getattr(numbers, "size", 1) != 1:
+        return None
+    return float(numbers)
 
 
 def _read(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -54,68 +58,3 @@ def _read(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     for row, plain in zip(rows, plain_rows(rows, trees.numbers), strict=True):
         row.update(plain)
     return rows
-
-
-def failure(where: str, error: BaseException) -> messages.Failed:
-    """Return the failure message for an error; errors from outside psgdsim include the line that raised them.
-
-    Args:
-        where: the rank's stage or step.
-        error: the error that stopped it.
-    """
-    return messages.Failed(where, told(error)[:MAX_CAUSE], error.peer if isinstance(error, PeerLost) else None)
-
-
-def models(node: RealNode) -> list[messages.Part]:
-    """Return a rank's models in chunks; the node must no longer change."""
-    return messages.parts("models", wire.pack(trees.numbers(list(node.models))))
-
-
-def report(node: RealNode, sent_nbytes: int, control_nbytes: int) -> list[messages.Part]:
-    """Return a rank's report in chunks.
-
-    Args:
-        node: the rank's node, which must no longer change.
-        sent_nbytes: the sockets' count for the program's messages [byte].
-        control_nbytes: the sockets' count for all other traffic [byte].
-    """
-    digest = trees.digest(trees.numbers(list(node.models)))
-    found = node.log.report(trees.numbers, digest, len(node.mailbox.unread))
-    found.sent_nbytes, found.control_nbytes = node.log.nbytes_before + sent_nbytes, control_nbytes
-    return messages.parts("report", msgspec.msgpack.encode(found))
-
-
-async def send(
-    channel: Channel, mesh: Mesh, node: RealNode, evaluate: Callable[[], Awaitable[None]], *, with_models: bool
-) -> None:
-    """Send a rank's results, starting with those that were most expensive to compute.
-
-    Args:
-        channel: to the coordinator.
-        mesh: the rank's connections.
-        node: the rank's node.
-        evaluate: runs the deferred evaluations.
-        with_models: whether its models are the run's.
-    """
-    with contextlib.suppress(TimeoutError):  # after a failure, a peer may have stopped reading
-        async with asyncio.timeout(FLUSH_TIMEOUT):
-            await mesh.flush()
-    mesh.attach(TRAINING, None)  # late frames must not change data that a thread is reading
-    if with_models:
-        await send_models(channel, node)
-    await evaluate()
-    control_nbytes = mesh.sent("control") + channel.sent_nbytes
-    await _send_parts(channel, await asyncio.to_thread(report, node, mesh.sent("data"), control_nbytes))
-
-
-async def send_models(channel: Channel, node: RealNode) -> None:
-    """Send a rank's models as those of the run."""
-    if node.personal:  # first, because the models complete a report
-        data = await asyncio.to_thread(run_checkpoints.dumps, node.personal)
-        await _send_parts(channel, messages.parts("personal", data))
-    await _send_parts(channel, await asyncio.to_thread(models, node))
-
-
-async def _send_parts(channel: Channel, parts: Sequence[messages.Part]) -> None:
-    for part in parts:
-        await channel.send(part)

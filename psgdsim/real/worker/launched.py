@@ -19,12 +19,13 @@ def _variables(group: Group) -> dict[str, str]:
     """Return the additional environment variables of this task's rank."""
     num_here = max(group.local_size, group.local_rank + 1)  # not every launcher says how many there are
     # A single visible GPU may be private to this task or shared by all, so ranks neither partition nor preallocate it.
-    return {
-        **environments([] if len(gpus()) > 1 else None, num_here)[group.local_rank],
-        launch.LAUNCHER_VARIABLE: group.launcher,
-        launch.RANK_VARIABLE: str(group.rank),
-        **({} if group.is_local else {launch.PORTS_VARIABLE: os.environ.get(launch.PORTS_VARIABLE, "")}),
-    }
+    devices: list[str] | None = [] if len(gpus()) > 1 else None
+    variables = dict(environments(devices, num_here)[group.local_rank])
+    variables[launch.LAUNCHER_VARIABLE] = group.launcher
+    variables[launch.RANK_VARIABLE] = str(group.rank)
+    if not group.is_local:  # even if it is empty, the variable tells `main` that there are other machines
+        variables[launch.PORTS_VARIABLE] = os.environ.get(launch.PORTS_VARIABLE, "")
+    return variables
 
 
 def take_part(group: Group) -> int:

@@ -9,10 +9,11 @@ import traceback
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Final, TypeVar
 
 from psgdsim.base.errors import PeerLost, ProtocolError, PsgdsimError
 from psgdsim.base.log import logger
+from psgdsim.base.types import Params
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
@@ -22,24 +23,31 @@ from psgdsim.real.net.connection import ConnectionEnded, cancel
 from psgdsim.real.net.mesh import ASIDE, TRAINING, WARM_UP, Mesh
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import Listener, format_address
-from psgdsim.real.worker import heartbeat as reports
+from psgdsim.real.worker import reports
 from psgdsim.real.worker.barriers import AsyncStop, DeferredEvaluations, Rows, StepEnds, SyncBarrier
 from psgdsim.real.worker.checkpoints import CheckpointSender
 from psgdsim.real.worker.deadline import Deadline
 from psgdsim.real.worker.evaluations import RankEvaluations
+from psgdsim.real.worker.heartbeat import heartbeat
 from psgdsim.real.worker.node import RealNode
-from psgdsim.real.worker.paced_node import NODES
+from psgdsim.real.worker.paced_node import PacedNode
 from psgdsim.real.worker.recorder import RecordingNode
 from psgdsim.real.worker.resync import Replica
-from psgdsim.real.worker.views import Consult, ViewRequests, rehearsal
+from psgdsim.real.worker.shaped_node import ShapedNode
+from psgdsim.real.worker.views import Consult, ViewRequests, warm_up_coordinator
 from psgdsim.scenario.experiment import Experiment
 
-_LAST_WORD_TIMEOUT = 10.0
+_LAST_WORD_TIMEOUT: Final = 10.0
+"""How long a rank that has failed waits for the coordinator to end the run [s]."""
 
 DEFERRED_TIMEOUT: Final = 1.0
 """The time allowed for deferred evaluations after a run has failed [s]."""
 
+_EMULATING_NODES: Final[dict[str, type[PacedNode]]] = {"user": ShapedNode, "kernel": PacedNode}
+"""The node class for each value of `real.emulate` except `none`."""
+
 Expected = TypeVar("Expected", bound=messages.Message)
+T = TypeVar("T")
 Build = Callable[[str], Experiment]
 
 
@@ -63,7 +71,10 @@ class Participant:
         build: Build,
         describe: Callable[[], messages.Ready],
     ) -> None:
-        self._channel, self._listener, self._token, self._build = channel, listener, token, build
+        self._channel = channel
+        self._listener = listener
+        self._token = token
+        self._build = build
         self._describe = describe
         self._executor = ThreadPoolExecutor(1, "compute")
         self._inbox: asyncio.Queue[messages.Message] = asyncio.Queue()
@@ -77,7 +88,7 @@ class Participant:
         self._mesh: Mesh | None = None
         self._links: Links | None = None
         self._node: RealNode | None = None
-        self._latest: RealNode | None = None
+        self._latest: RealNode | None = None  # the node that heartbeats describe: the warm-up's, and then `_node`
         self._ends: StepEnds | None = None
         self._deferred: DeferredEvaluations | None = None
         self._evaluations: RankEvaluations | None = None
@@ -127,18 +138,24 @@ class Participant:
         has_left = self._views.has_notice and self._stage != "reporting"
         if isinstance(message, messages.Shutdown):
             if not self.is_invited:
-                logger.info(f"{'this worker has left' if has_left else 'the run has ended,'} after step {last} here")
-            return 0 if has_left or self._stage in ("reporting", "spare") else 1
+                news = "this worker has left" if has_left else "the run has ended,"
+                logger.info(f"{news} after step {last} here")
+            is_done = has_left or self._stage in ("reporting", "spare")
+            return 0 if is_done else 1
+
         is_left = has_left and message.is_deserted
-        logger.info(
-            f"the last workers leave, and save step {last}" if is_left else f"the run has failed: {message.cause}"
-        )
+        if is_left:
+            logger.info(f"the last workers leave, and save step {last}")
+        else:
+            logger.info(f"the run has failed: {message.cause}")
         reporting = asyncio.create_task(self._report_partial(message))
         dismissed = asyncio.create_task(self._listen())
         await asyncio.wait({reporting, dismissed}, return_when=asyncio.FIRST_COMPLETED)
         if reporting.done():
             reporting.result()
-        if self.is_invited or is_left:  # or it might join the attempt that is ending, or reset its own last data
+        # Without this wait, the process might join the attempt that is ending, or close the connection before its
+        # last data has been read.
+        if self.is_invited or is_left:
             await asyncio.wait({dismissed})
         await cancel(reporting, dismissed)
         return 0 if is_left else 1
@@ -156,6 +173,7 @@ class Participant:
             self._dispatch(message)
 
     def _dispatch(self, message: messages.Message) -> None:
+        """Handle a message at once, or queue it for `_take_part`, which gets a `Welcome` too."""
         if isinstance(message, messages.Welcome):
             self._enter(message)
         if isinstance(message, messages.Reach) and self._links is not None:
@@ -179,7 +197,9 @@ class Participant:
     def _lose(self, lost: messages.Lost) -> None:
         """Drop a lost peer, unless a new process has already replaced it."""
         self._has_lost.set()
-        if self._mesh is not None and self._links is not None and self._links.is_present(lost.rank, lost.incarnation):
+        if self._mesh is None or self._links is None:
+            return
+        if self._links.is_present(lost.rank, lost.incarnation):
             self._mesh.drop(lost.rank, lost.cause)
             self._links.forget(lost.rank)
 
@@ -188,7 +208,8 @@ class Participant:
         where = format_address(*self._channel.remote)
         logger.info(f"rank {welcome.rank} of {welcome.num_ranks} in run {welcome.name!r} of {where}")
         self._channel.timeout = welcome.heartbeat_timeout
-        self._incarnation, self._stage = welcome.incarnation, "start-up"
+        self._incarnation = welcome.incarnation
+        self._stage = "start-up"
         self._present = [rank for rank in range(welcome.num_ranks) if rank not in welcome.absent]
         self._mesh = Mesh(welcome.rank, welcome.num_ranks, welcome.max_frame, welcome.heartbeat_timeout, welcome.absent)
         self._links = Links(
@@ -206,114 +227,182 @@ class Participant:
             raise ProtocolError(f"expected {kind.__name__} of the coordinator; got {type(message).__name__}")
         return message
 
-    async def _in_thread(self, function: Callable[..., Any], *arguments: Any) -> Any:
+    async def _in_thread(self, function: Callable[..., T], *arguments: object) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, function, *arguments)
 
     # --- the run ----------------------------------------------------------------------------------------------
 
     async def _take_part(self) -> None:
+        """Go through the stages of a run: start-up, warm-up, training and reporting."""
         welcome = await self._expect(messages.Welcome)
-        assert self._links is not None
-        assert self._mesh is not None
-        connecting = self._links.connect(self._listener)
-        _, experiment = await gather([connecting, self._in_thread(self._build, welcome.scenario)])
-        task = dataclasses.replace(experiment.task, first_step=welcome.first_step)
-        self._experiment = dataclasses.replace(experiment, task=task)
+        experiment = await self._connect_and_build(welcome)
+        self._experiment = experiment
         if not experiment.strategy.num_servers and welcome.rank in welcome.neighbours:  # a server mostly waits
             place = welcome.neighbours.index(welcome.rank)
             await self._in_thread(cores.keep_to_share, place, len(welcome.neighbours))
-        self._checkpoints = CheckpointSender(self._experiment, self._channel)
-        self._ends = self._choose_ends(self._experiment, welcome.rank)
-        self._node = self._new_node(TRAINING)
-        is_recorded = experiment.scenario.real.record is not None
-        recording = RecordingNode(self._node, self._experiment, self._channel.post) if is_recorded else None
+        self._checkpoints = CheckpointSender(experiment, self._channel)
+        self._ends = self._choose_ends(experiment, welcome.rank)
+        node = self._training_node(experiment)
+        self._node = node
+        recording = None
+        if experiment.scenario.real.record is not None:
+            recording = RecordingNode(node, experiment, self._channel.post)
+
         if welcome.incarnation == 1 or experiment.strategy.recovery.elasticity is not None:
-            await self._warm_up()
-        else:  # the others are training, and may finish before the next heartbeat shows that this rank has rejoined
-            self._node.on_first_message = lambda: self._channel.post(self.heartbeat())
-            self._mesh.start_reading()
-        aside = RealNode(self._mesh, self._executor, multicast="unicast", schedule=task.schedule, phase=ASIDE)
-        self._evaluations = RankEvaluations(self._experiment, self._node, aside, self._channel, self._executor)
-        is_first = (welcome.rank, welcome.first_step, welcome.incarnation) == (experiment.counting_ranks[0], 1, 1)
-        initial = await self._evaluations.evaluate_start() if is_first and task.schedule.evaluates_start else None
-        await self._channel.send(await self._in_thread(self._describe))
-        start = await self._checkpoints.receive(self._inbox, self._node.log)
+            await self._warm_up(experiment)
+        else:
+            self._rejoin(node)
+        initial = await self._get_ready(welcome, experiment, node)
+
+        async with self._checkpoints.guarded(welcome, node.log, self._views.give_notice):
+            if initial is not None:
+                await self._send_evaluation(0, 0.0, initial)
+            await self._run_program(node, recording)
+        await self._checkpoints.finish()
+        await self._finish(node)
+
+    async def _connect_and_build(self, welcome: messages.Welcome) -> Experiment:
+        """Connect to the other ranks while the experiment is being built."""
+        assert self._links is not None
+        connecting = self._links.connect(self._listener)
+        building = self._in_thread(self._build, welcome.scenario)
+        results = await gather([connecting, building])
+        experiment: Experiment = results[1]
+        task = dataclasses.replace(experiment.task, first_step=welcome.first_step)
+        return dataclasses.replace(experiment, task=task)
+
+    def _rejoin(self, node: RealNode) -> None:
+        """Replace a lost process without a warm-up, because the other ranks are already training."""
+        assert self._mesh is not None
+        # They may finish before the next regular heartbeat shows that this rank has rejoined.
+        node.on_first_message = lambda: self._channel.post(self.heartbeat())
+        self._mesh.start_reading()
+
+    async def _get_ready(self, welcome: messages.Welcome, experiment: Experiment, node: RealNode) -> Rows | None:
+        """Send `Ready`, wait for `Start`, and start the clock; return the initial evaluation if this rank makes it."""
+        assert self._mesh is not None
+        assert self._checkpoints is not None
+        schedule = experiment.task.schedule
+        aside = RealNode(self._mesh, self._executor, multicast="unicast", schedule=schedule, phase=ASIDE)
+        self._evaluations = RankEvaluations(experiment, node, aside, self._channel, self._executor)
+        initial = None
+        is_fresh = welcome.first_step == 1 and welcome.incarnation == 1
+        if is_fresh and welcome.rank == experiment.counting_ranks[0] and schedule.evaluates_start:
+            initial = await self._evaluations.evaluate_start()
+
+        ready = await self._in_thread(self._describe)
+        await self._channel.send(ready)
+        start = await self._checkpoints.receive(self._inbox, node.log)
+
         self._evaluations.copy_personal(self._mesh, self._checkpoints.personal)
         if isinstance(self._ends, AsyncStop):
             self._ends.begin(start.time, start.since_best or [])
-        if start.is_mixed and welcome.rank in (replicas := experiment.strategy.replicas(experiment.world_size)):
-            self._node.replica = Replica(self._node, aside, len(replicas), experiment.scenario.real.adopt_every)
-        self._stage, self._node.after_step = "training", self._views.leave_if_due
-        self._deadline.is_late |= start.is_late
+        if start.is_mixed:
+            replicas = experiment.strategy.replicas(experiment.world_size)
+            if welcome.rank in replicas:
+                node.replica = Replica(node, aside, len(replicas), experiment.scenario.real.adopt_every)
+        self._stage = "training"
+        node.after_step = self._views.leave_if_due
+        if start.is_late:
+            self._deadline.is_late = True
         self._clock.start(start.time)
-        async with self._checkpoints.guarded(welcome, self._node.log, self._views.give_notice):
-            if initial is not None:
-                await self._send_evaluation(0, 0.0, initial)
-            await self._run_program(self._node, recording)
-        await self._checkpoints.finish()
-        lost = {} if self._mesh is None else self._mesh.lost
-        await self._channel.send(messages.Finished(self._clock(), lost))
+        return initial
+
+    async def _finish(self, node: RealNode) -> None:
+        """Tell the coordinator that the program has ended, and send the results when it collects them."""
+        assert self._mesh is not None
+        await self._channel.send(messages.Finished(self._clock(), self._mesh.lost))
         self._stage = "reporting"
-        await self._report(is_first=welcome.rank == (await self._expect(messages.Collect)).owner)
-        await self._expect(messages.Collect)  # again, if the owner of the models is lost before they have arrived
-        await reports.send_models(self._channel, self._node)
+        collect = await self._expect(messages.Collect)
+        await self._report(is_first=collect.owner == node.rank)
+        # A second request comes only if the owner of the models is lost before they have arrived.
+        await self._expect(messages.Collect)
+        await reports.send_models(self._channel, node)
 
     def _choose_ends(self, experiment: Experiment, rank: int) -> StepEnds:
-        schedule, counting_ranks = experiment.task.schedule, experiment.counting_ranks
+        schedule = experiment.task.schedule
+        counting_ranks = experiment.counting_ranks
         if experiment.strategy.is_lock_step:
-            return SyncBarrier(schedule, self._meet, None if schedule.max_time is None else self._deadline)
+            deadline = None if schedule.max_time is None else self._deadline
+            return SyncBarrier(schedule, self._meet, deadline)
         if rank == counting_ranks[0]:
             is_urgent = schedule.has_target or schedule.is_saved or experiment.task.measures.needs_replicas
             self._deferred = DeferredEvaluations(self._evaluate, self._send_evaluation, is_urgent=is_urgent)
-        return AsyncStop(schedule, self._deferred, self._meet if len(counting_ranks) > 1 else None)
+        meet = self._meet if len(counting_ranks) > 1 else None
+        return AsyncStop(schedule, self._deferred, meet)
 
-    def _new_node(self, phase: int) -> RealNode:
-        experiment, mesh = self._experiment, self._mesh
-        assert experiment is not None
-        assert mesh is not None
-        schedule, ends, consult = experiment.task.schedule, self._ends, cast(Consult, self._views.consult)
-        if phase == WARM_UP:
-            is_alone = self._incarnation > 1  # the others are training, and must not wait for its compilations
-            consult = (
-                rehearsal(mesh.rank, [mesh.rank], asyncio.Event())
-                if is_alone
-                else rehearsal(mesh.rank, self._present, self._has_lost)
-            )
-            schedule = dataclasses.replace(schedule, last_step=1)
-            ends = SyncBarrier(schedule, self._meet) if experiment.strategy.is_lock_step and not is_alone else None
+    def _training_node(self, experiment: Experiment) -> RealNode:
+        assert self._mesh is not None
         make: Callable[..., RealNode] = RealNode
-        if phase == TRAINING and experiment.scenario.real.emulate != "none":
-            make = partial(NODES[experiment.scenario.real.emulate], self._channel, experiment)
+        emulate = experiment.scenario.real.emulate
+        if emulate != "none":
+            make = partial(_EMULATING_NODES[emulate], self._channel, experiment)
+        consult: Consult | None = None
+        if experiment.strategy.recovery.elasticity is not None:
+            consult = self._views.consult
         return make(
-            mesh,
+            self._mesh,
+            self._executor,
+            multicast=experiment.topology.multicast,
+            schedule=experiment.task.schedule,
+            num_servers=experiment.strategy.num_servers,
+            ends=self._ends,
+            clock=self._clock,
+            start_log=experiment.start_log,
+            phase=TRAINING,
+            checkpoints=self._checkpoints,
+            incarnation=self._incarnation,
+            consult=consult,
+        )
+
+    def _warm_up_node(self, experiment: Experiment) -> RealNode:
+        """Return a node whose run has one step, its own clock, and no checkpoints."""
+        assert self._mesh is not None
+        schedule = dataclasses.replace(experiment.task.schedule, last_step=1)
+        is_alone = self._incarnation > 1  # the others are training, and must not wait for its compilations
+        ends = None
+        if experiment.strategy.is_lock_step and not is_alone:
+            ends = SyncBarrier(schedule, self._meet)
+        rank = self._mesh.rank
+        if experiment.strategy.recovery.elasticity is None:
+            consult = None
+        elif is_alone:
+            consult = warm_up_coordinator(rank, [rank], asyncio.Event())
+        else:
+            consult = warm_up_coordinator(rank, self._present, self._has_lost)
+        return RealNode(
+            self._mesh,
             self._executor,
             multicast=experiment.topology.multicast,
             schedule=schedule,
             num_servers=experiment.strategy.num_servers,
             ends=ends,
-            clock=self._clock if phase == TRAINING else _started_clock(),
+            clock=_started_clock(),
             start_log=experiment.start_log,
-            phase=phase,
-            checkpoints=self._checkpoints if phase == TRAINING else None,
+            phase=WARM_UP,
             incarnation=self._incarnation,
-            consult=None if experiment.strategy.recovery.elasticity is None else consult,
+            consult=consult,
         )
 
-    async def _warm_up(self) -> None:
+    async def _warm_up(self, experiment: Experiment) -> None:
         """Warm up: run one step over the real connections to compile all kernels, and discard the result."""
         assert self._mesh is not None
         self._stage = "warm-up"
-        node = self._new_node(WARM_UP)
+        node = self._warm_up_node(experiment)
         self._mesh.start_reading()
         await self._run_program(node)
         self._mesh.attach(WARM_UP, None)
 
     async def _run_program(self, node: RealNode, recording: RecordingNode | None = None) -> None:
         assert self._experiment is not None
-        self._latest, self._is_running = node, True
+        self._latest = node
+        self._is_running = True
         program = self._experiment.strategy.program(node.rank, node.world_size)
         try:
-            await (node.jobs.run(program(node, self._experiment.task)) if recording is None else recording.run())
+            if recording is None:
+                await node.jobs.run(program(node, self._experiment.task))
+            else:
+                await recording.run()
         finally:
             self._is_running = False
 
@@ -324,20 +413,22 @@ class Participant:
         message = await self._inbox.get()
         while isinstance(message, messages.Evaluate):
             assert self._node is not None
-            await self._send_evaluation(step, None, await self._evaluate(step, self._node.models))
+            rows = await self._evaluate(step, self._node.models)
+            await self._send_evaluation(step, None, rows)
             message = await self._inbox.get()
         if not isinstance(message, messages.Resume) or message.step != step:
             raise ProtocolError(f"expected Resume({step}) of the coordinator; got {message}")
         self._clock.release(message.pause)
         return message.go_on
 
-    async def _evaluate(self, step: int, models: Sequence[Any]) -> Rows:
+    async def _evaluate(self, step: int, models: Sequence[Params]) -> Rows:
         assert self._evaluations is not None
         return await self._evaluations.evaluate(step, models)
 
     async def _send_evaluation(self, step: int, time: float | None, rows: Rows) -> None:
         if self._checkpoints is not None:
-            self._checkpoints.note_evaluation(step, self._clock() if time is None else time, rows)
+            noted_time = self._clock() if time is None else time
+            self._checkpoints.note_evaluation(step, noted_time, rows)
         await self._channel.send(messages.Evaluated(step, rows, time))
 
     async def _evaluate_deferred(self, timeout: float | None = None) -> None:
@@ -351,9 +442,9 @@ class Participant:
 
     def heartbeat(self) -> messages.Heartbeat:
         """Return a heartbeat with this rank's progress."""
-        heartbeat = reports.heartbeat(self._latest, is_running=self._is_running)
-        heartbeat.has_notice = self._views.has_notice
-        return heartbeat
+        message = heartbeat(self._latest, is_running=self._is_running)
+        message.has_notice = self._views.has_notice
+        return message
 
     async def _report_failure(self, error: BaseException) -> None:
         where = self._stage

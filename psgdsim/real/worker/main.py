@@ -71,15 +71,16 @@ async def take_part(
     """Join a run as one rank, until it ends (see `Participant.run`); join it again whenever it restarts.
 
     Args:
-        host: where the coordinator listens.
-        port: where the coordinator listens.
+        host: the coordinator's host.
+        port: the coordinator's port.
         token: the coordinator's token.
         build: makes the experiment from the scenario's text.
         timeout: how long to wait for a coordinator that does not listen yet [s].
         is_started_by_hand: whether a user is watching this process's output.
-        is_alone: whether all others are on this machine.
+        is_alone: whether all other ranks are on this machine.
     """
-    secret, level = token.encode(), logging.WARNING if is_started_by_hand else logging.DEBUG
+    secret = token.encode()
+    level = logging.WARNING if is_started_by_hand else logging.DEBUG
     allowed = cores.allowed()
     while True:
         connection = await wait_for(host, port, secret, Claim(Role.WORKER), timeout=timeout, level=level)
@@ -87,14 +88,17 @@ async def take_part(
         if code is not None:
             return code
         logger.info("the run restarts from its last checkpoint; this worker joins it again")
-        cores.pin(allowed)
+        cores.pin(allowed)  # the last attempt may have narrowed this process to its share of the cores
 
 
 async def _join(connection: Connection, port: int, secret: bytes, build: Build, *, is_alone: bool) -> int | None:
     """Take part in one attempt of a run; return the exit code, or None if the run restarts with this process."""
-    listener = _listen(connection.local_host, 0 if is_alone else port, port if stays_here(connection) else None)
+    preferred = 0 if is_alone else port  # within one machine, any free port will do
+    taken = port if stays_here(connection) else None
+    listener = _listen(connection.local_host, preferred, taken)
     channel = Channel(connection, HEARTBEAT_TIMEOUT)
-    start_up, built = contextlib.ExitStack(), list[Experiment]()
+    start_up = contextlib.ExitStack()
+    built = list[Experiment]()
 
     def build_in_turns(text: str) -> Experiment:
         start_up.enter_context(compiling_in_turns())
@@ -108,8 +112,15 @@ async def _join(connection: Connection, port: int, secret: bytes, build: Build, 
     participant = Participant(channel, listener, secret, build_in_turns, describe)
     channel.heartbeat = participant.heartbeat
     try:
-        who = os.getpid(), listener.port, socket.gethostname(), launch.asked_rank()
-        await channel.send(messages.Hello(__version__, *who, has_launcher=launch.LAUNCHER_VARIABLE in os.environ))
+        hello = messages.Hello(
+            version=__version__,
+            pid=os.getpid(),
+            port=listener.port,
+            machine=socket.gethostname(),
+            rank=launch.asked_rank(),
+            has_launcher=launch.LAUNCHER_VARIABLE in os.environ,
+        )
+        await channel.send(hello)
         code = await participant.run()
         return None if participant.is_invited else code
     finally:
@@ -133,7 +144,9 @@ def _describe(host: Host | None, *, is_alone: bool) -> messages.Ready:
         return messages.Ready(f"{fingerprint.fingerprint()} {host.device}", host.device)
     if host is None:
         devices.check(backend)
-    return messages.Ready(backend if is_alone and backend == "cpu" else fingerprint.fingerprint(), fingerprint.device())
+    if is_alone and backend == "cpu":
+        return messages.Ready(backend, fingerprint.device())
+    return messages.Ready(fingerprint.fingerprint(), fingerprint.device())
 
 
 async def _work(joining: Coroutine[Any, Any, int]) -> int:
@@ -142,7 +155,9 @@ async def _work(joining: Coroutine[Any, Any, int]) -> int:
     try:
         code = await joining
         if launch.LAUNCHER_VARIABLE in os.environ:
-            code = 0  # the coordinator's code gives the result; on any other, a launcher kills it before it saves
+            # The coordinator's exit code gives the result. If a rank exits with an error, the launcher kills the
+            # coordinator before it has saved the run.
+            code = 0
     except PsgdsimError as error:
         console.write_line(sys.stderr, f"psgdsim worker: {error}")
         code = error.exit_code
@@ -165,8 +180,8 @@ def main(
     """Run one worker process.
 
     Args:
-        host: where the coordinator listens.
-        port: where the coordinator listens.
+        host: the coordinator's host.
+        port: the coordinator's port.
         build: makes the experiment from the scenario's text.
         timeout: how long to wait for a coordinator that does not listen yet [s].
         is_started_by_hand: see `take_part`; also true of any process that was not assigned a rank.
@@ -179,18 +194,21 @@ def main(
     keep_freed_memory()
     token = os.environ.get(launch.TOKEN_VARIABLE, "")
     is_launched = not is_started_by_hand and (is_child or launch.RANK_VARIABLE in os.environ)
-    is_awaited = is_child and is_launched and launch.LAUNCHER_VARIABLE not in os.environ  # else data may still be read
+    # A coordinator that has started this process listens already. Under mpirun or srun, it may still be reading data.
+    if is_child and is_launched and launch.LAUNCHER_VARIABLE not in os.environ:
+        timeout = min(timeout, CHILD_CONNECT_TIMEOUT)
     joining = take_part(
         host,
         port,
         token=token,
         build=build,
-        timeout=min(timeout, CHILD_CONNECT_TIMEOUT) if is_awaited else timeout,
+        timeout=timeout,
         is_started_by_hand=not is_launched,
         is_alone=is_launched and launch.PORTS_VARIABLE not in os.environ,
     )
+    level = logging.WARNING if is_launched else logging.INFO
     try:
-        with console.printing(logging.WARNING if is_launched else logging.INFO):
+        with console.printing(level):
             return asyncio.run(_work(joining))
     except KeyboardInterrupt:
         return INTERRUPTED

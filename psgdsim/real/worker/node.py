@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Literal
 
 from psgdsim.base import trees
 from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
 from psgdsim.base.lazy import jax
-from psgdsim.base.types import Personal
+from psgdsim.base.types import Array, Params, Payload, Personal, PyTree
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
 from psgdsim.core.mailbox import Loss, Mailbox, Waiter
@@ -29,7 +29,7 @@ from psgdsim.real.worker.barriers import StepEnds
 from psgdsim.real.worker.checkpoints import CheckpointSender
 from psgdsim.real.worker.personal import PersonalCopies
 from psgdsim.real.worker.resync import Replica
-from psgdsim.real.worker.views import Consult
+from psgdsim.real.worker.views import Consult, Decision
 from psgdsim.topologies.base import Multicast
 
 
@@ -61,10 +61,10 @@ class RealNode(Node):
         step_time: when the last step ended [s].
         jobs: the coroutines that the program spawned.
         replica: resynchronizes its models with those of rank 0 when machines round differently.
-        phase: see above.
-        incarnation: see above.
-        messages_sent: so far, one per receiver.
-        messages_received: so far.
+        phase: the argument `phase`.
+        incarnation: the argument `incarnation`.
+        messages_sent: the number of messages sent so far, one per receiver.
+        messages_received: the number of messages received so far.
         on_message: called with each arriving message and its frame's header.
         on_first_message: called when the first message arrives.
         after_step: awaited with the view and the step, when a step has ended and the run continues.
@@ -86,27 +86,38 @@ class RealNode(Node):
         incarnation: int = 1,
         consult: Consult | None = None,
     ) -> None:
-        self.rank, self.num_servers = mesh.rank, num_servers
+        self.rank = mesh.rank
+        self.num_servers = num_servers
         self.world_size = mesh.num_ranks - num_servers
         self.log = start_log(self.rank, clock)
         self.mailbox = Mailbox()
-        self.models: Sequence[Any] = ()
-        self.local: Mapping[str, Any] = {}
+        self.models: Sequence[Params] = ()
+        self.local: Mapping[str, Array] = {}
         self.copies: PersonalCopies | None = None
         self.personal: Personal = {}
         self.step_time = 0.0
         self.jobs = Jobs()
         self.replica: Replica | None = None
-        self._mesh, self._executor, self._multicast = mesh, executor, multicast
-        self._schedule, self._ends, self._clock, self.phase = schedule, ends, clock, phase
-        self._checkpoints, self._is_meeting, self.incarnation = checkpoints, False, incarnation
-        self.messages_sent = self.messages_received = 0
+        self._mesh = mesh
+        self._executor = executor
+        self._multicast = multicast
+        self._schedule = schedule
+        self._ends = ends
+        self._clock = clock
+        self.phase = phase
+        self._checkpoints = checkpoints
+        self._is_meeting = False
+        self.incarnation = incarnation
+        self.messages_sent = 0
+        self.messages_received = 0
         self.on_message: Callable[[Message, wire.Header], None] = lambda _message, _header: None
         self.on_first_message: Callable[[], None] = lambda: None
         self.after_step: Callable[[View, int], Awaitable[None]] | None = None
-        self._alarms, self._consult, self._view = 0, consult, View(0, tuple(range(self.world_size)))
+        self._num_busy = 0  # the calls that will end without a peer's help, such as sleeps and receives with a timeout
+        self._consult = consult
+        self._view = View(0, tuple(range(self.world_size)))
         self._keeps_states = schedule.is_saved or consult is not None
-        self._arrivals: dict[int, float] = {}
+        self._arrivals: dict[int, float] = {}  # when each incoming frame began [s], by the id of its header
         self._waiting: dict[Waiter, asyncio.Future[Message]] = {}
         mesh.attach(phase, self)
 
@@ -123,24 +134,28 @@ class RealNode(Node):
     @property
     def state(self) -> Literal["busy", "waiting", "meeting"]:
         """Whether it is busy, blocked on a message (`waiting`) or blocked at a barrier (`meeting`)."""
-        if self._alarms or not self.log.is_only_waiting:
+        if self._num_busy or not self.log.is_only_waiting:
             return "busy"
         return "meeting" if self._is_meeting else "waiting"
 
     @property
     def waits(self) -> list[str]:
         """The pending receives if the rank is blocked; otherwise empty."""
-        return [] if self.state == "busy" else [str(waiter) for waiter in self.mailbox.waiters]
+        if self.state == "busy":
+            return []
+        return [str(waiter) for waiter in self.mailbox.waiters]
 
     # --- kernels --------------------------------------------------------------------------------------------
 
-    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+    async def compute(self, kernel: Kernel, *arguments: PyTree) -> PyTree:
         """Run a kernel in the compute thread, one at a time; a concurrent one in another."""
-        arguments = arguments if self.replica is None else self.replica.adopted(arguments)
+        if self.replica is not None:
+            arguments = self.replica.adopted(arguments)
         activity: Activity = "encode" if kernel.kind == "codec" else "compute"
         loop = asyncio.get_running_loop()
         with self.log.during(activity):
-            start, result = self._clock(), NotImplemented
+            start = self._clock()
+            result = NotImplemented
             if kernel.on_host is not None and fingerprint.is_on_host():
                 result = kernel.on_host(*arguments)  # faster than handing it to a thread
             if result is NotImplemented:
@@ -150,30 +165,36 @@ class RealNode(Node):
         self.log.add_event(activity, kernel.name, start)
         return result
 
-    def _call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> tuple[float, Any]:
+    def _call(self, kernel: Kernel, arguments: tuple[PyTree, ...]) -> tuple[float, PyTree]:
+        """Run a kernel in this thread; return its start time [s], after the wait for the thread, and its result."""
         start = self._clock()
-        wait_for: Any = jax.block_until_ready
-        function = kernel.function if kernel.donating is None or self._keeps_states else kernel.donating
+        function = kernel.function
+        if kernel.donating is not None and not self._keeps_states:
+            function = kernel.donating
+        wait_for: Callable[[PyTree], PyTree] = jax.block_until_ready
         output = wait_for(function(*arguments))
         if kernel.judge is None:
             return start, output
         result, mark = output
-        self.log.num_replaced += kernel.judge(*arguments)(mark)
+        check = kernel.judge(*arguments)
+        is_replaced = check(mark)
+        if is_replaced:
+            self.log.num_replaced += 1
         return start, result
 
-    async def read(self, value: Any) -> Any:
+    async def read(self, value: PyTree) -> PyTree:
         """Return the numbers behind a value."""
         with self.busy():
             return await asyncio.get_running_loop().run_in_executor(self._executor, trees.numbers, value)
 
     # --- messages -------------------------------------------------------------------------------------------
 
-    async def send(self, dst: int, payload: Any, *, tag: str) -> None:
+    async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         """Send one frame to one rank."""
         self._check_peer(dst)
         await self._finish(self._begin(dst, self._pack(payload, tag)))
 
-    async def multicast(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
+    async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         """Send one frame per rank, or one to the relay, as the topology says."""
         for dst in dsts:
             self._check_peer(dst)
@@ -183,24 +204,27 @@ class RealNode(Node):
             return
         if self._multicast == "unicast":
             frame = self._pack(payload, tag)
+            # All frames are queued before the first await, so no later message can overtake them.
             sendings = [self._begin(dst, frame) for dst in dsts]
             await self.gather(*(self._finish(sending) for sending in sendings))
         else:
             frame = self._pack(payload, tag, self._mesh.group(dsts))
             await self._finish(self._begin(dsts[0], frame, copies=len(dsts)))
 
-    def _pack(self, payload: Any, tag: str, group: int = 0) -> Frame:
+    def _pack(self, payload: Payload, tag: str, group: int = 0) -> Frame:
         return pack(payload, tag, src=self.rank, group=group, phase=self.phase)
 
     def _begin(self, dst: int, frame: Frame, *, copies: int = 0) -> Sending:
         """Reserve a frame's position in the queue to `dst` (with copies: the relay), even while it is being packed."""
         try:
-            send = self._mesh.send_group if copies else partial(self._mesh.send, dst)
-            write = send(frame.parts, self.phase)
+            if copies:
+                write = self._mesh.send_group(frame.parts, self.phase)
+            else:
+                write = self._mesh.send(dst, frame.parts, self.phase)
         except ConnectionEnded as error:
             raise PeerLost(self.rank, dst, str(error)) from None
         self.log.count_sent(frame.nbytes, frame.payload_nbytes, copies=copies)
-        self.messages_sent += copies or 1
+        self.messages_sent += max(1, copies)
         return Sending(write, frame, dst, copies, self._clock())
 
     async def _finish(self, sending: Sending) -> None:
@@ -211,9 +235,11 @@ class RealNode(Node):
             except ConnectionEnded as error:
                 raise PeerLost(self.rank, dst, str(error)) from None
             except asyncio.CancelledError:
-                self.messages_sent -= 0 if write.has_begun else copies or 1
+                if not write.has_begun:  # a frame that has begun is sent to its end, even after a cancellation
+                    self.messages_sent -= max(1, copies)
                 raise
-        self.log.add_event("send", frame.tag, start, peer=-1 if copies else dst, nbytes=frame.nbytes)
+        peer = -1 if copies else dst
+        self.log.add_event("send", frame.tag, start, peer=peer, nbytes=frame.nbytes)
 
     def _check_peer(self, dst: int) -> None:
         if dst == self.rank or not 0 <= dst < self._mesh.num_ranks:
@@ -221,19 +247,25 @@ class RealNode(Node):
             raise ProgramError(f"rank {self.rank} cannot send to rank {dst}: {expected}")
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
-        """Take a message that has come, or wait for one."""
-        loss = self.mailbox.take_loss(tag) if src is ANY else None
-        if loss is not None:
-            raise PeerLost(self.rank, *loss)
+        """Return a message that has already arrived, or wait for one."""
+        if src is ANY:
+            loss = self.mailbox.take_loss(tag)
+            if loss is not None:
+                raise PeerLost(self.rank, *loss)
         message = self.mailbox.take(src, tag)
         if message is not None:
             return message
         self._check_alive(src)
+        if timeout is None:
+            return await self._wait(src, tag, None)
+        with self.busy():  # the timeout will end the wait, so it cannot be part of a deadlock
+            return await self._wait(src, tag, timeout)
+
+    async def _wait(self, src: int | None, tag: str, timeout: float | None) -> Message:
         future: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
         waiter = Waiter(src, tag, future.set_result)
         self.mailbox.wait(waiter)
         self._waiting[waiter] = future
-        self._alarms += timeout is not None
         try:
             with self.log.during("wait"):
                 done, _ = await asyncio.wait({future}, timeout=timeout)
@@ -242,11 +274,11 @@ class RealNode(Node):
                 self._pass_on(future, src)
             raise
         finally:
-            self._alarms -= timeout is not None
             self.mailbox.cancel(waiter)
             del self._waiting[waiter]
         if not done:
-            raise RecvTimeout(self.rank, "any rank" if src is ANY else src, tag, timeout or 0.0)
+            sender = "any rank" if src is ANY else src
+            raise RecvTimeout(self.rank, sender, tag, timeout or 0.0)
         return future.result()
 
     def _pass_on(self, future: asyncio.Future[Message], src: int | None) -> None:
@@ -258,8 +290,10 @@ class RealNode(Node):
             self._fail(self.mailbox.tell(Loss(error.peer, error.cause)), error)
 
     def _check_alive(self, src: int | None) -> None:
+        """Raise `PeerLost` if no message can come: the sender is lost or, for `ANY`, all other ranks are."""
         lost = self._mesh.lost
-        if src is ANY and 0 < len(lost) == self._mesh.num_ranks - 1:
+        are_all_lost = len(lost) == self._mesh.num_ranks - 1
+        if src is ANY and lost and are_all_lost:
             src = next(iter(lost))
         if src is not ANY and src in lost:
             raise PeerLost(self.rank, src, lost[src])
@@ -275,8 +309,8 @@ class RealNode(Node):
         """Note that a frame's body has arrived, or that it never will."""
         self.log.leave("transfer")
 
-    def deliver(self, header: wire.Header, payload: Any) -> None:
-        """Take a frame."""
+    def deliver(self, header: wire.Header, payload: Payload) -> None:
+        """Put the message of a complete frame into the mailbox."""
         start = self._arrivals.pop(id(header))
         self.messages_received += 1
         if self.messages_received == 1:
@@ -315,13 +349,17 @@ class RealNode(Node):
         """Add values to the current step's row."""
         self.log.record(values)
 
-    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
+    async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         """End a step, and return whether to continue; the decision may be the coordinator's."""
-        self.models = models if self.replica is None else await self.replica.after_step(step, models)
+        if self.replica is None:
+            self.models = models
+        else:
+            self.models = await self.replica.after_step(step, models)
         self.end_step(step)
-        goes_on = step < self._schedule.last_step if self._ends is None else await self._ends.decide(self, step)
+        goes_on = await self._decide(step)
         if self.replica is not None:
-            self.models = self.models if goes_on else await self.replica.after_last(step, models)
+            if not goes_on:
+                self.models = await self.replica.after_last(step, models)
             state = self.replica.adopted(state)
         if self.copies is not None and (self._schedule.is_saved or not goes_on):
             with self.busy():
@@ -332,33 +370,50 @@ class RealNode(Node):
             await self.after_step(self._view, step)
         return goes_on
 
-    def keep_local(self, local: Mapping[str, Any]) -> None:
+    async def _decide(self, step: int) -> bool:
+        """Return whether the run continues after a step."""
+        if self._ends is None:
+            return step < self._schedule.last_step
+        return await self._ends.decide(self, step)
+
+    def keep_local(self, local: Mapping[str, Array]) -> None:
         """Declare this worker's local parameters; its server asks for them when it needs them."""
         self.local = local
 
-    def saved_local(self) -> Mapping[str, Any]:
+    def saved_local(self) -> Mapping[str, Array]:
         """Return the local parameters in the checkpoint that the run resumes from."""
-        return {} if self._checkpoints is None else self._checkpoints.personal.get(self.rank, {})
+        if self._checkpoints is None:
+            return {}
+        return self._checkpoints.personal.get(self.rank, {})
 
-    async def restore(self, state: Any) -> Any:
+    async def restore(self, state: PyTree) -> PyTree:
         """Return this rank's saved state when resuming, and otherwise the given initial state."""
-        return state if self._checkpoints is None else self._checkpoints.restored(state)
+        if self._checkpoints is None:
+            return state
+        return self._checkpoints.restored(state)
 
     async def is_last(self, step: int) -> bool:
         """Return whether the time limit ends the run at this step; the decision may be the coordinator's."""
         if self.phase == WARM_UP:  # also compile the end of a round before the clock starts
             return True
-        return self._ends is not None and await self._ends.is_last(self, step)
+        if self._ends is None:
+            return False
+        return await self._ends.is_last(self, step)
 
-    async def consult(self, request: Request) -> Any:
+    async def consult(self, request: Request) -> Decision:
         """Return the coordinator's answer."""
         if self._consult is None:
-            return await super().consult(request)
+            default: Decision = await super().consult(request)
+            return default
         request = request._replace(lost=tuple(self._mesh.lost))
-        with nullcontext() if request.kind == "watch" else self.meeting():
+        if request.kind == "watch":  # it is answered only when the view is revoked, so it is no wait at a barrier
             answer = await self._consult(request)
+        else:
+            with self.meeting():
+                answer = await self._consult(request)
         if isinstance(answer, View):
-            self._view, self.log.step = answer, answer.step + 1
+            self._view = answer
+            self.log.step = answer.step + 1
         self.mailbox.drop(partial(is_older, self._view.number))
         return answer
 
@@ -366,7 +421,7 @@ class RealNode(Node):
         """Return the values that a step's row would have if the step ended now."""
         return self.log.moment()
 
-    def end_step(self, step: int, moment: Any = None) -> None:
+    def end_step(self, step: int, moment: Moment | None = None) -> None:
         """Close the row of a step."""
         if self.incarnation > 1:
             self.log.record_incarnation(self.incarnation)
@@ -385,8 +440,8 @@ class RealNode(Node):
     @contextmanager
     def busy(self) -> Iterator[None]:
         """Mark the rank as busy, not blocked on a peer, for the duration of a block."""
-        self._alarms += 1
+        self._num_busy += 1
         try:
             yield
         finally:
-            self._alarms -= 1
+            self._num_busy -= 1

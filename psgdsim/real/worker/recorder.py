@@ -8,13 +8,16 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, 
 from typing import Any, Final, TypeVar
 
 from psgdsim.base.errors import PeerLost, RecvTimeout
+from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import run_checkpoints, wire
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node
+from psgdsim.core.trace import Moment
 from psgdsim.core.views.protocol import Request
 from psgdsim.real import record_format
 from psgdsim.real.control import messages
 from psgdsim.real.record_format import Call, Entry
 from psgdsim.real.worker.node import RealNode
+from psgdsim.real.worker.views import Decision
 from psgdsim.scenario.experiment import Experiment
 
 INTERVAL: Final = 0.25
@@ -33,21 +36,26 @@ class RecordingNode(Node):
     """
 
     def __init__(self, node: RealNode, experiment: Experiment, post: Callable[[messages.Message], None]) -> None:
-        self.rank, self.world_size, self.num_servers = node.rank, node.world_size, node.num_servers
-        self._node, self._experiment, self._post = node, experiment, post
-        self._hashes = record_format.hashes if experiment.scenario.real.record == "hashes" else None
-        recovery, first = experiment.strategy.recovery, experiment.counting_ranks[0]
-        self._is_expendable = (recovery.survives_loss or recovery.awaits_lost) and node.rank != first
-        self._is_expendable |= recovery.elasticity is not None
+        self.rank = node.rank
+        self.world_size = node.world_size
+        self.num_servers = node.num_servers
+        self._node = node
+        self._experiment = experiment
+        self._post = post
+        has_hashes = experiment.scenario.real.record == "hashes"
+        self._hashes = record_format.hashes if has_hashes else None
+        self._is_expendable = _is_expendable(experiment, node.rank)
         self._entries: list[Entry] = []
         self._numbers = itertools.count(1)
         self._sent_at = node.now
-        self._headers: dict[int, wire.Header] = {}
-        node.on_message = lambda message, header: self._headers.update({id(message): header})
+        self._headers: dict[int, wire.Header] = {}  # of the messages that have not been received yet, by their id
+        node.on_message = self._keep_header
 
     async def run(self) -> None:
         """Run the rank's program."""
-        task, program = self._experiment.task, self._experiment.strategy.program(self.rank, self.world_size)
+        task = self._experiment.task
+        program = self._experiment.strategy.program(self.rank, self.world_size)
+        # Each flag marks one change of the programs' calls that older records lack; see `Entry.answer`.
         self._note("begin", 0, (record_format.FORMAT, task.first_step, True, True))
         self._flush()  # the process may die before its first message
         try:
@@ -58,10 +66,11 @@ class RecordingNode(Node):
 
     # --- the record -------------------------------------------------------------------------------------------
 
-    async def noted(self, call: Call, awaited: Awaitable[T], answer: Callable[[T], Any] | None = None) -> T:
+    async def noted(self, call: Call, awaited: Awaitable[T], answer: Callable[[T], object] | None = None) -> T:
         """Await a call of the real node and record its outcome; `answer` converts the result for the record."""
         # A process may die at any time, so the entries that led to a message must be sent before the message.
-        if (call == "send" and self._is_expendable) or self._node.now - self._sent_at > INTERVAL:
+        is_urgent = call == "send" and self._is_expendable
+        if is_urgent or self._node.now - self._sent_at > INTERVAL:
             self._flush()
         number = next(self._numbers)
         try:
@@ -69,25 +78,34 @@ class RecordingNode(Node):
         except (Exception, asyncio.CancelledError) as error:
             self._note(call, number, error=error)
             raise
-        self._note(call, number, None if answer is None else answer(result))
+        if answer is None:
+            self._note(call, number)
+        else:
+            self._note(call, number, answer(result))
         return result
 
-    def _note(self, call: Call, number: int, answer: Any = None, error: BaseException | None = None) -> None:
-        self._entries.append(Entry(call, number, self._node.now, answer, None if error is None else _plain(error)))
+    def _note(self, call: Call, number: int, answer: object = None, error: BaseException | None = None) -> None:
+        plain_error = None if error is None else _plain(error)
+        self._entries.append(Entry(call, number, self._node.now, answer, plain_error))
 
     def _flush(self) -> None:
         if self._entries:
             for part in messages.parts("record", record_format.chunk(self._entries)):
                 self._post(part)
-        self._entries, self._sent_at = [], self._node.now
+        self._entries = []
+        self._sent_at = self._node.now
 
     def _watched(self, coroutine: Coroutine[Any, Any, Any]) -> _Watched:
         number = next(self._numbers)
         return _Watched(coroutine, lambda error: self._note("start", number, error=error))
 
-    def _name(self, message: Message) -> tuple[int, int, int]:
+    def _keep_header(self, message: Message, header: wire.Header) -> None:
+        self._headers[id(message)] = header
+
+    def _name(self, message: Message) -> list[int]:
+        """Return the sender, group and checksum that identify a message in the record."""
         header = self._headers.pop(id(message))
-        return header.src, header.group, header.checksum
+        return [header.src, header.group, header.checksum]
 
     # --- what programs call -----------------------------------------------------------------------------------
 
@@ -97,19 +115,19 @@ class RecordingNode(Node):
         self._note("now", 0)
         return self._entries[-1].time
 
-    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+    async def compute(self, kernel: Kernel, *arguments: PyTree) -> PyTree:
         """Run a kernel."""
         return await self.noted("compute", self._node.compute(kernel, *arguments), self._hashes)
 
-    async def read(self, value: Any) -> Any:
+    async def read(self, value: PyTree) -> PyTree:
         """Return the numbers behind a value."""
         return await self.noted("read", self._node.read(value))
 
-    async def send(self, dst: int, payload: Any, *, tag: str) -> None:
+    async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         """Send to one rank."""
         await self.noted("send", self._node.send(dst, payload, tag=tag))
 
-    async def multicast(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
+    async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         """Send to several ranks."""
         await self.noted("send", self._node.multicast(dsts, payload, tag=tag))
 
@@ -133,24 +151,28 @@ class RecordingNode(Node):
         """Add values to the current step's row."""
         self._node.record(**values)
 
-    async def restore(self, state: Any) -> Any:
+    async def restore(self, state: PyTree) -> PyTree:
         """Return the initial state; a restored one is recorded in full, because its checkpoint will be deleted."""
-        restoring = self._node.restore(state)
-        return await self.noted(
-            "restore", restoring, lambda saved: None if saved is state else run_checkpoints.dumps(saved)
-        )
 
-    def keep_local(self, local: Mapping[str, Any]) -> None:
+        def as_recorded(restored: PyTree) -> bytes | None:
+            if restored is state:
+                return None
+            return run_checkpoints.dumps(restored)
+
+        return await self.noted("restore", self._node.restore(state), as_recorded)
+
+    def keep_local(self, local: Mapping[str, Array]) -> None:
         """Declare this worker's local parameters."""
         self._node.keep_local(local)
 
-    def saved_local(self) -> Mapping[str, Any]:
+    def saved_local(self) -> Mapping[str, Array]:
         """Return the local parameters to resume with; if there are any, they are recorded in full."""
-        if saved := self._node.saved_local():
+        saved = self._node.saved_local()
+        if saved:
             self._note("saved_local", 0, run_checkpoints.dumps(saved))
         return saved
 
-    async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
+    async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         """End a step, and record whether the run continues."""
         return await self.noted("checkpoint", self._node.checkpoint(step, models, state), bool)
 
@@ -158,30 +180,49 @@ class RecordingNode(Node):
         """Return whether the time limit ends the run at this step."""
         return await self.noted("is_last", self._node.is_last(step), bool)
 
-    async def consult(self, request: Request) -> Any:
+    async def consult(self, request: Request) -> Decision:
         """Return the coordinator's answer, and record it."""
         return await self.noted("consult", self._node.consult(request), lambda answer: answer)
 
-    def moment(self) -> Any:
+    def moment(self) -> Moment:
         """Return the present moment."""
         return self._node.moment()
 
-    def end_step(self, step: int, moment: Any = None) -> None:
+    def end_step(self, step: int, moment: Moment | None = None) -> None:
         """Close the row of a step."""
         self._node.end_step(step, moment)
 
 
-def _plain(error: BaseException) -> tuple[str, list[Any]]:
-    """Return an exception as plain data; those that programs handle, with all their arguments."""
-    arguments = error.args if type(error) in (PeerLost, RecvTimeout) else [str(error)]
-    return type(error).__name__, [each.item() if hasattr(each, "item") else each for each in arguments]
+def _is_expendable(experiment: Experiment, rank: int) -> bool:
+    """Return whether the run may continue after a rank's process has died."""
+    recovery = experiment.strategy.recovery
+    if recovery.elasticity is not None:
+        return True
+    if rank == experiment.counting_ranks[0]:
+        return False
+    return recovery.survives_loss or recovery.awaits_lost
+
+
+def _plain(error: BaseException) -> tuple[str, list[object]]:
+    """Return an exception as plain data; those that programs handle keep all their arguments."""
+    name = type(error).__name__
+    if type(error) not in (PeerLost, RecvTimeout):
+        return name, [str(error)]
+    arguments = []
+    for argument in error.args:
+        if hasattr(argument, "item"):  # a numpy scalar, such as a rank that a program took from an array
+            arguments.append(argument.item())
+        else:
+            arguments.append(argument)
+    return name, arguments
 
 
 class _RecordedJob:
     """A job whose cancellation is recorded at the point where its coroutine sees it."""
 
     def __init__(self, node: RecordingNode, job: Job) -> None:
-        self._node, self._job = node, job
+        self._node = node
+        self._job = job
 
     def cancel(self) -> None:
         self._job.cancel()
@@ -194,7 +235,9 @@ class _Watched(Coroutine[Any, Any, Any]):
     """A coroutine that reports its start, or an earlier cancellation, which an `async def` wrapper would miss."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], on_done: Callable[[BaseException | None], None]) -> None:
-        self._coroutine, self._on_done, self._has_started = coroutine, on_done, False
+        self._coroutine = coroutine
+        self._on_done = on_done
+        self._has_started = False
 
     def _start(self, error: BaseException | None) -> None:
         if not self._has_started:

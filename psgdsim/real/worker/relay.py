@@ -39,12 +39,13 @@ class Outbox:
     """The frames that wait for one receiver, in order.
 
     Args:
-        connection: to the receiver.
+        connection: the connection to the receiver.
         on_copied: called with each frame's header once it is sent.
     """
 
     def __init__(self, connection: Connection, on_copied: Callable[[wire.Header], None]) -> None:
-        self.connection, self._on_copied = connection, on_copied
+        self.connection = connection
+        self._on_copied = on_copied
         self._frames: deque[tuple[wire.Header, Frame]] = deque()
         self._nbytes = 0
         self._is_lost = False
@@ -64,7 +65,7 @@ class Outbox:
         while not self._is_lost:
             async with self._changed:
                 await self._changed.wait_for(lambda: bool(self._frames))
-                header, frame = self._frames[0]
+                header, frame = self._frames[0]  # it stays queued until it is sent, so that `flush` waits for it
             try:
                 await self.connection.write(frame, "data")
                 self._on_copied(header)
@@ -104,7 +105,9 @@ class Relay:
 
     def __init__(self, num_ranks: int, max_frame: int, timeout: float, on_failure: Callable[[str], None]) -> None:
         self.is_complete = asyncio.Event()
-        self._num_ranks, self._max_frame, self._on_failure = num_ranks, max_frame, on_failure
+        self._num_ranks = num_ranks
+        self._max_frame = max_frame
+        self._on_failure = on_failure
         self._outboxes: dict[int, Outbox] = {}
         self._groups: dict[tuple[int, int], list[int]] = {}
         self._copied: Counter[int] = Counter()
@@ -138,10 +141,10 @@ class Relay:
             while True:
                 head = await connection.read(wire.HEADER_NBYTES)
                 header = wire.parse_header(head, self._max_frame)
-                frame = head, await connection.read(header.rest_nbytes)
+                rest = await connection.read(header.rest_nbytes)
                 if header.src != rank:
                     raise ProtocolError(f"sent a frame that says it is from rank {header.src}")
-                await self._forward(header, frame)
+                await self._forward(header, (head, rest))
         except ConnectionEnded:
             return  # the coordinator learns of it from the rank's own channel
         except ProtocolError as error:
@@ -152,7 +155,8 @@ class Relay:
         if header.kind == wire.ALIVE:
             return
         if header.kind == wire.GROUP:
-            self._groups[place] = self._check_group(header, wire.unpack(header, frame[1]))
+            _, rest = frame
+            self._groups[place] = self._check_group(header, wire.unpack(header, rest))
         elif place not in self._groups:
             raise ProtocolError(f"sent a frame to group {header.group}, which it never announced")
         else:
@@ -163,8 +167,7 @@ class Relay:
         if not 0 < header.group <= MAX_GROUPS:
             raise ProtocolError(f"announced group number {header.group}; expected 1 to {MAX_GROUPS}")
         valid = set(range(self._num_ranks)) - {header.src}
-        is_list = isinstance(members, list) and all(type(member) is int for member in members)
-        if not is_list or not isinstance(members, list) or not set(members) <= valid:
+        if not isinstance(members, list) or not all(type(member) is int and member in valid for member in members):
             raise ProtocolError(f"announced the group {str(members)[:100]}; expected other ranks of this run")
         if len(set(members)) < len(members):
             raise ProtocolError(f"announced the group {str(members)[:100]}; expected each rank at most once")
@@ -200,10 +203,9 @@ async def take_part(host: str, port: int, token: str) -> int:
     listener = Listener(connection.local_host, 0, level=logging.WARNING)
     channel = Channel(connection, HEARTBEAT_TIMEOUT)
     try:
-        await channel.send(
-            messages.Hello(__version__, os.getpid(), listener.port, socket.gethostname(), launch.asked_rank())
-        )
-        await _serve(channel, listener, secret)
+        hello = messages.Hello(__version__, os.getpid(), listener.port, socket.gethostname(), launch.asked_rank())
+        await channel.send(hello)
+        await _Service(channel, listener, secret).run()
     except ConnectionEnded as error:
         raise ProtocolError(f"lost the coordinator: {error}") from None
     finally:
@@ -212,45 +214,69 @@ async def take_part(host: str, port: int, token: str) -> int:
     return 0
 
 
-async def _serve(channel: Channel, listener: Listener, secret: bytes) -> None:
-    relay: Relay | None = None
-    links: Links | None = None
-    tasks: set[asyncio.Task[None]] = set()
+class _Service:
+    """The relay's side of the control channel: it starts the copying, and follows the coordinator's messages."""
 
-    async def begin(relay: Relay, links: Links) -> None:
-        await links.connect(listener)
+    def __init__(self, channel: Channel, listener: Listener, secret: bytes) -> None:
+        self._channel = channel
+        self._listener = listener
+        self._secret = secret
+        self._relay: Relay | None = None
+        self._links: Links | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def run(self) -> None:
+        """Serve until the coordinator ends the run."""
+        try:
+            while True:
+                message = await self._channel.receive()
+                if isinstance(message, messages.Shutdown | messages.Abort):
+                    return
+                await self._handle(message)
+        finally:
+            await cancel(*self._tasks)
+            for closing in (self._links, self._relay):
+                if closing is not None:
+                    await closing.close()
+
+    async def _handle(self, message: messages.Message) -> None:
+        if isinstance(message, messages.Refused):
+            raise ProtocolError(f"the coordinator refused this process: {message.reason}")
+        if isinstance(message, messages.Welcome):
+            self._enter(message)
+        if self._relay is None or self._links is None:
+            return
+        if isinstance(message, messages.Reach):
+            self._links.reach(message)
+        elif isinstance(message, messages.Lost):
+            is_replaced = not self._links.is_present(message.rank, message.incarnation)
+            self._relay.drop(message.rank, is_late=is_replaced)
+            self._links.forget(message.rank)
+        elif isinstance(message, messages.Collect):
+            copied = await self._relay.flush()
+            self._channel.post(messages.RelayReport(copied))
+
+    def _enter(self, welcome: messages.Welcome) -> None:
+        self._channel.timeout = welcome.heartbeat_timeout
+        self._relay = Relay(welcome.num_ranks, welcome.max_frame, welcome.heartbeat_timeout, self._fail)
+        self._links = Links(
+            welcome,
+            coordinator=self._channel.remote,
+            token=self._secret,
+            take=self._relay.take,
+            on_unreachable=self._channel.post,
+            renew=self._relay.renew,
+        )
+        # Connecting runs in the background, so that `Reach` messages are handled meanwhile.
+        self._tasks.add(asyncio.create_task(self._connect(self._relay, self._links)))
+
+    async def _connect(self, relay: Relay, links: Links) -> None:
+        await links.connect(self._listener)
         relay.is_complete.set()  # also if some ranks are absent
-        await channel.send(messages.Ready())
+        await self._channel.send(messages.Ready())
 
-    try:
-        while not isinstance(message := await channel.receive(), messages.Shutdown | messages.Abort):
-            if isinstance(message, messages.Refused):
-                raise ProtocolError(f"the coordinator refused this process: {message.reason}")
-            if isinstance(message, messages.Welcome):
-                channel.timeout = message.heartbeat_timeout
-                fail: Callable[[str], None] = lambda cause: channel.post(messages.Failed("copying", cause))  # noqa: E731
-                relay = Relay(message.num_ranks, message.max_frame, message.heartbeat_timeout, fail)
-                links = Links(
-                    message,
-                    coordinator=channel.remote,
-                    token=secret,
-                    take=relay.take,
-                    on_unreachable=channel.post,
-                    renew=relay.renew,
-                )
-                tasks.add(asyncio.create_task(begin(relay, links)))
-            elif isinstance(message, messages.Reach) and links is not None:
-                links.reach(message)
-            elif isinstance(message, messages.Lost) and relay is not None and links is not None:
-                relay.drop(message.rank, is_late=not links.is_present(message.rank, message.incarnation))
-                links.forget(message.rank)
-            elif isinstance(message, messages.Collect) and relay is not None:
-                channel.post(messages.RelayReport(await relay.flush()))
-    finally:
-        await cancel(*tasks)
-        for closing in (links, relay):
-            if closing is not None:
-                await closing.close()
+    def _fail(self, cause: str) -> None:
+        self._channel.post(messages.Failed("copying", cause))
 
 
 def main(host: str, port: int) -> int:

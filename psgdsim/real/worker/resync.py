@@ -8,14 +8,25 @@ replaced one.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from contextlib import AbstractContextManager
+from typing import Final, Protocol
 
 from psgdsim.base.lazy import jax, np
-
-if TYPE_CHECKING:
-    from psgdsim.real.worker.node import RealNode
+from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.core.node import Node
 
 _TAG: Final = "replica"
+
+
+class _ProgramNode(Protocol):
+    """The parts of `RealNode` that a replica uses."""
+
+    rank: int
+    messages_sent: int
+    messages_received: int
+
+    def record(self, **values: float) -> None: ...
+    def meeting(self) -> AbstractContextManager[None]: ...
 
 
 class Replica:
@@ -28,37 +39,44 @@ class Replica:
         period: steps from one adoption to the next.
     """
 
-    def __init__(self, node: RealNode, aside: RealNode, num_replicas: int, period: int) -> None:
-        self._node, self._aside, self._period = node, aside, period
+    def __init__(self, node: _ProgramNode, aside: Node, num_replicas: int, period: int) -> None:
+        self._node = node
+        self._aside = aside
+        self._period = period
         self._children = range(num_replicas)[2 * node.rank + 1 : 2 * node.rank + 3]
-        self._replaced: list[Any] = []  # held, so that no other array gets one of their ids
-        self._adopted: dict[int, Any] = {}
+        self._replaced: list[Array] = []  # held, so that no other array gets one of their ids
+        self._adopted: dict[int, Array] = {}  # by the id of the array that it replaces
 
-    def adopted(self, tree: Any) -> Any:
+    def adopted(self, tree: PyTree) -> PyTree:
         """Return a tree with the adopted arrays in place of this rank's own."""
         if not any(id(leaf) in self._adopted for leaf in jax.tree.leaves(tree)):
             return tree
         return jax.tree.map(lambda leaf: self._adopted.get(id(leaf), leaf), tree)
 
-    async def after_step(self, step: int, models: Sequence[Any]) -> Any:
+    async def after_step(self, step: int, models: Sequence[Params]) -> PyTree:
         """Return the models at the end of a step; on adoption, record their drift in the step's row."""
         if step % self._period == 0:
-            self._node.record(drift=await self._adopt(models))
+            drift = await self._adopt(models)
+            self._node.record(drift=drift)
         return self.adopted(models)
 
-    async def after_last(self, step: int, models: Sequence[Any]) -> Any:
+    async def after_last(self, step: int, models: Sequence[Params]) -> PyTree:
         """Return the models with which the run ends."""
-        if step % self._period:
+        if step % self._period:  # otherwise `after_step` has just adopted them
             await self._adopt(models)
         return self.adopted(models)
 
-    async def _adopt(self, models: Sequence[Any]) -> float:
+    async def _adopt(self, models: Sequence[Params]) -> float:
         """Pass the models of rank 0 down a binary tree; return their largest difference to this rank's."""
-        node, own = self._node, [leaf for leaf in jax.tree.leaves(models) if hasattr(leaf, "dtype")]
+        node = self._node
+        own = [leaf for leaf in jax.tree.leaves(models) if hasattr(leaf, "dtype")]
         first = own
-        with node.meeting():  # and messages are counted, so that a deadlock is still noticed
+        # The wait and its messages count as the program's, so that the coordinator still notices a deadlock.
+        with node.meeting():
             if node.rank:
-                first = (await self._aside.recv((node.rank - 1) // 2, tag=_TAG)).payload
+                parent = (node.rank - 1) // 2
+                message = await self._aside.recv(parent, tag=_TAG)
+                first = message.payload
                 node.messages_received += 1
             for child in self._children:
                 node.messages_sent += 1
@@ -66,10 +84,12 @@ class Replica:
         if first is own:
             return 0.0
         drift = max(map(_distance, self.adopted(own), first), default=0.0)
-        self._replaced, self._adopted = own, dict(zip(map(id, own), jax.device_put(first), strict=True))
+        self._replaced = own
+        self._adopted = dict(zip(map(id, own), jax.device_put(first), strict=True))
         return drift
 
 
-def _distance(one: Any, other: Any) -> float:
+def _distance(one: Array, other: Array) -> float:
     with np.errstate(invalid="ignore"):  # a run that has diverged
-        return float(np.abs(np.asarray(one, np.float64) - np.asarray(other, np.float64)).max(initial=0.0))
+        difference = np.asarray(one, np.float64) - np.asarray(other, np.float64)
+        return float(np.abs(difference).max(initial=0.0))

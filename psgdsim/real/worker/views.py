@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from psgdsim.base.log import logger
 from psgdsim.core.views.protocol import COMMITTED, Request, View
@@ -13,7 +13,10 @@ from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 
-Consult = Callable[[Request], Awaitable[Any]]
+Decision = View | str | None
+"""The coordinator's answer to a `Request`: a view, the verdict of a vote, or None."""
+
+Consult = Callable[[Request], Awaitable[Decision]]
 
 
 VOTE_TIMEOUT: Final = 5.0
@@ -24,7 +27,8 @@ class ViewRequests:
     """Matches the coordinator's replies with the requests of this process, and tells it of a notice."""
 
     def __init__(self, channel: Channel, clock: Clock) -> None:
-        self._channel, self._clock = channel, clock
+        self._channel = channel
+        self._clock = clock
         self._replies: dict[tuple[str, int], asyncio.Future[messages.Reply]] = {}
         self._notice_time: float | None = None
         self._vote = Request("commit", 0)
@@ -42,32 +46,41 @@ class ViewRequests:
 
     def _send_rows(self) -> None:
         """Send heartbeats until the coordinator has all rows, because a worker that leaves sends no report."""
-        while (heartbeat := self._channel.heartbeat()).rows:
+        while True:
+            heartbeat = self._channel.heartbeat()
             self._channel.post(heartbeat)
-        self._channel.post(heartbeat)
+            if not heartbeat.rows:
+                return
 
     async def leave_if_due(self, view: View, step: int) -> None:
         """Stop for good after a local step, if the worker has had its notice for `VOTE_TIMEOUT`."""
-        is_due = self._notice_time is not None and time.monotonic() - self._notice_time >= VOTE_TIMEOUT
-        if is_due and self._vote.step != step:
+        if self._notice_time is None:
+            return
+        is_due = time.monotonic() - self._notice_time >= VOTE_TIMEOUT
+        has_voted = self._vote.step == step
+        if is_due and not has_voted:
             await self.consult(Request("regroup", view.number, step))
 
-    async def consult(self, request: Request) -> Any:
+    async def consult(self, request: Request) -> Decision:
         """Send a request, and return the answer."""
         if request.kind == "commit":
             self._vote = request
         elif request.kind == "regroup" and self.has_notice:
             self._send_rows()
         key = request.kind, request.view
-        future = self._replies[key] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[messages.Reply] = asyncio.get_running_loop().create_future()
+        self._replies[key] = future
         self._channel.post(messages.Ask(request))
         try:
             reply = await future
         finally:
             del self._replies[key]
-        if reply.view is not None and not request.view and reply.view.number > 1:
+        if reply.view is None:
+            return reply.verdict
+        is_latecomer = not request.view and reply.view.number > 1
+        if is_latecomer:
             self._clock.start(reply.time)  # the members' clocks have paused for evaluations meanwhile
-        return reply.view or reply.verdict
+        return reply.view
 
     def on_reply(self, reply: messages.Reply) -> None:
         """Take a reply; its request may have been cancelled."""
@@ -76,15 +89,21 @@ class ViewRequests:
             future.set_result(reply)
 
 
-def rehearsal(rank: int, members: Sequence[int], has_lost: asyncio.Event) -> Consult:
-    """Return the coordinator of a warm-up; after the loss of any member, each of the others warms up alone."""
+def warm_up_coordinator(rank: int, members: Sequence[int], has_lost: asyncio.Event) -> Consult:
+    """Return a stand-in for the coordinator in a warm-up; once any member is lost, each other one warms up alone."""
 
-    async def consult(request: Request) -> Any:
+    async def consult(request: Request) -> Decision:
         if request.kind == "commit":
             return COMMITTED
         if request.kind == "watch":
-            await (has_lost if request.view == 1 else asyncio.Event()).wait()
+            # Only the first view has other members, so only it can be revoked.
+            is_revoked = has_lost if request.view == 1 else asyncio.Event()
+            await is_revoked.wait()
             return None
-        return None if request.step else View(request.view + 1, (rank,) if request.view else tuple(members))
+        if request.step:  # the warm-up's one step is done
+            return None
+        if not request.view:
+            return View(1, tuple(members))
+        return View(request.view + 1, (rank,))
 
     return consult
