@@ -283,3 +283,8 @@ def _own_frames(error: BaseException) -> list[traceback.FrameSummary]:
 
 def _shown(frames: Sequence[traceback.FrameSummary]) -> str:
     return "".join(f" ({frame.filename}:{frame.lineno})" for frame in frames[-1:])
+
+
+def notes_of(error: BaseException) -> list[str]:
+    """Return the notes that were added to an error, without jax's remark on its traceback."""
+    return [note for note in getattr(error, "__notes__", []) if "JAX_TRACEBACK_FILTERING" not in note]

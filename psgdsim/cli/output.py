@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import typer
 
+from psgdsim.base.errors import notes_of
 from psgdsim.base.io.atomic import occupy_standard_streams
 from psgdsim.core.run_checkpoints import saved_steps
 
@@ -146,5 +147,4 @@ def give_up_stdout(error: OSError) -> None:
 
 def print_error(error: Exception) -> None:
     """Print an error's message and its notes to standard error."""
-    notes = [note for note in getattr(error, "__notes__", []) if "JAX_TRACEBACK_FILTERING" not in note]  # jax's own
-    typer.echo("\n".join([str(error), *notes]), err=True)
+    typer.echo("\n".join([str(error), *notes_of(error)]), err=True)

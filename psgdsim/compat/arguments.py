@@ -1,4 +1,7 @@
-"""The flat arguments that `Strategy` and `Model` had up to 0.2, before their fields moved into groups."""
+"""The flat arguments that `Strategy` and `Model` had up to 0.2, before their fields moved into groups.
+
+`Task` had `last_ended` up to 0.9.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +40,17 @@ MODEL_ARGUMENTS: Final = {
     "prepare": "setup.prepare", "prepared": "setup.prepared", "notes": "setup.notes", "warnings": "setup.warnings",
 }  # fmt: skip
 """The same for `Model`."""
+
+
+class FormerTask:
+    """The base of `Task`, with the attribute that it has lost."""
+
+    schedule: Any
+
+    @property
+    def last_ended(self) -> Callable[[], int] | None:
+        """Returns the last step that the rank has ended or skipped, if it may skip any; see `Task.step_after`."""
+        return getattr(self.schedule, "last_ended", None)
 
 
 def with_flat_names(paths: Mapping[str, str]) -> Callable[[type[T]], type[T]]:

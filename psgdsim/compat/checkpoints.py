@@ -1,8 +1,12 @@
-"""Run checkpoints in format 1, which releases up to 0.2 wrote. They differ from format 2 only in their keys."""
+"""Run checkpoints in format 1, which releases up to 0.2 wrote. They differ from format 2 only in their keys.
+
+Simulations of release `bba5c55` also made other calls, by whose numbers a checkpoint names its tensors.
+"""
 
 from __future__ import annotations
 
 import itertools
+from collections.abc import Mapping
 from typing import Any, Final
 
 from psgdsim.base.io.treedef import named_like
@@ -36,6 +40,14 @@ FORMER_KEYS: Final = {
     "_version": "version",
 }
 """The keys that the states of built-in strategies had in format 1, and their present names."""
+
+PRESENT_CALLS: Final = "fuses_steps"
+"""The key that is true in the first rank's state if a simulation's calls are numbered as they are now."""
+
+
+def has_former_calls(first_state: Mapping[str, Any]) -> bool:
+    """Return whether the simulation that saved this state of its first rank made other calls than it would now."""
+    return not first_state.get(PRESENT_CALLS)
 
 
 def with_present_keys(state: Any, like: Any) -> Any:

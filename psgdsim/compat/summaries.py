@@ -13,6 +13,19 @@ FIRST_VERSION: Final = "0.1.0"
 EARLY_RELEASE: Final = f"{FIRST_VERSION} before 7c463f5"
 """The name of the first two releases in messages."""
 
+FORMER_ENGINES: Final = {
+    "event-driven": "rank by rank",
+    "vectorized": "as one",
+    "arrivals first": "as they come",
+    "time only": "without values",
+}
+"""Each engine's name under the key `way`, which summaries keep beside `engine`."""
+
+
+def engine_of(summary: Summary) -> Any:
+    """Return `engine`, of which the first releases have only `way`."""
+    return {way: engine for engine, way in FORMER_ENGINES.items()}[summary["way"]]
+
 
 def is_of_early_release(summary: Summary) -> bool:
     """Whether a release before 7c463f5 ended a run; they have the same version as that one, but count no samples."""

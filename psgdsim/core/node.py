@@ -1,7 +1,7 @@
 """The `Node` interface that a strategy's program uses, and the rules that both drivers share.
 
 A program is an `async def` that takes `(node, task)`. It has no access to a clock, a socket or the simulator: this
-module defines everything it may await. `sim.ranks.node` implements it in virtual time, `real.worker.node` over TCP.
+module defines everything it may await. `sim.node` implements it in virtual time, `real.worker.node` over TCP.
 
 Values are opaque to programs: a tensor may be a handle to a result that has not been computed yet. All arithmetic uses
 `Node.compute` with a `Kernel`; a program that must branch on a number fetches it with `Node.read`. Containers (tuples,
@@ -14,11 +14,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Final, Literal, NamedTuple, Protocol
+from typing import Any, Final, Literal, Protocol
 
 from psgdsim.base.errors import StrategyError
-from psgdsim.base.per_rank import PerRank
-from psgdsim.base.types import Array, Params, Payload
+from psgdsim.base.types import Array, Params, Payload, PyTree
+from psgdsim.core.fast_paths import FastPaths
+from psgdsim.core.fast_paths import Pipeline as Pipeline  # noqa: PLC0414 - its released place
 from psgdsim.core.views.protocol import Request, View
 
 ANY: Final = None
@@ -109,25 +110,6 @@ class Collective(Protocol):
         """Contribute a value of shape `(d,)`; the tag identifies the operation and the step."""
 
 
-class Pipeline(NamedTuple):
-    """A ring that forwards its parts in chunks.
-
-    Attributes:
-        ranks: its members, in the order of the ring.
-        chunk: the amount that each of them forwards at once [byte].
-        passes: 2 for an all-reduce; 1 for the traffic of a reduce-scatter or an all-gather, without its values.
-    """
-
-    ranks: tuple[int, ...]
-    chunk: float
-    passes: int = 2
-
-    @property
-    def num_phases(self) -> int:
-        """The number of parts that each member sends."""
-        return self.passes * (len(self.ranks) - 1)
-
-
 class Job(Protocol):
     """A background coroutine started with `Node.spawn`; it never outlives its program.
 
@@ -144,7 +126,7 @@ class Job(Protocol):
         """Return the job's result or raise its error; return `None` if it was cancelled."""
 
 
-class Node(ABC):
+class Node(FastPaths, ABC):
     """The interface between a strategy's program and its rank, the same in both modes.
 
     Attributes:
@@ -156,11 +138,6 @@ class Node(ABC):
     rank: int
     world_size: int
     num_servers: int
-
-    @cached_property
-    def fuses_steps(self) -> bool:
-        """Whether a program may join the calls of a step; the vectorized engine does that itself."""
-        return not isinstance(self.rank, PerRank)
 
     @cached_property
     def servers(self) -> range:
@@ -197,7 +174,7 @@ class Node(ABC):
         Kernels run one at a time, in the order of the calls, except concurrent ones.
         """
 
-    async def iterate(self, kernel: Kernel, num: int, carry: Any, *arguments: Any) -> Any:
+    async def iterate(self, kernel: Kernel, num: int, carry: PyTree, *arguments: Any) -> Any:
         """Run `num` iterations of a kernel, each timed like one `compute`, and return the last carry.
 
         A simulation computes them all in one call. A kernel that loops from `first` to `stop` with `jax.lax.fori_loop`
@@ -215,7 +192,7 @@ class Node(ABC):
         return carry
 
     @abstractmethod
-    async def read(self, value: Any) -> Any:
+    async def read(self, value: PyTree) -> Any:
         """Return the contents of a value as numpy arrays, in the same pytree structure."""
 
     @abstractmethod
@@ -290,29 +267,10 @@ class Node(ABC):
             vector: a value of shape `(d,)`.
             tag: names the operation and the step.
         """
-        return await operation(self, vector, tag=tag)
-
-    def shortcut(
-        self, _operation: Collective, _member: Node, _vector: Array, _tag: str, /
-    ) -> Coroutine[Any, Any, Any] | None:
-        """Return the driver's fast path for a collective of this rank's node in a view; None if there is none."""
-        return None
-
-    def pipeline(self, _ring: Pipeline, _vector: Array, _tag: str, /) -> Coroutine[Any, Any, Any] | None:
-        """Return the driver's model of a ring in chunks, which yields the sum; None if it sends whole parts."""
-        return None
-
-    @property
-    def unpaired(self) -> Node:
-        """This rank, for the operations within `as_one`."""
-        return self
-
-    async def as_one(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        """Run a coroutine whose operations, all on `unpaired`, may differ between the two models of `timed_as`.
-
-        With the large model it must end only after all ranks have begun it that the small model needs.
-        """
-        return await coroutine
+        running = self.shortcut(operation, self, vector, tag)
+        if running is None:
+            running = operation(self, vector, tag=tag)
+        return await running
 
     @abstractmethod
     async def sleep(self, seconds: float) -> None:
@@ -340,7 +298,7 @@ class Node(ABC):
             ProgramError: the name is that of another built-in column, such as `time` or `bytes`.
         """
 
-    async def restore(self, state: Any) -> Any:
+    async def restore(self, state: PyTree) -> Any:
         """Return the initial state: `state` in a new run, or the state passed to `checkpoint` in a resumed run.
 
         Args:
@@ -348,24 +306,25 @@ class Node(ABC):
         """
         return state
 
-    def keep_local(self, local: Mapping[str, Any]) -> None:  # noqa: B027 - not every driver has a run folder
+    def keep_local(self, local: Mapping[str, Array]) -> None:
         """Declare the parameters, by name, in which this worker's model differs from its server's.
 
         With `Models.is_personal`, they are evaluated and saved as they are at the server's `checkpoint`. A worker calls
         this before its next message to the server. Their bytes are not counted as the program's.
         """
 
-    def saved_local(self) -> Mapping[str, Any]:
+    def saved_local(self) -> Mapping[str, Array]:
         """Return the argument of `keep_local` in the checkpoint that this process starts from; empty without one."""
         return {}
 
     @abstractmethod
-    async def checkpoint(self, step: int, models: Sequence[Params], state: Any = None) -> bool:
+    async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         """End a step: submit the models for evaluation, and return whether to continue.
 
-        In lock step, all ranks call it after every step. It is a barrier after the last step, and after a step whose
-        evaluation may end the run (`target_accuracy`); in real mode also after every evaluated step, and after
-        each period if `evaluate.every` is a time. Evaluations take no time of the run.
+        In lock step, all ranks call it after every step. It is a barrier after the last step of `max_steps` or
+        `epochs`, and after a step whose evaluation may end the run (`target_accuracy`). In real mode it is also one
+        after every evaluated step, after each period if `evaluate.every` is a time, and after the step with which
+        `max_time` ends the run. Evaluations take no time of the run.
 
         If ranks run freely (`is_lock_step=False`), only the counting ranks call it, and each continues by its own step
         and time. It is a barrier only at the end of a run with several counting ranks. In real mode, models are
@@ -414,7 +373,7 @@ class Node(ABC):
 _CONTAINERS: Final = frozenset({dict, list, tuple})
 
 
-def snapshot(payload: Payload) -> Any:
+def snapshot(payload: Payload) -> Payload:
     """Return a copy of a payload with new containers and the same leaves.
 
     Args:
@@ -427,6 +386,7 @@ def snapshot(payload: Payload) -> Any:
         >>> copy
         {'a': [1]}
     """
+    # Leaves are tested before the call, because this runs for every message and most children are leaves.
     kind = type(payload)
     if kind is dict:
         return {key: snapshot(child) if type(child) in _CONTAINERS else child for key, child in payload.items()}

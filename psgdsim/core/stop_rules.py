@@ -72,6 +72,10 @@ class Schedule:
         """Whether the run writes checkpoints."""
         return self.checkpoint_every is not None or self.checkpoint_seconds is not None
 
+    def step_after(self, step: int, /) -> int:
+        """Return the step that a rank makes after one that it has ended."""
+        return step + 1
+
     def is_checkpoint(self, step: int) -> bool:
         """Whether `checkpoint_every` saves after this step; the last step and timed checkpoints are separate."""
         return self.checkpoint_every is not None and step % self.checkpoint_every == 0

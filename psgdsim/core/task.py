@@ -20,6 +20,7 @@ from psgdsim.base.xla.jaxprs import equations
 from psgdsim.base.xla.jit import Held, jit_of, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.oriented import for_layout
+from psgdsim.compat.arguments import FormerTask
 from psgdsim.core.accumulation import accumulating
 from psgdsim.core.backward import FORWARD_SHARE, Backward
 from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
@@ -47,16 +48,14 @@ class TrainState(NamedTuple):
     """
 
     params: Params
-    opt_state: Any
-    step: Any
-    learning_rate: Any
+    opt_state: PyTree
+    step: Array
+    learning_rate: Array
 
 
 T = TypeVar("T")
 
-_OUTSIDE_KERNELS: Final = frozenset(
-    {"schedule", "first_step", "last_ended", "has_former_views", "postprocessors", "origin"}
-)
+_OUTSIDE_KERNELS: Final = frozenset({"schedule", "first_step", "has_former_views", "postprocessors", "origin"})
 """The fields in which tasks may differ and still share their kernels."""
 
 
@@ -66,15 +65,15 @@ def _shared(make: Callable[[Task], T]) -> cached_property[T]:
     @wraps(make)
     def get(task: Task) -> T:
         inputs = (each.name for each in fields(task) if each.name not in _OUTSIDE_KERNELS)
-        if task.origin is None or any(getattr(task, name) is not getattr(task.origin, name) for name in inputs):
-            return make(task)
-        return cast(T, getattr(task.origin, make.__name__))
+        if task.origin is not None and all(getattr(task, name) is getattr(task.origin, name) for name in inputs):
+            return cast(T, getattr(task.origin, make.__name__))
+        return make(task)
 
     return cached_property(get)
 
 
 @dataclass(frozen=True)
-class Task:
+class Task(FormerTask):
     """The model, data, optimizer and codec of a run, as functions that a strategy's program calls.
 
     Args:
@@ -88,7 +87,6 @@ class Task:
         schedule: decides when to evaluate and when to stop.
         on_nonfinite: what to do with updates that contain NaN or infinity, as in the scenario.
         first_step: the step at which programs start; greater than 1 in a resumed run.
-        last_ended: returns the last step that the rank has ended or skipped, if it may skip any.
         has_former_views: whether elastic workers make the calls of psgdsim 0.5, to replay one of its records.
         evaluated_rows: if given, evaluation uses at most this many training samples and this many test samples.
         measures: the values that an evaluation reports besides loss and accuracy.
@@ -107,7 +105,6 @@ class Task:
     schedule: Schedule
     on_nonfinite: OnNonfinite = None
     first_step: int = 1
-    last_ended: Callable[[], int] | None = field(default=None, kw_only=True)
     has_former_views: bool = field(default=False, kw_only=True)
     evaluated_rows: int | None = None
     measures: Measures = field(default_factory=Measures)
@@ -127,14 +124,14 @@ class Task:
 
     def steps(self) -> Iterator[int]:
         """Return the steps of a run: 1, 2, ..., or the remaining steps of a resumed run."""
-        last, step = self.schedule.last_step, self.first_step
-        while step <= last:
+        step = self.first_step
+        while step <= self.schedule.last_step:
             yield step
             step = self.step_after(step)
 
     def step_after(self, step: int) -> int:
-        """Return the step that follows one that has ended; a simulation without values may have skipped some."""
-        return 1 + (step if self.last_ended is None else self.last_ended())
+        """Return the step that follows one that has ended."""
+        return self.schedule.step_after(step)
 
     def blocks(self, num_blocks: int) -> SampleOrder:
         """Partition the training samples into blocks; `ids(step, block)` gives a block's samples in one step.
@@ -160,12 +157,16 @@ class Task:
 
     def _deal(self, num_blocks: int) -> SampleOrder:
         generator = rng.stream(self.seed, "partition")
-        labels = self.dataset.train_targets if self.dataset.train_groups is None else self.dataset.train_groups
-        is_read = isinstance(labels, Drawn) and self.partition.needs_labels
-        shards = self.partition.split(labels[:] if is_read else labels, num_blocks, generator)
-        sizes = [len(shard) for shard in shards]
-        is_shared = self.partition.has_rates
-        rows = share_rows(self.global_rows, sizes) if is_shared else split_rows(self.global_rows, num_blocks)
+        labels = self.dataset.train_groups
+        if labels is None:
+            labels = self.dataset.train_targets
+        if isinstance(labels, Drawn) and self.partition.needs_labels:
+            labels = labels[:]  # streamed labels are read only for a partition that looks at them
+        shards = self.partition.split(labels, num_blocks, generator)
+        if self.partition.has_rates:
+            rows = share_rows(self.global_rows, [len(shard) for shard in shards])
+        else:
+            rows = split_rows(self.global_rows, num_blocks)
         return SampleOrder(shards, rows, self.seed)
 
     def rows(self, num_blocks: int) -> Sequence[int]:
@@ -181,9 +182,11 @@ class Task:
     @_shared
     def init(self) -> Kernel:
         """`(seed_offset, learning_rate or None) -> TrainState`: a new model; None: the optimizer's learning rate."""
-        model, shape, num_outputs = self.model, self.dataset.input_shape, self.dataset.num_outputs
+        model = self.model
+        shape = self.dataset.input_shape
+        num_outputs = self.dataset.num_outputs
 
-        def new(key: Key) -> Any:
+        def new(key: Key) -> Params:
             return model.init(key, shape, num_outputs)
 
         # A prepared model compiles its own random part; its loaded weights must not become constants of a program.
@@ -216,7 +219,7 @@ class Task:
 
         def gradients(
             models: Sequence[Params], blocks: Sequence[np.ndarray], *draws: Any
-        ) -> tuple[list[Any], list[Any]]:
+        ) -> tuple[list[Array], list[Params]]:
             each = zip(models, blocks, *draws, strict=True)
             pairs = [self._gradient(params, *self._train_rows, *batch) for params, *batch in each]
             return [loss for loss, _ in pairs], [gradient for _, gradient in pairs]
@@ -224,7 +227,7 @@ class Task:
         def rows(_models: Sequence[Params], blocks: Sequence[np.ndarray], *_draws: Any) -> int:
             return sum(len(ids) for ids in blocks)
 
-        def losses(models: Sequence[Params], blocks: Sequence[np.ndarray], *draws: Any) -> list[Any]:
+        def losses(models: Sequence[Params], blocks: Sequence[np.ndarray], *draws: Any) -> list[Array]:
             each = zip(models, blocks, *draws, strict=True)
             return [self._mean_loss(params, *self._train_rows, *batch) for params, *batch in each]
 
@@ -254,11 +257,13 @@ class Task:
             facts: the settings that are compiled into the program.
             wrap: turns the kernel into the one that is shared, such as one that prepares the arguments.
         """
-        key = function, *facts
+        key = (function, *facts)
         if key not in self._training_kernels:
-            gradient, apply = self._gradient, self.apply.function
+            gradient = self._gradient
+            apply = self.apply.function
 
-            def train(data: tuple[Any, Any], *arguments: Any) -> Any:
+            # The samples are arguments, so that they do not become constants of the compiled program.
+            def train(data: tuple[Array, Array], *arguments: Any) -> Any:
                 return function(lambda params, *batch: gradient(params, *data, *batch), apply, *facts, *arguments)
 
             compiled = jit_of(self.model, train, self.optimizer, self.accumulation, *key)
@@ -295,7 +300,9 @@ class Task:
             step: a number that differs each time a rank uses the same samples.
             num_blocks: the number of blocks in the call.
         """
-        return ([self._first_draw + step] * num_blocks,) if self.model.is_random else ()
+        if not self.model.is_random:
+            return ()
+        return ([self._first_draw + step] * num_blocks,)
 
     @_shared
     def _first_draw(self) -> int:
@@ -309,7 +316,9 @@ class Task:
     @_shared
     def apply(self) -> Kernel:
         """`(TrainState, gradient) -> TrainState`: one optimizer step."""
-        transform, schedule, has_state = self._transform, self.optimizer.schedule, self.model.has_shared_state
+        transform = self._transform
+        schedule = self.optimizer.schedule
+        has_state = self.model.has_shared_state
 
         def apply(state: TrainState, gradient: Params) -> TrainState:
             trained, kept = _split(state.params, has_state=has_state)
@@ -318,6 +327,7 @@ class Task:
             factor = 1.0 if schedule is None else schedule.factor(state.step + 1)
             params = _moved(trained, state.learning_rate * factor, direction)
             if has_state:
+                # The gradient of model state is its change with the opposite sign, and no learning rate applies.
                 params |= _moved(kept, -1.0, changes)
             return TrainState(params, opt_state, state.step + 1, state.learning_rate)
 
@@ -331,7 +341,7 @@ class Task:
         """
         apply = self.apply.function
 
-        def apply_sum(rest: TrainState, opt_state: Any, total: Params, weight: float) -> Any:
+        def apply_sum(rest: TrainState, opt_state: PyTree, total: Params, weight: float) -> Any:
             return apply(rest._replace(opt_state=opt_state), jax.tree.map(lambda leaf: weight * leaf, total))
 
         def of_state(compiled: Callable[..., Any]) -> Callable[..., Any]:
@@ -341,20 +351,22 @@ class Task:
         plain = jit_of(self.optimizer, apply_sum, self.model.has_shared_state, self.model.layout)
         return Kernel("apply", of_state(plain), donating=of_state(lazy_jit(apply_sum, donated=("opt_state", "total"))))
 
-    async def evaluated(self, node: Node, state: TrainState) -> Any:
+    async def evaluated(self, node: Node, state: TrainState) -> Params:
         """Return the parameters for `Node.checkpoint`: those of `state`, or a schedule-free optimizer's average.
 
         Args:
             node: this rank.
             state: the model in training.
         """
-        return state.params if self.optimizer.to_average is None else await node.compute(self._average, state)
+        if self.optimizer.to_average is None:
+            return state.params
+        return await node.compute(self._average, state)
 
     @_shared
     def _average(self) -> Kernel:
         to_average: Any = self.optimizer.to_average
 
-        def average(state: TrainState) -> Any:
+        def average(state: TrainState) -> Params:
             return _moved(state.params, state.learning_rate, to_average(state.opt_state))
 
         return Kernel("average", jit_of(self.optimizer, average))
@@ -412,14 +424,17 @@ class Task:
 
         def call(weights: Sequence[float], addends: Sequence[PyTree]) -> Any:
             is_plain = all(isinstance(weight, int | float) for weight in weights)
-            return trees.weighted_sum((np if is_plain else jnp).asarray(weights, np.float32), list(addends))
+            arrays = np if is_plain else jnp  # traced weights cannot become a numpy array
+            return trees.weighted_sum(arrays.asarray(weights, np.float32), list(addends))
 
         def on_host(weights: Sequence[float], addends: Sequence[PyTree]) -> Any:
             if len(addends) != 1:  # jax may round a sum of products once
                 return NotImplemented
             leaves, structure = jax.tree.flatten(addends[0])
             products = host_arrays.scaled(leaves, weights[0])
-            return products if products is NotImplemented else jax.tree.unflatten(structure, products)
+            if products is NotImplemented:
+                return NotImplemented
+            return jax.tree.unflatten(structure, products)
 
         return Kernel("weighted_sum", call, is_weighted_sum=True, is_linear=True, on_host=on_host)
 
@@ -432,8 +447,11 @@ class Task:
     @_shared
     def evaluator(self) -> Evaluator:
         """The evaluator of this task's models."""
-        usual = MaskedEvaluator if self.dataset.has_masks else Evaluator
-        kind = usual if self.model.own_loss is None else OwnLossEvaluator
+        kind = Evaluator
+        if self.model.own_loss is not None:
+            kind = OwnLossEvaluator
+        elif self.dataset.has_masks:
+            kind = MaskedEvaluator
         return kind(self.model, self.dataset, self.evaluated_rows, self.measures)
 
     @_shared
@@ -446,32 +464,35 @@ class Task:
 
     @_shared
     def _held_rows(self) -> Held:
-        both, is_redrawn = (self.dataset.train_inputs, self.dataset.train_targets), self.model.setup.redraw is not None
+        both = (self.dataset.train_inputs, self.dataset.train_targets)
+        is_redrawn = self.model.setup.redraw is not None
         return Held(None, lambda: tuple(for_kernels(rows, is_redrawn=is_redrawn) for rows in both))
 
     @_shared
-    def _start(self) -> Any:
-        transform, has_state = self._transform, self.model.has_shared_state
+    def _start(self) -> Callable[..., Any]:
+        transform = self._transform
+        has_state = self.model.has_shared_state
 
-        def start(params: Params, rate: Any) -> TrainState:
-            return TrainState(params, transform.init(_split(params, has_state=has_state)[0]), jnp.int32(0), rate)
+        def start(params: Params, rate: Array) -> TrainState:
+            trained, _ = _split(params, has_state=has_state)
+            return TrainState(params, transform.init(trained), jnp.int32(0), rate)
 
         return jit_of(self.optimizer, start, has_state, self.model.layout)
 
     @_shared
-    def _mean_loss(self) -> Any:
+    def _mean_loss(self) -> Callable[..., Array]:
         model = self.model
 
-        def mean_loss(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> Any:
+        def mean_loss(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> Array:
             return model.train_loss(params, inputs[ids], targets[ids], ids, *draw)
 
         return mean_loss
 
     @_shared
-    def _gradient(self) -> Any:
+    def _gradient(self) -> Callable[..., Any]:
         mean_loss = self._mean_loss
 
-        def gradient(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> tuple[Any, Any]:
+        def gradient(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> tuple[Array, Params]:
             return jax.value_and_grad(mean_loss)(params, inputs, targets, ids, *draw)
 
         if self.accumulation == 1 or not self.model.facts.has_values:
@@ -479,10 +500,10 @@ class Task:
         return accumulating(self.model, gradient, self.accumulation, is_loop=not self.has_convolutions)
 
 
-def _split(params: Params, *, has_state: bool) -> tuple[Any, Any]:
+def _split(params: Params, *, has_state: bool) -> tuple[Params, Params]:
     """Split into trainable parameters and model state, which bypasses the optimizer (see `Model.train_loss`)."""
     return split_state(params) if has_state else (params, {})
 
 
-def _moved(params: Params, rate: Any, direction: Any) -> Any:
+def _moved(params: Params, rate: Array, direction: Params) -> Params:
     return jax.tree.map(lambda p, d: (p + rate * d).astype(p.dtype), params, direction)

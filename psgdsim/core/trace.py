@@ -432,6 +432,7 @@ class Outcome:
         link_bins: the link statistics over time, bin by bin.
         network_events: the network's events in a simulation.
         engine: the engine that simulated it; None for a real run.
+        ways: the names of the ways of simulating that it has used beside plain events.
         warnings: messages for the user, one line each.
         machines: the machine of each rank of a real run.
         devices: the device that each rank computed on, such as `cpu` or `gpu 0 (NVIDIA A100)`; one for a simulation.
@@ -454,6 +455,7 @@ class Outcome:
     link_bins: list[LinkBin] = field(default_factory=list)
     network_events: list[Event] = field(default_factory=list)
     engine: Engine | None = None
+    ways: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     machines: list[str] = field(default_factory=list)
     is_exact: bool = True

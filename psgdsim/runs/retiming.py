@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.lazy import jax
+from psgdsim.compat.summaries import engine_of
 from psgdsim.core.metrics.base import WORKERS, Best
 from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results import RunResult, best, load_run, named_params, personal
 from psgdsim.runs.results.identity import settings_of
-from psgdsim.runs.results.summary import ENGINE_OF_WAY, WORKER_COLUMNS
+from psgdsim.runs.results.summary import WORKER_COLUMNS
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
@@ -64,8 +65,9 @@ def untimed_settings(scenario: Scenario) -> dict[str, Any]:
 
 def is_time_free(scenario: Scenario) -> bool:
     """Whether a scenario's values are the same whatever its `TIME_KEYS` are."""
-    follows_clock = scenario.max_time is not None or scenario.evaluate.seconds is not None
-    return not (scenario.strategy.build().depends_on_time or scenario.faults or follows_clock)
+    from psgdsim.sim import ways
+
+    return ways.is_time_free(scenario)
 
 
 def retime(
@@ -76,6 +78,7 @@ def retime(
     That is so where message sizes depend on the values, or the source has replaced non-finite updates.
     With `may_skip`, rounds that repeat are skipped, which can change the seventh digit of a time.
     """
+    from psgdsim.sim import ways
     from psgdsim.sim.run import FEW_RANKS
     from psgdsim.sim.simulation import Simulation
     from psgdsim.sim.values.shapes import Shapes
@@ -85,7 +88,7 @@ def retime(
     try:
         run = load_run(source)
         evals = _evals(run)
-        is_vectorized = ENGINE_OF_WAY[run.summary["way"]] != "event-driven" and experiment.num_ranks > FEW_RANKS
+        is_vectorized = engine_of(run.summary) != "event-driven" and experiment.num_ranks > FEW_RANKS
         if is_vectorized or "skipped_updates" in run.summary:  # with many ranks, that engine beats the clock alone
             return None
         times = {0: 0.0}
@@ -100,6 +103,7 @@ def retime(
         if outcome.error is not None or times.keys() != {0, *evals}:
             return None
         outcome.evals = [row | {"time": times[step]} for step, rows in evals.items() for row in rows]
+        outcome.ways.append(ways.RETIMING.name)
         _fill(outcome, experiment, run, journal)
     except (PsgdsimError, OSError, LookupError, ValueError):  # the source is damaged
         return None
@@ -116,7 +120,7 @@ def _fill(outcome: Outcome, experiment: Experiment, run: RunResult, journal: Jou
     outcome.models = jax.tree.unflatten(
         jax.tree.structure(shapes), [run.params[name] for name, _ in named_params(shapes)]
     )
-    outcome.engine, outcome.devices = ENGINE_OF_WAY[run.summary["way"]], run.summary["devices"]
+    outcome.engine, outcome.devices = engine_of(run.summary), run.summary["devices"]
     outcome.values_from = run.folder.name
     if experiment.strategy.models.is_personal:
         outcome.personal = personal.read(run.folder / personal.FILE)

@@ -92,10 +92,14 @@ class Experiment:
         return self.codec_device is not None and not self.task.codec.is_identity
 
     @cached_property
+    def clock_task(self) -> Task:
+        """The task whose messages and kernels take the time; that of the large model with `timed_as`."""
+        return self.task if self.large is None else self.large.task(self.task)
+
+    @cached_property
     def memory(self) -> DeviceMemory:
         """The memory on a worker's device, for the model that sets the clock."""
-        task = self.task if self.large is None else self.large.task(self.task)
-        return device_memory(task, self.strategy.models.shard, self.world_size)
+        return device_memory(self.clock_task, self.strategy.models.shard, self.world_size)
 
     @property
     def num_ranks(self) -> int:

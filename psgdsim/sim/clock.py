@@ -32,7 +32,8 @@ class Clock(simpy.Environment):
         time, _, _, event = heappop(self.agenda)
         if time > self.now:  # rounding can put an event just before a time set by `at_written`
             self._now = self.now = time
-        callbacks, event.callbacks = event.callbacks, None  # type: ignore[assignment]
+        callbacks = event.callbacks
+        event.callbacks = None  # type: ignore[assignment]  # SimPy's mark of a processed event
         for callback in callbacks:
             callback(event)
         if not event.ok and not event.defused:
@@ -82,11 +83,13 @@ class Signal(simpy.Event):
 
     def has_come(self, value: Any = None) -> None:
         """Mark the event as triggered; its callbacks run when the clock reaches it."""
-        self._ok, self._value = True, value
+        self._ok = True
+        self._value = value
 
     def fire(self, value: Any = None) -> None:
         """Trigger the event and run its callbacks now."""
         self.has_come(value)
-        callbacks, self.callbacks = self.callbacks, None  # type: ignore[assignment]
+        callbacks = self.callbacks
+        self.callbacks = None  # type: ignore[assignment]
         for callback in callbacks:
             callback(self)

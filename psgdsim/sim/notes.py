@@ -3,8 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
+from typing import NamedTuple
 
 from psgdsim.core.trace import Event, RankLog
+
+
+class _Begun(NamedTuple):
+    kind: str
+    name: str
+    start: float
+    logs: Sequence[RankLog]
 
 
 class Notes:
@@ -14,14 +22,15 @@ class Notes:
     """
 
     def __init__(self, clock: Callable[[], float], max_events: int) -> None:
-        self._clock, self._max_events = clock, max_events
-        self._open: dict[Hashable, tuple[str, str, float, Sequence[RankLog]]] = {}
+        self._clock = clock
+        self._max_events = max_events
+        self._open: dict[Hashable, _Begun] = {}
         self.network: list[Event] = []
         self.dropped = 0
 
     def begin(self, key: Hashable, kind: str, name: str, logs: Sequence[RankLog] = ()) -> None:
         """Record the start of a `fault` or `change` under `key`; without logs, it is a network event."""
-        self._open[key] = kind, name, self._clock(), logs
+        self._open[key] = _Begun(kind, name, self._clock(), logs)
 
     def end(self, key: Hashable) -> None:
         """Record the end of an event, if it has started."""

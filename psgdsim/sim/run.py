@@ -14,15 +14,17 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.log import logger
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.xla.heap import keep_freed_memory
+from psgdsim.compat.checkpoints import has_former_calls
+from psgdsim.core.evaluation import Measures
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Engine, Journal, Outcome, Progress
 from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim import ways
 from psgdsim.sim.arrivals_first import run as arrivals_first
-from psgdsim.sim.ranks.resuming import former_ends, is_of_vectorized, is_outdated, is_timed_otherwise
+from psgdsim.sim.recovery.resuming import former_ends, is_of_vectorized, is_timed_otherwise
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.supported import COMMON, is_supported
 from psgdsim.sim.values import numbers, processes
 from psgdsim.sim.values.devices import Devices
 from psgdsim.sim.values.evaluations import Evaluations
@@ -40,23 +42,6 @@ FEW_VALUES: Final = 2**26
 MANY_NBYTES: Final = 2**31
 """Up to this size of all ranks' models [byte], the event-driven engine gives a PyTorch model the most cores."""
 
-VECTORIZED: Final = COMMON | {"network"}
-VECTORIZED_WITHOUT_SERVERS: Final = VECTORIZED | {"codec_rate", "server_rate", "max_time"}
-"""The scenario keys that the vectorized engine supports."""
-
-
-def can_vectorize(experiment: Experiment) -> bool:
-    """Whether the vectorized engine supports an experiment, as far as is known before it is run."""
-    strategy = experiment.strategy
-    keys = VECTORIZED if strategy.num_servers else VECTORIZED_WITHOUT_SERVERS
-    return (
-        strategy.engines.vectorized
-        and strategy.is_lock_step
-        and experiment.world_size > 1
-        and is_supported(experiment, keys)
-        and not (strategy.num_servers and experiment.times_codec_on_device)
-    )
-
 
 def run_sim(experiment: Experiment, progress: Progress | None = None, journal: Journal | None = None) -> Outcome:
     """Run an experiment in virtual time.
@@ -72,23 +57,37 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
     outcome = _run_fastest(experiment, progress, journal)
     if (host := experiment.task.model.host) is not None and host.device != "cpu":
         outcome.devices = [host.device]
-    if outcome.error is None and (outcome.membership is not None or experiment.times_checkpoints):
+    history = outcome.membership
+    has_losses = history is not None or outcome.restarts is not None or experiment.times_checkpoints
+    if outcome.error is None and has_losses:
         outcome.calm = _without_faults(experiment, outcome)
-    if (history := outcome.membership) is not None and outcome.calm is not None:
-        history.step_seconds, history.end = outcome.calm.time / experiment.num_steps(outcome.rows), outcome.time
+    if history is not None and outcome.calm is not None:
+        history.step_seconds = outcome.calm.time / experiment.num_steps(outcome.rows)
+        history.end = outcome.time
     return outcome
 
 
 def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
-    """Return the outcome of the same steps without faults and checkpoints; None if the clock alone cannot tell."""
+    """Return the outcome of the same steps without faults and checkpoints; if there is none, the run says why."""
     if not (experiment.faults or experiment.times_checkpoints):
         return replace(outcome)
     schedule = Schedule(experiment.task.schedule.steps_per_epoch, experiment.num_steps(outcome.rows))
     scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None})
-    task = replace(experiment.task, schedule=schedule)
-    simulation = Simulation(replace(experiment, scenario=scenario, task=task, faults=(), resumed=None), values=Shapes())
-    calm = simulation.run_for_totals()
-    return _named("time only", calm) if calm.error is None else None
+    # Metrics take no time, but a program that computes some would need values.
+    measures = Measures(accountant=experiment.task.measures.accountant)
+    task = replace(experiment.task, schedule=schedule, measures=measures)
+    undisturbed = replace(experiment, scenario=scenario, task=task, faults=(), resumed=None)
+    calm = _named("time only", Simulation(undisturbed, values=Shapes()).run(keeps_series=False))
+    if calm.error is None:
+        return calm
+    if outcome.membership is not None:  # its history has an estimate, which the summary calls so
+        return None
+    logger.info("efficiency: the clock of this run depends on its values, so it is trained again without faults")
+    calm = _named("event-driven", Simulation(undisturbed).run(keeps_series=False))
+    if calm.error is None:
+        return calm
+    outcome.warnings.append(f"efficiency is unknown, because the same run without faults fails: {told(calm.error)}")
+    return None
 
 
 def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
@@ -120,7 +119,7 @@ def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:
     """Return an experiment that repeats the course of its checkpoint's run, or else one without that checkpoint."""
     if (saved := experiment.resumed) is None:
         return experiment
-    if is_outdated(saved):
+    if has_former_calls(saved.ranks[0]):
         return _from_start(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
     if is_timed_otherwise(saved, experiment):
         return _from_start(
@@ -139,8 +138,9 @@ def _attempt(
 
     After an error, too, the event-driven engine repeats the run, because its errors name the rank and the step.
     """
+    run = _run_vectorized if engine == "vectorized" else arrivals_first.run
     try:
-        outcome = (_run_vectorized if engine == "vectorized" else arrivals_first.run)(experiment, progress, journal)
+        outcome = run(experiment, progress, journal)
     except Parted as parted:
         return _failure_behind(parted)
     except Exception as error:
@@ -148,12 +148,16 @@ def _attempt(
         if is_refused or isinstance(error, Interrupted | Standstill):
             raise
         return told(error)
-    return outcome if isinstance(outcome.error, Interrupted | Standstill | None) else told(outcome.error)
+    if isinstance(outcome.error, Interrupted | Standstill | None):
+        return outcome
+    return told(outcome.error)
 
 
 def _failure_behind(parted: Parted) -> str:
     """Return the message of a vectorized program's error; empty if there is none, or it only ends the run."""
-    return "" if isinstance(parted.__cause__, Standstill | ScenarioError | None) else told(parted.__cause__)
+    if isinstance(parted.__cause__, Standstill | ScenarioError | None):
+        return ""
+    return told(parted.__cause__)
 
 
 def _warn_of(failure: str, engine: Engine | None, repeated: Outcome) -> None:
@@ -180,7 +184,8 @@ def evaluate_only(experiment: Experiment, journal: Journal | None) -> Outcome:
     try:
         evaluations = Evaluations(experiment, journal)
         evaluations.begin()
-        outcome.evals, outcome.models = evaluations.rows(), numbers(experiment.initial_models())
+        outcome.evals = evaluations.rows()
+        outcome.models = numbers(experiment.initial_models())
     except Exception as error:  # a user's model may raise anything
         outcome.error = of_program(error, "in the evaluation of the initial model")
     return outcome
@@ -189,7 +194,7 @@ def evaluate_only(experiment: Experiment, journal: Journal | None) -> Outcome:
 def run_clock(experiment: Experiment) -> Outcome:
     """Run an experiment for its time alone, without values unless something that happens depends on them."""
     error = None
-    if experiment.task.schedule.last_step and not experiment.task.schedule.has_target:
+    if experiment.task.schedule.last_step and ways.NO_VALUES.applies(experiment):
         outcome = Simulation(experiment, values=Shapes()).run()
         if (error := outcome.error) is None:
             return _named("time only", outcome)
@@ -202,7 +207,8 @@ def run_clock(experiment: Experiment) -> Outcome:
 def _named(engine: Engine, outcome: Outcome) -> Outcome:
     """Return an outcome that names its engine and its devices."""
     outcome.engine = engine
-    outcome.devices = outcome.devices or (["cpu"] if engine == "time only" else Devices(1).names)
+    if not outcome.devices:
+        outcome.devices = ["cpu"] if engine == "time only" else Devices(1).names
     return outcome
 
 
@@ -224,19 +230,21 @@ def _faster_engine(experiment: Experiment) -> Engine | None:
     if saved is None:
         return _faster_engine_of_new_run(experiment)
     if arrivals_first.has_written(saved):  # only the engine that wrote a checkpoint can read it
-        return "arrivals first" if arrivals_first.can_run(experiment) else None
+        return "arrivals first" if ways.ARRIVALS_FIRST.applies(experiment) else None
     if is_of_vectorized(saved):
-        return "vectorized" if can_vectorize(experiment) else None
+        return "vectorized" if ways.VECTORIZED.applies(experiment) else None
     if _faster_engine_of_new_run(experiment) is not None:
         logger.info("the event-driven engine wrote the checkpoint and continues; a new run would try a faster one")
     return None
 
 
 def _faster_engine_of_new_run(experiment: Experiment) -> Engine | None:
-    is_vectorized, task = can_vectorize(experiment), experiment.task
-    if not (is_vectorized or arrivals_first.can_run(experiment)):
+    task = experiment.task
+    is_vectorized = ways.VECTORIZED.applies(experiment)
+    if not (is_vectorized or ways.ARRIVALS_FIRST.applies(experiment)):
         return None
     is_wide = is_vectorized and experiment.num_ranks > FEW_RANKS
+    # A PyTorch model gets the most cores from the event-driven engine, as long as all its copies fit into memory.
     if task.model.is_opaque and not is_wide and experiment.num_ranks * sum(task.backward.leaf_nbytes) <= MANY_NBYTES:
         return None
     num_gradients = experiment.world_size * experiment.expected_steps
@@ -254,20 +262,27 @@ def _run_distributed(experiment: Experiment, progress: Progress | None, journal:
             f"world_size: expected a multiple of the {jax.device_count()} devices that --distributed has; got "
             f"{experiment.world_size}"
         )
-    outcome, failure = None, ""
-    if can_vectorize(experiment) and experiment.task.model.facts.has_values and not experiment.task.schedule.is_saved:
+    outcome = None
+    failure = ""
+    if (
+        ways.VECTORIZED.applies(experiment)
+        and experiment.task.model.facts.has_values
+        and not experiment.task.schedule.is_saved
+    ):
         try:
             outcome = _run_vectorized(experiment, progress, journal)
         except Parted as parted:
             failure = _failure_behind(parted)
     processes.leave()
-    if outcome is None:
-        raise ScenarioError(
-            "--distributed: expected workers that all do the same (a synchronous server, a ring or local SGD), with "
-            "execution: batched and without faults, changes, checkpoint or timed_as; run it in one process"
-            + (failure and f"; the error was: {failure}")
-        )
-    return outcome
+    if outcome is not None:
+        return outcome
+    message = (
+        "--distributed: expected workers that all do the same (a synchronous server, a ring or local SGD), with "
+        "execution: batched and without faults, changes, checkpoint or timed_as; run it in one process"
+    )
+    if failure:
+        message += f"; the error was: {failure}"
+    raise ScenarioError(message)
 
 
 def _run_vectorized(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:

@@ -7,6 +7,7 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 from psgdsim.base.errors import Deadlock, Interrupted, PeerLost, RankFailed, told
@@ -15,7 +16,7 @@ from psgdsim.core.node import Kernel
 from psgdsim.core.task import TrainState
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Digests, numbers
 from psgdsim.strategies import Recovery, Strategy
@@ -102,11 +103,10 @@ class _ObservedNode(SimNode):
 
 def observe(experiment: Experiment, calm: Observed | None = None) -> Observed:
     """Simulate an experiment; given the run without faults, end it with an error if it seems endless."""
-    observed, simulation = Observed(), Simulation(experiment, has_shortcuts=False)
-    simulation.nodes[:] = [
-        _ObservedNode(simulation, rank, observed, experiment.strategy) for rank in range(experiment.num_ranks)
-    ]
-    simulation.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
+    observed = Observed()
+    make_node = partial(_ObservedNode, observed=observed, strategy=experiment.strategy)
+    simulation = Simulation(experiment, has_shortcuts=False, make_node=make_node)
+    simulation.cluster.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
     if calm is not None:
         end_if_endless(simulation, ENDLESS * calm.outcome.time + experiment.scenario.real.join_timeout)
     observed.outcome = simulation.run()

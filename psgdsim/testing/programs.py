@@ -15,7 +15,7 @@ from psgdsim.core.task import Task
 from psgdsim.core.trace import RankReport
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Computed, Value, unwrap, wrap
 from psgdsim.strategies.base import Strategy
@@ -111,9 +111,8 @@ def _run(
 
     experiment = _experiment(num_ranks)
     scenario = experiment.scenario if model is None else experiment.scenario.model_copy(update={"network": model})
-    simulation = Simulation(replace(experiment, scenario=scenario, strategy=Strategy(worker), topology=topology))
-    simulation.nodes[:] = [kind(simulation, rank) for rank in range(num_ranks)]
-    outcome = simulation.run()
+    experiment = replace(experiment, scenario=scenario, strategy=Strategy(worker), topology=topology)
+    outcome = Simulation(experiment, make_node=kind).run()
     if outcome.error is not None:
         raise outcome.error
     return ProgramRun(outcome.time, [results[rank] for rank in range(num_ranks)], outcome.reports)

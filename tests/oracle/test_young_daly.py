@@ -32,7 +32,7 @@ def _efficiency(interval: int) -> float:
         "trace": "off",
         "max_time": f"{SECONDS} s",
     }
-    outcome = Simulation(build(from_dict(scenario)), values=Shapes()).run_for_totals()
+    outcome = Simulation(build(from_dict(scenario)), values=Shapes()).run(keeps_series=False)
     return outcome.rows[-1]["step"] / outcome.time
 
 

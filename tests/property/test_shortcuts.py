@@ -78,9 +78,9 @@ def run(program, num, topology, network="fluid", trace="steps", execution="exact
         topology=TopologyPart(lambda _: topology, "unicast"),
     )
     simulation = Simulation(experiment)
-    simulation.link_stats.book, book = (
+    simulation.cluster.link_stats.book, book = (
         lambda traffic: (courses.append(traffic), book(traffic)),
-        simulation.link_stats.book,
+        simulation.cluster.link_stats.book,
     )
     outcome = simulation.run()
     if outcome.error is not None:

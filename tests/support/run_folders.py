@@ -10,7 +10,7 @@ from psgdsim.runs.execute import execute
 from psgdsim.runs.folder import Start
 from psgdsim.runs.retiming import TaskCache
 
-OWN_KEYS = ("wall_s", "compile_s", "values_from")
+OWN_KEYS = ("wall_s", "compile_s", "values_from", "ways")
 
 
 def retimed(settings: dict[str, Any], source: Path, out: Path, cache: TaskCache | None = None) -> RunResult:

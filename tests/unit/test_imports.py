@@ -42,6 +42,7 @@ def graph() -> grimp.ImportGraph:
     ("package", "lower", "upper"),
     [
         ("psgdsim.sim", "clock", "simulation"),
+        ("psgdsim.real.worker", "node", "main"),
         ("psgdsim.planning", "standings", "answer"),
         ("psgdsim.runs.results", "trained", "read"),
     ],

@@ -15,8 +15,8 @@ from psgdsim.core.columns import RESERVED
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.sim import ways
 from psgdsim.sim.arrivals_first import run as arrivals_first
-from psgdsim.sim.run import can_vectorize
 from psgdsim.sim.simulation import Simulation
 from psgdsim.testing.training import run_scenario
 
@@ -112,7 +112,7 @@ def run_vectorized(experiment: Experiment) -> Outcome | None:
         PsgdsimError: the run fails.
     """
     batched = _without_events(experiment)
-    if not can_vectorize(batched):
+    if not ways.VECTORIZED.applies(batched):
         return None
     try:
         outcome = Simulation(batched, is_vectorized=True).run()
@@ -136,7 +136,7 @@ def run_arrivals_first(experiment: Experiment) -> Outcome | None:
         PsgdsimError: the engine applies, but cannot complete the run.
     """
     batched = _without_events(experiment)
-    if not arrivals_first.can_run(batched):
+    if not ways.ARRIVALS_FIRST.applies(batched):
         return None
     try:
         return arrivals_first.run(batched)

@@ -92,7 +92,7 @@ def run_timed(experiment: Experiment) -> Outcome:
         PsgdsimError: the run fails.
     """
     simulation = Simulation(experiment, values=Shapes())
-    simulation.link_stats.series.edge = math.inf  # link statistics are not needed
+    simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
     outcome = simulation.run()
     if outcome.error is not None:
         raise outcome.error

@@ -11,8 +11,8 @@ from psgdsim.base.errors import PeerLost, RecvTimeout
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import run_checkpoints, wire
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node
-from psgdsim.core.trace import Moment
 from psgdsim.core.views.protocol import Request
+from psgdsim.core.wrapped_node import WrappedNode
 from psgdsim.real import record_format
 from psgdsim.real.control import messages
 from psgdsim.real.record_format import Call, Entry
@@ -26,7 +26,7 @@ INTERVAL: Final = 0.25
 T = TypeVar("T")
 
 
-class RecordingNode(Node):
+class RecordingNode(WrappedNode):
     """A rank whose run can be replayed; its methods are those of `Node`.
 
     Args:
@@ -35,11 +35,18 @@ class RecordingNode(Node):
         post: sends a piece of the record to the coordinator.
     """
 
+    _node: RealNode
+
+    # A replay makes these from single operations, so the record must have those.
+    iterate = Node.iterate
+    recv_each = Node.recv_each
+    send_each = Node.send_each
+    collective = Node.collective
+    unpaired = Node.unpaired
+    view = Node.view  # a replay has no other
+
     def __init__(self, node: RealNode, experiment: Experiment, post: Callable[[messages.Message], None]) -> None:
-        self.rank = node.rank
-        self.world_size = node.world_size
-        self.num_servers = node.num_servers
-        self._node = node
+        super().__init__(node)
         self._experiment = experiment
         self._post = post
         has_hashes = experiment.scenario.real.record == "hashes"
@@ -147,10 +154,6 @@ class RecordingNode(Node):
         """Start a coroutine beside this one."""
         return _RecordedJob(self, self._node.spawn(self._watched(coroutine)))
 
-    def record(self, **values: Any) -> None:
-        """Add values to the current step's row."""
-        self._node.record(**values)
-
     async def restore(self, state: PyTree) -> PyTree:
         """Return the initial state; a restored one is recorded in full, because its checkpoint will be deleted."""
 
@@ -160,10 +163,6 @@ class RecordingNode(Node):
             return run_checkpoints.dumps(restored)
 
         return await self.noted("restore", self._node.restore(state), as_recorded)
-
-    def keep_local(self, local: Mapping[str, Array]) -> None:
-        """Declare this worker's local parameters."""
-        self._node.keep_local(local)
 
     def saved_local(self) -> Mapping[str, Array]:
         """Return the local parameters to resume with; if there are any, they are recorded in full."""
@@ -183,14 +182,6 @@ class RecordingNode(Node):
     async def consult(self, request: Request) -> Decision:
         """Return the coordinator's answer, and record it."""
         return await self.noted("consult", self._node.consult(request), lambda answer: answer)
-
-    def moment(self) -> Moment:
-        """Return the present moment."""
-        return self._node.moment()
-
-    def end_step(self, step: int, moment: Moment | None = None) -> None:
-        """Close the row of a step."""
-        self._node.end_step(step, moment)
 
 
 def _is_expendable(experiment: Experiment, rank: int) -> bool:

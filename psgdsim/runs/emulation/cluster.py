@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
@@ -15,7 +15,8 @@ from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.real.control import emulation
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.node.programs import Programs
+from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
 
@@ -32,9 +33,9 @@ async def _idle(node: Node, _task: Task) -> None:
 class StandIn(SimNode):
     """A simulated rank whose payloads are byte counts and whose kernels only take time."""
 
-    def __init__(self, cluster: SimulatedCluster, rank: int, notify: Callable[[int, emulation.Notice], None]) -> None:
+    def __init__(self, cluster: SimulatedCluster, rank: int) -> None:
         super().__init__(cluster, rank)
-        self._cluster, self._notify = cluster, notify
+        self._cluster = cluster
         self._computation: Job | None = None
 
     def frame_sizes(self, payload: Any) -> tuple[int, int]:
@@ -64,7 +65,7 @@ class StandIn(SimNode):
 
     async def _compute(self, number: int, kernel: Kernel, *arguments: Any) -> None:
         await self.compute(replace(kernel, forwards=()), *arguments)
-        self._notify(self.rank, emulation.Done(number))
+        self._cluster.notify(self.rank, emulation.Done(number))
 
     async def _send(self, sending: emulation.Sending) -> None:
         loss = ""
@@ -75,13 +76,38 @@ class StandIn(SimNode):
                 await self.send(sending.dsts[0], sending.nbytes, tag=_SINGLE)
         except PeerLost as error:
             loss = error.cause
-        self._notify(self.rank, emulation.Done(sending.number, loss))
+        self._cluster.notify(self.rank, emulation.Done(sending.number, loss))
 
     def lose(self, peer: int, cause: str) -> None:
         """Mark a peer as lost, and notify the real rank unless the peer crashed, which that rank detects itself."""
         super().lose(peer, cause)
         if self._cluster.nodes[peer].is_up:
-            self._notify(self.rank, emulation.Parted(peer, cause))
+            self._cluster.notify(self.rank, emulation.Parted(peer, cause))
+
+
+class _Programs(Programs):
+    """The idle programs of the stand-ins; each fault that strikes them is passed on to the real rank."""
+
+    _run: SimulatedCluster
+
+    def is_running(self, rank: int) -> bool:
+        return rank not in self._run.finished and super().is_running(rank)
+
+    def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
+        self._run.notify(rank, emulation.Crash(cause, returns, at_step))
+        super().crash(rank, cause, returns=returns)
+
+    def freeze(self, rank: int, *, returns: bool) -> None:
+        self._run.notify(rank, emulation.Freeze(returns))
+        super().freeze(rank, returns=returns)
+
+    def thaw(self, rank: int) -> None:
+        self._run.notify(rank, emulation.Thaw())
+        super().thaw(rank)
+
+    def restart(self, rank: int) -> None:
+        self._run.notify(rank, emulation.Restart())
+        super().restart(rank)
 
 
 class SimulatedCluster(Simulation):
@@ -90,7 +116,12 @@ class SimulatedCluster(Simulation):
     Args:
         begun: the time [s], rank and step of each fault at a step that has struck; the cluster adds to it. After a
             restart, they strike at those times, and not when the ranks repeat the steps.
+
+    Attributes:
+        finished: the ranks whose real programs have ended, so that they no longer crash.
     """
+
+    programs_type = _Programs
 
     def __init__(self, experiment: Experiment, begun: list[tuple[float, int, int]] | None = None) -> None:
         self._begun = [] if begun is None else begun
@@ -100,19 +131,21 @@ class SimulatedCluster(Simulation):
         device = experiment.codec_device
         rate = experiment.scenario.codec_rate if device is None else device.memory_bandwidth
         scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None, "codec_rate": rate})
-        super().__init__(replace(experiment, scenario=scenario, strategy=strategy, resumed=None))
-        self.nodes[:] = [StandIn(self, rank, self._notify) for rank in range(experiment.num_ranks)]
+        idle = replace(experiment, scenario=scenario, strategy=strategy, resumed=None)
+        super().__init__(idle, make_node=lambda _, rank: StandIn(self, rank))
         self._listener: OnNotice = lambda _rank, _notice, _due: None
-        self._finished: set[int] = set()
+        self.restarts.waits_at_start = False  # only the real coordinator restarts a run
+        self.finished: set[int] = set()
 
-    def _notify(self, rank: int, notice: emulation.Notice) -> None:
+    def notify(self, rank: int, notice: emulation.Notice) -> None:
+        """Pass a notice to a real rank."""
         self._listener(rank, notice, self.env.now)
 
     def start(self, on_notice: OnNotice, at: float = 0.0) -> None:
         """Start at a time [s]; of the faults before it, only those that still last are reported."""
         if not at:
             self._listener = on_notice
-        self._start_all()
+        self.begin()
         for time, rank, step in self._begun:
             self.env.at(min(time, at), partial(self.faults.begin_step, rank, step))
         if at:
@@ -124,12 +157,12 @@ class SimulatedCluster(Simulation):
         """Connect the new processes of a resumed run, and stop those that should be down or frozen."""
         for node in self.nodes:
             if node.is_up:
-                self.transport.restart(node.rank)
+                self.cluster.transport.restart(node.rank)
             if not node.is_up:
-                self._notify(node.rank, emulation.Crash(node.fate, node.is_returning))
+                self.notify(node.rank, emulation.Crash(node.fate, node.is_returning))
             elif node.thaw is not None:
-                self._notify(node.rank, emulation.Freeze(returns=True))
-        self.partitions.look_again()
+                self.notify(node.rank, emulation.Freeze(returns=True))
+        self.cluster.partitions.look_again()
 
     def begin_step(self, rank: int, step: int) -> None:
         """Trigger the faults that are due when a rank begins this step."""
@@ -159,44 +192,20 @@ class SimulatedCluster(Simulation):
 
     def receive(self, rank: int, notice: emulation.Notice, at: float) -> None:
         """Schedule a rank's action at time `at` [s], or at the time of the last event if that is later."""
-        node = self.nodes[rank]
+        node = cast(StandIn, self.nodes[rank])
         self.env.at(at, lambda: node.repeat(notice) if node.is_up else None)
         self.advance(at)  # immediately, so that no later notice of the rank can precede it
 
     def finish(self, rank: int) -> None:
         """Record that the program of a real rank has ended, so that it no longer crashes."""
-        self._finished.add(rank)
+        self.finished.add(rank)
 
     def bandwidths(self) -> list[float]:
         """Return the capacity of each link now [bit/s]."""
-        return [self.network.bandwidth(link) for link in range(len(self.topology.links))]
-
-    def is_running(self, rank: int) -> bool:
-        """Whether a rank's program has begun and not ended."""
-        return rank not in self._finished and super().is_running(rank)
+        return [self.cluster.network.bandwidth(link) for link in range(len(self.cluster.topology.links))]
 
     def deliver(self, dst: int, message: Message) -> None:
         """Notify a rank of a message, and of the messages that overtook it."""
         super().deliver(dst, message)
         while self.nodes[dst].mailbox.take(message.src, message.tag) is not None:
-            self._notify(dst, emulation.Arrived(message.src, message.tag == _GROUP))
-
-    def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
-        """Crash a rank."""
-        self._notify(rank, emulation.Crash(cause, returns, at_step))
-        super().crash(rank, cause, returns=returns)
-
-    def freeze(self, rank: int, *, returns: bool) -> None:
-        """Freeze a rank."""
-        self._notify(rank, emulation.Freeze(returns))
-        super().freeze(rank, returns=returns)
-
-    def thaw(self, rank: int) -> None:
-        """Let a frozen rank continue."""
-        self._notify(rank, emulation.Thaw())
-        super().thaw(rank)
-
-    def restart(self, rank: int) -> None:
-        """Restart a rank."""
-        self._notify(rank, emulation.Restart())
-        super().restart(rank)
+            self.notify(dst, emulation.Arrived(message.src, message.tag == _GROUP))

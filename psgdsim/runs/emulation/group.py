@@ -44,9 +44,9 @@ class EmulatedGroup(ProcessGroup):
         """Create the kernel's links if the scenario uses them, and start the processes."""
         if self._layout.settings.emulate == "kernel":
             on_late = partial(self._fall_behind, "the links were")
-            self._links = KernelLinks(self._cluster.topology, self._layout.num_ranks, self._closing, on_late)
+            self._links = KernelLinks(self._cluster.cluster.topology, self._layout.num_ranks, self._closing, on_late)
             self.processes.variables = self._links.variables
-            if self._cluster.topology.multicast == "native":
+            if self._cluster.cluster.topology.multicast == "native":
                 self.membership.warnings.append(
                     "the kernel's links copy nothing: multicasts, if any, went as with multicast: relay"
                 )

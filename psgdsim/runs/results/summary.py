@@ -12,10 +12,11 @@ from typing import Any, Final, Literal
 
 from psgdsim._version import __version__
 from psgdsim.base import trees
-from psgdsim.base.errors import Interrupted
+from psgdsim.base.errors import Interrupted, notes_of
+from psgdsim.compat.summaries import FORMER_ENGINES
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
-from psgdsim.core.trace import Engine, Outcome
+from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe
 from psgdsim.runs.results.progress import count_samples
 from psgdsim.scenario.experiment import Experiment, limit_key
@@ -26,17 +27,6 @@ Status = Literal["running", "completed", "stopped", "failed", "killed"]
 EVAL_COLUMNS: Final = ("time", "step", "model", "train_loss", "test_loss", "test_accuracy")
 WORKER_COLUMNS: Final = ("time", "step", "model", "worker", "samples")
 FINAL: Final = ("train_loss", "test_loss", "test_accuracy")
-
-_WAYS: Final[dict[Engine, str]] = {
-    "event-driven": "rank by rank",
-    "vectorized": "as one",
-    "arrivals first": "as they come",
-    "time only": "without values",
-}
-"""Each engine's name under the summary's key `way`."""
-
-ENGINE_OF_WAY: Final = {way: engine for engine, way in _WAYS.items()}
-"""For reading summaries, because some have only `way`."""
 
 MAX_LOSS: Final = 700.0
 """The cap on the loss when computing perplexity, which would otherwise overflow."""
@@ -108,7 +98,7 @@ def summarize(
     summary: dict[str, Any] = {
         "status": _status(outcome.error),
         **facts(experiment, mode),
-        **({"way": _WAYS[outcome.engine], "engine": outcome.engine} if outcome.engine else {}),
+        **_engine(outcome),
         "data": describe(experiment.task.dataset),
         "steps": steps,
         "samples": samples,
@@ -141,10 +131,24 @@ def summarize(
     if len(finals) > 1:
         summary["models"] = [{"model": row["model"], **values_of(row)} for row in finals]
     if outcome.error is not None:
-        summary["error"] = {"type": type(outcome.error).__name__, "message": str(outcome.error)}
+        summary["error"] = _error(outcome.error)
     summary |= experiment.strategy.summarize(scenario.world_size, rows)
     plain: dict[str, Any] = finite(summary)
     return plain
+
+
+def _engine(outcome: Outcome) -> dict[str, Any]:
+    """Return how a run was simulated; nothing for a real one."""
+    if outcome.engine is None:
+        return {}
+    return {"way": FORMER_ENGINES[outcome.engine], "engine": outcome.engine, "ways": outcome.ways}
+
+
+def _error(error: Exception) -> dict[str, Any]:
+    found: dict[str, Any] = {"type": type(error).__name__, "message": str(error)}
+    if notes := notes_of(error):
+        found["notes"] = notes
+    return found
 
 
 def _recovery(experiment: Experiment, outcome: Outcome, steps: int, samples: int) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import EvaluationTimer, Score
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim import ways
 from psgdsim.sim.arrivals_first.arrivals import Arrivals, Frames
 from psgdsim.sim.arrivals_first.gradients import Values
 from psgdsim.sim.arrivals_first.reports import ServerRows, WorkerRows
@@ -25,33 +26,16 @@ from psgdsim.sim.garbage import rare_collections
 from psgdsim.sim.network.link_stats import LinkStats, Occupancy
 from psgdsim.sim.network.server_links import ServerLinks
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
-from psgdsim.sim.ranks.resuming import Resuming
 from psgdsim.sim.ranks.standstill import PassingTime
-from psgdsim.sim.supported import COMMON, is_supported
-from psgdsim.sim.values import Computed, Digests, numbers
+from psgdsim.sim.recovery.resuming import Resuming
+from psgdsim.sim.values import Digests, numbers
 from psgdsim.sim.values.evaluations import Evaluations
+from psgdsim.sim.values.handles import leaf_handle
 from psgdsim.sim.values.shapes import Shapes
 from psgdsim.strategies.async_updates import AsyncUpdates
 
 MAX_OPEN: Final = 2**16
 """The maximum number of unsettled worker steps when only each worker's last one is kept."""
-
-SUPPORTED: Final = COMMON | {"max_time", "network.message_overhead.nbytes"}
-"""The scenario keys that this engine supports."""
-
-
-def can_run(experiment: Experiment) -> bool:
-    """Whether this engine supports an experiment, without checking its topology."""
-    task = experiment.task
-    return (
-        experiment.strategy.engines.arrivals_first is not None
-        and is_supported(experiment, SUPPORTED)
-        and not experiment.times_codec_on_device
-        and task.codec.pack is None
-        and task.codec.unpack is None
-        and task.global_rows % experiment.world_size == 0
-        and not task.partition.has_rates
-    )
 
 
 def has_written(saved: RunState) -> bool:
@@ -60,7 +44,7 @@ def has_written(saved: RunState) -> bool:
 
 
 def run(experiment: Experiment, progress: Progress | None = None, journal: Journal | None = None) -> Outcome:
-    """Run an experiment for which `can_run` is true; `progress` is called after every step of the server.
+    """Run an experiment to which `ways.ARRIVALS_FIRST` applies; `progress` is called after every step of the server.
 
     Raises:
         Parted: the network, a kernel or an update turns out to need the event-driven engine.
@@ -90,10 +74,15 @@ class _Run:
         progress: Progress | None,
         journal: Journal | None,
     ) -> None:
-        self._experiment, self._links, self._progress, self._journal = experiment, links, progress, journal
+        self._experiment = experiment
+        self._links = links
+        self._progress = progress
+        self._journal = journal
         num = experiment.world_size
-        saved, self._resuming = experiment.resumed, Resuming(experiment, Shapes(), journal)
-        self._values = Values(experiment.task, rule, num, None if saved is None else saved.ranks[0]["updates"])
+        saved = experiment.resumed
+        updates = None if saved is None else saved.ranks[0]["updates"]
+        self._resuming = Resuming(experiment, Shapes(), journal)
+        self._values = Values(experiment.task, rule, num, updates)
         self._first_step = 1 if saved is None else saved.step  # the model is that of the checkpoint until then
         self._frames = self._measured(rule)
         overhead = experiment.scenario.network.message_overhead.nbytes
@@ -121,15 +110,14 @@ class _Run:
 
     def _measured(self, rule: AsyncUpdates) -> Frames:
         """Return the sizes of all messages."""
-        sizes, params = FrameSizes(), self._values.params()
-        push, answer = (
-            jax.tree.map(_computed, each) for each in (rule.push(self._values.payload), rule.answer(params))
-        )
-        return Frames(*map(sizes.of, (rule.QUESTION, push, answer, rule.END)))
+        push = jax.tree.map(leaf_handle, rule.push(self._values.payload))
+        answer = jax.tree.map(leaf_handle, rule.answer(self._values.params()))
+        return Frames(*map(FrameSizes().of, (rule.QUESTION, push, answer, rule.END)))
 
     def _draws(self) -> list[Callable[[float], float]]:
         """Return each worker's sampler of gradient times; all workers have the same batch size."""
-        experiment, topology = self._experiment, self._links.topology
+        experiment = self._experiment
+        topology = self._links.topology
         load = experiment.task.global_rows / experiment.world_size / experiment.compute_rows
 
         def drawer(rank: int) -> Callable[[float], float]:
@@ -155,7 +143,7 @@ class _Run:
 
     def _step(self) -> bool:
         """Run one step of the server; return whether to continue."""
-        arrivals, schedule = self._arrivals, self._experiment.task.schedule
+        arrivals = self._arrivals
         arrivals.run_until(arrivals.num_updates + arrivals.num_workers)
         workers, staleness = zip(*arrivals.taken, strict=True)
         arrivals.taken.clear()
@@ -165,22 +153,29 @@ class _Run:
         self._values.add(np.array(workers))
         if self._progress is not None:
             loss = self._values.last_loss()
-            self._progress(arrivals.now, step, schedule.last_step, loss, self._sent_nbytes())
+            self._progress(arrivals.now, step, self._experiment.task.schedule.last_step, loss, self._sent_nbytes())
         if self._journal is not None and self._journal.is_due:
             self._journal.write(self)
         if not self._keeps_all and len(arrivals.columns) > MAX_OPEN:
             self._workers.settle(*self._values.take())
+        return self._end_step(step)
+
+    def _end_step(self, step: int) -> bool:
+        """Evaluate and save the model if that is due; return whether to continue."""
+        arrivals = self._arrivals
         is_evaluation = self._timer.is_due(step, arrivals.now)
         score = self._evaluate(step) if is_evaluation else None
         self.interrupted = self.interrupted or self._time.look(arrivals.num_workers, step, arrivals.now)
-        is_end = schedule.is_end(step, arrivals.now, score)
+        is_end = self._experiment.task.schedule.is_end(step, arrivals.now, score)
         if is_end and not is_evaluation:
             self._evaluate(step)
         if self._resuming.is_due(step, is_end=is_end):
             state = self._values.state()
             if not self._has_failed:
                 self._resuming.save(step, {0: {"updates": state}}, self._evaluations.known())
-        return not (is_end or (self.is_interrupted and step >= self._first_step) or self._has_failed)
+        # A resumed run has no model of its own to stop with before it has reached its checkpoint.
+        is_stopped = self.is_interrupted and step >= self._first_step
+        return not (is_end or is_stopped or self._has_failed)
 
     @property
     def _has_failed(self) -> bool:
@@ -214,14 +209,16 @@ class _Run:
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
         """Return the rows of steps since the last time."""
-        new, self._num_told = self._server.rows[self._num_told :], len(self._server.rows)
+        new = self._server.rows[self._num_told :]
+        self._num_told += len(new)
         yield from (row for row in new if not row["step"] % every)
         yield from self._workers.new(every)
 
     # --- the end ----------------------------------------------------------------------------------------------
 
     def _outcome(self) -> Outcome:
-        now, digests = self._arrivals.now, Digests()
+        now = self._arrivals.now
+        digests = Digests()
         self._workers.settle(*self._values.take())
         models = numbers([self._values.params()])
         if self._experiment.task.encode.judge is not None:
@@ -231,13 +228,15 @@ class _Run:
         reports = [*self._workers.reports(digests.of(())), self._server.report(digests.of(models))]
         if self._timeline is not None:
             for report, events, num in zip(reports, self._timeline.events, self._timeline.num_dropped, strict=True):
-                report.events, report.dropped_events = events, num
+                report.events = events
+                report.dropped_events = num
         return Outcome(
             time=self._experiment.end_time(reports),
             reports=reports,
             evals=self._evaluations.rows(),
             models=models,
             error=self.interrupted,
+            ways=[ways.ARRIVALS_FIRST.name],
             links=self._accounts.reports(now),
             link_bins=self._accounts.bins(now),
         )
@@ -248,7 +247,3 @@ class _Run:
         self._values.add(np.flatnonzero([self._arrivals.num_pushed_since(worker) for worker in range(num)]))
         workers, _, marks = self._values.take()
         self._workers.mark(workers, marks)
-
-
-def _computed(leaf: Any) -> Any:
-    return Computed(leaf) if hasattr(leaf, "dtype") else leaf

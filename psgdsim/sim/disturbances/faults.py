@@ -9,54 +9,20 @@ from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol
 
-import simpy
-
 from psgdsim.base import rng
 from psgdsim.base.units import TIME
-from psgdsim.core.trace import RankLog
 from psgdsim.scenario.disturbances.availability import Outage
 from psgdsim.scenario.disturbances.changes import AS_USUAL, Effect
 from psgdsim.scenario.disturbances.faults import Disconnect, Fault, Kill, Suspend, Throttle
 from psgdsim.scenario.disturbances.link_rows import links_matching
-from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.clock import Clock
-from psgdsim.sim.disturbances.link_changes import LinkConditions
-from psgdsim.sim.disturbances.partitions import Partitions
-from psgdsim.sim.network.transport import Transport
-from psgdsim.sim.notes import Notes
-from psgdsim.topologies.base import Topology
+from psgdsim.sim.disturbances.cluster import Cluster
 
 EVERYWHERE = -1
 """The placeholder for a rank in faults that affect links."""
 
 
-class _Processor(Protocol):
-    def slow_down(self, factor: float) -> None: ...
-
-
-class _Node(Protocol):
-    """The parts of a rank's node that faults act on."""
-
-    log: RankLog
-    step: int
-    thaw: simpy.Event | None
-
-    @property
-    def processor(self) -> _Processor: ...
-
-
-class _Target(Protocol):
-    """The parts of a simulation that faults act on."""
-
-    experiment: Experiment
-    env: Clock
-    bare: Topology
-    notes: Notes
-    transport: Transport
-    partitions: Partitions
-
-    @property
-    def nodes(self) -> Sequence[_Node]: ...
+class _Programs(Protocol):
+    """The programs that faults stop and start."""
 
     def is_running(self, rank: int) -> bool: ...
     def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None: ...
@@ -76,29 +42,24 @@ class _Due(NamedTuple):
 class Faults:
     """The faults of a run. Those that overlap on one rank all apply: it is back when the last has ended.
 
-    `virtual` maps the index of each fault that disconnects ranks to the links that it takes down. `source` is the index
-    of the first fault among the sources of link effects. `num_events` grows when a fault begins or ends.
+    `num_events` grows when a fault begins or ends.
     """
 
-    def __init__(
-        self,
-        simulation: _Target,
-        faults: Sequence[Fault],
-        virtual: dict[int, tuple[int, ...]],
-        conditions: LinkConditions,
-        source: int,
-    ) -> None:
-        self._simulation = simulation
+    def __init__(self, cluster: Cluster, programs: _Programs) -> None:
+        faults = cluster.experiment.faults
+        self._cluster = cluster
+        self._programs = programs
         self._faults = faults
-        self._conditions = conditions
-        self._source = source
-        self._env: Clock = simulation.env
+        self._conditions = cluster.conditions
+        self._source = len(cluster.experiment.changes)  # among the sources of link effects, faults follow changes
+        self._env = cluster.env
         self._links = [
-            virtual.get(i) or links_matching("links", fault.links, simulation.bare) for i, fault in enumerate(faults)
+            cluster.links_of_fault.get(i) or links_matching("links", fault.links, cluster.bare)
+            for i, fault in enumerate(faults)
         ]
         self._slowness: dict[int, dict[int, float]] = {}  # by rank, and then by fault
         self._awaited: dict[int, list[tuple[int, int]]] = defaultdict(list)  # faults and places, by their step
-        self._startup_time = simulation.experiment.scenario.real.startup_time
+        self._startup_time = self._cluster.experiment.scenario.real.startup_time
         self.num_events = 0
         self._back_at: dict[int, float] = {}  # when each rank that is down returns [s]
         self._frozen: dict[int, Outage] = {}
@@ -124,7 +85,7 @@ class Faults:
         if fault.effect(Disconnect):
             return [EVERYWHERE]
         if fault.ranks is None:
-            return range(len(self._simulation.nodes))
+            return range(len(self._cluster.nodes))
         return fault.ranks
 
     def _after(self, seconds: float, act: Callable[[], None], *, is_loss: bool = False) -> None:
@@ -156,7 +117,7 @@ class Faults:
 
     def next_step(self, ranks: Container[int]) -> float:
         """Return the first step at whose start a fault will strike one of these ranks; infinite if there is none."""
-        nodes = self._simulation.nodes
+        nodes = self._cluster.nodes
         first = math.inf
         for step, awaited in self._awaited.items():
             if any(rank in ranks and nodes[rank].step < step for _, rank in awaited):
@@ -167,7 +128,7 @@ class Faults:
         """Schedule a fault at its fixed time, or repeatedly at random times."""
         when = self._faults[i].when
         is_loss = self._faults[i].may_lose_ranks
-        generator = rng.stream(self._simulation.experiment.scenario.seed, "faults", i, place)
+        generator = rng.stream(self._cluster.experiment.scenario.seed, "faults", i, place)
 
         def fail() -> None:
             length = when.draw_length(generator)
@@ -223,13 +184,13 @@ class Faults:
                     self._freeze(rank, length, cause)
                 case Throttle(factor):
                     self._slow(i, rank, length, factor)
-        self._simulation.look()
+        self._programs.look()
 
     def _end_later(self, length: float, key: Hashable, end: Callable[[], None]) -> None:
         def finish() -> None:
-            self._simulation.notes.end(key)
+            self._cluster.notes.end(key)
             end()
-            self._simulation.look()
+            self._programs.look()
 
         self._after(length, finish)
 
@@ -237,7 +198,7 @@ class Faults:
         fate = f"it crashed at {_time(self._env.now)} ({cause})"
         end = self._env.now + length
         # A crash of a rank that is already down may prolong its outage.
-        if rank in self._back_at or self._simulation.is_running(rank):
+        if rank in self._back_at or self._programs.is_running(rank):
             self._take_down(rank, "crash", fate, end + self._startup_time, at_step)
 
     def relaunch(self, rank: int) -> None:
@@ -251,23 +212,22 @@ class Faults:
             self._evicted.remove(rank)
             self._keep_down(rank, "", self._env.now + self._startup_time)
 
-        if self._simulation.is_running(rank):
+        if self._programs.is_running(rank):
             self._evicted.add(rank)  # `_keep_down` does not restart it until `admit`
-            fate = self._simulation.transport.lost_by(rank).get(peer, "it is cut off")
+            fate = self._cluster.transport.lost_by(rank).get(peer, "it is cut off")
             self._take_down(rank, "evicted", fate, self._env.now)
-            self._simulation.partitions.when_connected(rank, peer, admit)
+            self._cluster.partitions.when_connected(rank, peer, admit)
 
     def _take_down(self, rank: int, name: str, fate: str, back_at: float, at_step: int | None = None) -> None:
         """End a rank's process, if it has one; the next is ready at `back_at` [s], or later if its host is frozen."""
-        simulation = self._simulation
         if rank not in self._back_at:
             freeze = self._frozen.pop(rank, None)
             if freeze is not None:
                 back_at = max(back_at, freeze.start + freeze.length + self._startup_time)
             self._back_at[rank] = back_at
-            simulation.notes.end(("frozen", rank))
-            simulation.notes.begin(("down", rank), "fault", name, [simulation.nodes[rank].log])
-            simulation.crash(rank, fate, returns=math.isfinite(back_at), at_step=at_step)
+            self._cluster.notes.end(("frozen", rank))
+            self._cluster.notes.begin(("down", rank), "fault", name, [self._cluster.nodes[rank].log])
+            self._programs.crash(rank, fate, returns=math.isfinite(back_at), at_step=at_step)
             self._set_speed(rank)
         self._keep_down(rank, fate, back_at)
 
@@ -275,7 +235,7 @@ class Faults:
         """Let a rank that is down return no sooner than `until` [s]."""
         was_returning = self._back_at[rank] < math.inf
         if was_returning and until == math.inf:
-            self._simulation.crash(rank, fate, returns=False)
+            self._programs.crash(rank, fate, returns=False)
         back_at = max(until, self._back_at[rank])
         self._back_at[rank] = back_at
 
@@ -284,14 +244,13 @@ class Faults:
             if self._back_at.get(rank) != back_at or rank in self._evicted:
                 return
             del self._back_at[rank]
-            self._simulation.notes.end(("down", rank))
-            self._simulation.restart(rank)
-            self._simulation.look()
+            self._cluster.notes.end(("down", rank))
+            self._programs.restart(rank)
+            self._programs.look()
 
         self._at(back_at, restart)
 
     def _freeze(self, rank: int, length: float, cause: str) -> None:
-        simulation = self._simulation
         now = self._env.now
         if rank in self._back_at:
             self._keep_down(rank, f"it has no heartbeat ({cause})", now + length)
@@ -301,34 +260,33 @@ class Faults:
             whole = now - earlier.start + length
             if whole > earlier.length:
                 self._await_thaw(rank, Outage(earlier.start, whole), cause)
-        elif simulation.is_running(rank):
-            simulation.notes.begin(("frozen", rank), "fault", "freeze", [simulation.nodes[rank].log])
-            simulation.freeze(rank, returns=math.isfinite(length))
+        elif self._programs.is_running(rank):
+            self._cluster.notes.begin(("frozen", rank), "fault", "freeze", [self._cluster.nodes[rank].log])
+            self._programs.freeze(rank, returns=math.isfinite(length))
             self._set_speed(rank)
             self._await_thaw(rank, Outage(now, length), cause)
 
     def _await_thaw(self, rank: int, freeze: Outage, cause: str) -> None:
         """Let a frozen rank continue when the freeze ends, or lose it at the timeout."""
-        simulation = self._simulation
         self._frozen[rank] = freeze
-        timeout = simulation.experiment.scenario.real.heartbeat_timeout
+        timeout = self._cluster.experiment.scenario.real.heartbeat_timeout
 
         def end() -> None:
             if self._frozen.get(rank) is not freeze:  # it has crashed meanwhile, or the freeze has grown longer
                 return
-            if freeze.length < timeout or not simulation.is_running(rank):
+            if freeze.length < timeout or not self._programs.is_running(rank):
                 del self._frozen[rank]
-                simulation.notes.end(("frozen", rank))
-                simulation.thaw(rank)
+                self._cluster.notes.end(("frozen", rank))
+                self._programs.thaw(rank)
                 self._set_speed(rank)
             else:
                 self._take_down(rank, "lost", f"no heartbeat for {TIME.format(timeout)} ({cause})", self._env.now)
-            simulation.look()
+            self._programs.look()
 
         self._at(freeze.start + min(freeze.length, timeout), end, is_loss=True)
 
     def _slow(self, i: int, rank: int, length: float, factor: float) -> None:
-        node = self._simulation.nodes[rank]
+        node = self._cluster.nodes[rank]
         factors = self._slowness.setdefault(rank, {})
         factors[i] = factor
 
@@ -337,11 +295,11 @@ class Faults:
             self._set_speed(rank)
 
         self._set_speed(rank)
-        self._simulation.notes.begin((i, rank), "fault", f"{factor:g}x slower", [node.log])
+        self._cluster.notes.begin((i, rank), "fault", f"{factor:g}x slower", [node.log])
         self._end_later(length, (i, rank), recover)
 
     def _set_speed(self, rank: int) -> None:
-        node = self._simulation.nodes[rank]
+        node = self._cluster.nodes[rank]
         is_frozen = node.thaw is not None
         if is_frozen:
             node.processor.slow_down(math.inf)
@@ -352,10 +310,10 @@ class Faults:
     def _cut(self, i: int, length: float, cause: str) -> None:
         fault = self._faults[i]
         source = self._source + i
-        logs = [self._simulation.nodes[rank].log for rank in fault.ranks or ()]
+        logs = [self._cluster.nodes[rank].log for rank in fault.ranks or ()]
         name = f"cut {', '.join(fault.links)}".strip()
-        self._simulation.notes.begin((i, EVERYWHERE), "fault", name, logs)
-        self._simulation.partitions.expect(self._links[i], cause)
+        self._cluster.notes.begin((i, EVERYWHERE), "fault", name, logs)
+        self._cluster.partitions.expect(self._links[i], cause)
         self._conditions.set(source, self._links[i], Effect(factor=0.0))
         self._end_later(length, (i, EVERYWHERE), lambda: self._conditions.set(source, self._links[i], AS_USUAL))
 

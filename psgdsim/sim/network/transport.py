@@ -56,14 +56,17 @@ class Transfer:
         self.is_over = False
 
 
-class _Endpoint(Protocol):
+class Endpoint(Protocol):
+    """The parts of a rank's node that its messages act on."""
+
     rank: int
     host: int
     log: RankLog
     is_up: bool
     fate: str
 
-    def lose(self, peer: int, cause: str) -> None: ...
+    def lose(self, peer: int, cause: str) -> None:
+        """Fail all that waits for a peer that is gone."""
 
 
 class Transport:
@@ -77,7 +80,7 @@ class Transport:
         self,
         env: simpy.Environment,
         network: Network,
-        nodes: Sequence[_Endpoint],
+        nodes: Sequence[Endpoint],
         deliver: Callable[[int, Message], None],
         delay: Delays | None = None,
     ) -> None:

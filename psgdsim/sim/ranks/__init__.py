@@ -1,1 +1,1 @@
-"""Simulated ranks: the operations that programs await, per rank or vectorized for all workers."""
+"""The state of simulated ranks, which all ways of simulating share: processes, mailboxes, members and the barrier."""

@@ -7,12 +7,13 @@ from collections.abc import Callable, Sequence
 
 import simpy
 
-from psgdsim.base.errors import RankFailed, StrategyError
+from psgdsim.base.errors import StrategyError
 from psgdsim.core.node import check_together
 from psgdsim.core.stop_rules import EvaluationTimer, Score
-from psgdsim.core.views.quorum import Quorum
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
+from psgdsim.sim.ranks.membership import Membership
+from psgdsim.sim.ranks.process import Process
 from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.standstill import PassingTime
 
@@ -27,31 +28,50 @@ class Barrier:
         self,
         env: simpy.Environment,
         experiment: Experiment,
-        quorum: Quorum | None,
+        members: Membership,
         evaluate: Callable[[int, float], Score],
         fail: Callable[[int, Exception], None],
     ) -> None:
-        self._env, self._quorum, self._evaluate, self._fail = env, quorum, evaluate, fail
-        self._schedule, self._is_lock_step = experiment.task.schedule, experiment.strategy.is_lock_step
-        self._counting_ranks, self._awaits_lost = experiment.counting_ranks, experiment.strategy.recovery.awaits_lost
-        self._num_counting = len(self._counting_ranks)
-        self._time = PassingTime(experiment)
-        self._timer = EvaluationTimer(self._schedule, env.now)
-        self._barrier: simpy.Event = self._env.event()
-        self._continues = True
-        self._arrived: list[Rank] = []
-        self._passed, self._last = 0, math.inf  # time does not end the run with the first step, but with the second
-        self._ended: list[int] = []
-        self._is_reached = False
+        self._env = env
+        self._experiment = experiment
+        self._members = members
+        self._score = evaluate
+        self._fail = fail
+        self._schedule = experiment.task.schedule
+        self._is_lock_step = experiment.strategy.is_lock_step
+        self._evaluated = 0
+        self._begin()
 
-    @property
-    def _num_expected(self) -> int:
-        return self._num_counting if self._quorum is None else len(self._quorum.state.members)
+    def _begin(self) -> None:
+        self._time = PassingTime(self._experiment)
+        self._timer = EvaluationTimer(self._schedule, self._env.now)
+        self._opened: simpy.Event = self._env.event()
+        self._arrived: list[Rank] = []
+        self._ended: list[int] = []
+        self._continues = True
+        self._is_reached = False
+        self._passed = 0  # the last step that is known not to end the run
+        self._last = math.inf  # the step that is known to end it
+
+    def rewind(self, step: int) -> None:
+        """Forget all ranks and decisions, because the run goes back to the end of a step."""
+        self._evaluated = min(self._evaluated, step)
+        self._begin()
 
     @property
     def have_all_ended(self) -> bool:
         """Whether the programs of all counting ranks have ended, except those that are permanently lost."""
-        return len(self._ended) >= self._num_expected
+        return len(self._ended) >= self._members.num_expected
+
+    @property
+    def has_final_model(self) -> bool:
+        """Whether the run's last step has ended on some rank."""
+        return not self._continues
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it is too late for a restart: there is a final model, or a counting rank's program has ended."""
+        return self.has_final_model or bool(self._ended)
 
     def is_waiting(self, node: Rank) -> bool:
         """Whether a rank waits for others at the end of a step."""
@@ -59,21 +79,20 @@ class Barrier:
 
     def end(self, ranks: Sequence[int]) -> None:
         """Record that the program of these ranks has ended."""
-        counting = [rank for rank in ranks if rank in self._counting_ranks]
+        counting_ranks = self._experiment.counting_ranks
+        counting = [rank for rank in ranks if rank in counting_ranks]
         if counting:
             self._ended += counting
-            self._meet_if_all_are_there()
+            self._open_if_all_are_there()
 
-    def crash(self, node: Rank) -> None:
+    def crash(self, node: Process) -> None:
         """Record a crash; fail the run if the other ranks wait for a rank that will not restart."""
-        if self._awaits_lost and self._continues and not node.is_returning:
-            fate = f"{node.fate}, and does not come back; the others wait for it, as the strategy says"
-            self._fail(node.rank, RankFailed(f"rank {node.rank}", f"step {node.log.step}", fate))
-        if node.rank in self._counting_ranks:
-            self._num_counting -= not node.is_returning
+        if self._experiment.strategy.recovery.awaits_lost and self._continues and not node.is_returning:
+            self._fail(node.rank, node.loss(", and does not come back; the others wait for it, as the strategy says"))
+        if node.rank in self._experiment.counting_ranks:
             if node in self._arrived:
                 self._arrived.remove(node)
-            self._meet_if_all_are_there()
+            self._open_if_all_are_there()
 
     def is_last(self, now: float, step: int) -> bool:
         """Return whether time ends the run with a step; in lock step, the first rank to ask decides for all."""
@@ -92,87 +111,101 @@ class Barrier:
 
     def awaits_verdict(self, now: float, step: int) -> bool:
         """Return whether all ranks in lock step must wait for the result of an evaluation after a step."""
-        schedule = self._schedule
-        return step >= schedule.last_step or (schedule.has_target and self.is_evaluation(now, step))
+        if step >= self._schedule.last_step:
+            return True
+        return self._schedule.has_target and self.is_evaluation(now, step)
 
     def pass_until(self, step: int) -> None:
         """Record that a rank ends all steps up to this one in time."""
         self._passed = max(self._passed, step)
 
-    @property
-    def is_over(self) -> bool:
-        """Whether the run's last step has ended on some rank."""
-        return bool(self._ended) or not self._continues
-
-    async def decide(self, node: Rank, *, is_first: bool) -> bool:
+    async def decide(self, node: Rank) -> bool:
         """Return whether a node continues after its step; ranks wait only if an evaluation must be judged first.
 
         Otherwise, in lock step, the first rank to end a step decides for all. Models are evaluated as soon as the first
         rank has them, in zero virtual time, so that measuring does not affect the run.
         """
         step = node.step
-        if (standstill := self._time.look(node.ranks[0], step, node.first_time)) is not None:
+        standstill = self._time.look(node.ranks[0], step, node.first_time)
+        if standstill is not None:
             raise standstill
         if not self._is_lock_step:
-            return await self._decide_alone(node, is_first=is_first)
+            return await self._decide_alone(node)
         is_evaluation = self.is_evaluation(node.earliest, step)
         if self.awaits_verdict(node.earliest, step):
             return await self._meet(node)
-        continues = not self.is_last(node.earliest, step)
-        if is_first and (is_evaluation or not continues):
+        is_last = self.is_last(node.earliest, step)
+        if is_last:
+            self._continues = False
+        if node is self._members.first and (is_evaluation or is_last):
             self._evaluate(step, node.first_time)
-        return continues
+        return not is_last
 
-    async def _decide_alone(self, node: Rank, *, is_first: bool) -> bool:
+    async def _decide_alone(self, node: Rank) -> bool:
         """Let an asynchronous rank decide by its own step and time; the end is a barrier for all counting ranks."""
-        schedule, step = self._schedule, node.step
-        is_evaluation = is_first and self.is_evaluation(self._env.now, step)  # the others count their own steps
-        score = self._evaluate(step, self._env.now) if is_evaluation else None
-        self._is_reached |= schedule.is_reached(score)
-        if not (self._is_reached or schedule.is_end(step, node.now, None)):
+        step = node.step
+        is_first = node is self._members.first  # the others count their own steps, which are not evaluated
+        is_evaluation = is_first and self.is_evaluation(self._env.now, step)
+        if is_evaluation:
+            score = self._evaluate(step, self._env.now)
+            self._is_reached |= self._schedule.is_reached(score)
+        if not (self._is_reached or self._schedule.is_end(step, node.now, None)):
             return True
         if is_first and not is_evaluation:
             self._evaluate(step, self._env.now)
         return await self._meet(node)
 
+    def _evaluate(self, step: int, time: float) -> Score:
+        # A member that was ahead may have had this step evaluated, and then crashed.
+        if self._members.is_elastic and step <= self._evaluated:
+            return None
+        self._evaluated = step
+        return self._score(step, time)
+
     async def _meet(self, node: Rank) -> bool:
+        """Wait for all counting ranks, and return whether the run continues."""
         await node.catch_up()
         self._arrived.append(node)
-        barrier = self._barrier
-        self._meet_if_all_are_there()
+        opened = self._opened  # opening replaces it
+        self._open_if_all_are_there()
         with node.log.during("wait"):
-            if not barrier.triggered:
-                await wait(barrier)
+            if not opened.triggered:
+                await wait(opened)
             node.set_time(self._env.now)
-        return bool(barrier.value)
+        return bool(opened.value)
 
-    def _meet_if_all_are_there(self) -> None:
+    def _open_if_all_are_there(self) -> None:
         """Open the barrier once all ranks but permanently lost ones have arrived; fail the run if some never will."""
         num = sum(len(node.ranks) for node in self._arrived)
-        if not num or num + len(self._ended) < self._num_expected:
+        if not num or num + len(self._ended) < self._members.num_expected:
             return
-        # A restarted rank begins at step 1, and an asynchronous rank has its own step count.
-        alike = [node for node in self._arrived if self._is_lock_step and not node.is_restarted]
+        nodes = self._arrived
+        if not self._ended:
+            # A restarted rank begins at step 1, and an asynchronous rank has its own step count.
+            nodes = [node for node in nodes if self._is_lock_step and not node.is_restarted]
         try:
-            nodes = self._arrived if self._ended else alike
             check_together({rank: node.step for node in nodes for rank in node.ranks}, self._ended)
         except StrategyError as error:
             self._fail(self._arrived[0].rank, error)
         else:
-            self._open_barrier()
+            self._open()
 
-    def _open_barrier(self) -> None:
-        self._continues = self._is_lock_step and self._judge(max(node.step for node in self._arrived))
+    def _open(self) -> None:
+        if self._is_lock_step:
+            self._continues = self._judge(max(node.step for node in self._arrived))
+        else:
+            self._continues = False  # asynchronous ranks meet only at the end
         self._arrived = []
-        barrier, self._barrier = self._barrier, self._env.event()
-        barrier.succeed(self._continues)
+        opened = self._opened
+        self._opened = self._env.event()
+        opened.succeed(self._continues)
 
     def _judge(self, step: int) -> bool:
         """Evaluate the models if that is due, and return whether the run continues."""
-        schedule = self._schedule
-        is_evaluation = self.is_evaluation(self._env.now, step)
-        score = self._evaluate(step, self._env.now) if is_evaluation else None
-        continues = not (self.is_last(self._env.now, step) or schedule.is_reached(score))
-        if not (continues or is_evaluation):
-            self._evaluate(step, self._env.now)
-        return continues
+        now = self._env.now
+        is_evaluation = self.is_evaluation(now, step)
+        score = self._evaluate(step, now) if is_evaluation else None
+        is_end = self.is_last(now, step) or self._schedule.is_reached(score)
+        if is_end and not is_evaluation:
+            self._evaluate(step, now)
+        return not is_end

@@ -1,4 +1,4 @@
-"""Run coroutines on SimPy's events, and deliver their messages in order.
+"""Run coroutines on SimPy's events.
 
 A program awaits `wait(event)`, which yields the event to the runner here; the runner resumes the program
 when the event fires. SimPy's own `Process` would do for the plain case, but it rebuilds the exceptions of failed
@@ -8,18 +8,14 @@ processes from their arguments, and cannot end a coroutine at once without losin
 from __future__ import annotations
 
 import types
-from collections import deque
-from collections.abc import Callable, Coroutine, Generator, Hashable, Sequence
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from typing import Any, Final
 
 import simpy
 
 from psgdsim.base.errors import ProgramError
-from psgdsim.core.mailbox import Mailbox
-from psgdsim.core.node import Message, snapshot
 
-MAX_CLOSINGS = 100
+MAX_CLOSINGS: Final = 100
 """The number of awaits in `finally` blocks that are aborted before a coroutine counts as uncancellable."""
 
 
@@ -51,7 +47,8 @@ class Running:
         self._waits_for: simpy.Event | None = None
         self.result: Any = None
         self.error: BaseException | None = None
-        self.is_done = self.is_cancelled = False
+        self.is_done = False
+        self.is_cancelled = False
         self._must_end = False
         self._step(coroutine.send, None)
 
@@ -83,13 +80,19 @@ class Running:
                 self._wait_for(event)
 
     def _wait_for(self, event: simpy.Event) -> None:
-        self._waits_for, self._callback = event, self._resume
-        if event.callbacks is None:  # already fired: resume now, after the events that are already due
-            self._waits_for, self._callback = self._env.timeout(0), lambda _: self._resume(event)
+        if event.callbacks is None:
+            # It has fired already: resume now, after the events that are already due.
+            self._waits_for = self._env.timeout(0)
+            self._callback = lambda _: self._resume(event)
+        else:
+            self._waits_for = event
+            self._callback = self._resume
         self._waits_for.callbacks.append(self._callback)
 
     def _end(self, result: Any, error: BaseException | None) -> None:
-        self.result, self.error, self.is_done = result, error, True
+        self.result = result
+        self.error = error
+        self.is_done = True
         on_end = self._on_end
         # Break reference cycles, so that the coroutine's objects are freed without the garbage collector.
         del self._on_end, self._callback, self._coroutine
@@ -134,7 +137,8 @@ class Running:
 
     def _foreign(self, awaited: object) -> ProgramError:
         coroutine: Any = self._coroutine
-        code, frame = coroutine.cr_code, coroutine.cr_frame
+        code = coroutine.cr_code
+        frame = coroutine.cr_frame
         line = code.co_firstlineno if frame is None else frame.f_lineno
         return ProgramError(
             f"{code.co_filename}:{line}: program {code.co_qualname!r} awaits something that yields "
@@ -183,7 +187,8 @@ class SimJob:
         siblings: dict[SimJob, None],
         fail: Callable[[BaseException], None],
     ) -> None:
-        self._siblings, self._fail = siblings, fail
+        self._siblings = siblings
+        self._fail = fail
         self._ended = env.event()
         self._num_waiters = 0
         self._unheard: BaseException | None = None
@@ -218,58 +223,3 @@ class SimJob:
         if self._running.error is not None:
             raise self._running.error
         return self._running.result
-
-
-@dataclass(eq=False, slots=True)
-class _Due:
-    """A message that was sent and has not been delivered."""
-
-    message: Message
-    stream: deque[_Due]
-    is_shared: bool
-    has_arrived: bool = False
-
-
-class OrderedMailbox(Mailbox):
-    """A mailbox that delivers each sender's messages in the order they were sent, like one TCP connection.
-
-    The network lets a small message overtake a large one; the mailbox holds it back until the large one arrives.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._streams: dict[tuple[int, Hashable], deque[_Due]] = {}
-        self._dues: dict[int, _Due] = {}
-
-    def expect(self, message: Message, stream: Hashable, *, is_shared: bool = False) -> None:
-        """Record that a message has been sent, after all earlier ones in the same stream of its sender.
-
-        `is_shared` means that other ranks receive the same object.
-        """
-        queue = self._streams.get((message.src, stream))
-        if queue is None:
-            queue = self._streams[message.src, stream] = deque()
-        due = self._dues[id(message)] = _Due(message, queue, is_shared)
-        queue.append(due)
-
-    def put(self, message: Message) -> None:
-        """Deliver a message in new containers, and any that waited for it; or hold it until earlier ones arrive."""
-        due = self._dues.get(id(message))
-        if due is None:
-            super().put(_copy(message))
-            return
-        due.has_arrived = True
-        while due.stream and due.stream[0].has_arrived:
-            first = due.stream.popleft()
-            del self._dues[id(first.message)]
-            super().put(_copy(first.message) if first.is_shared else first.message)
-
-    def forget(self, src: int) -> None:
-        """Drop the pending messages of a lost rank, including those held back behind a lost message."""
-        for key in [key for key in self._streams if key[0] == src]:
-            for due in self._streams.pop(key):
-                del self._dues[id(due.message)]
-
-
-def _copy(message: Message) -> Message:
-    return Message(message.src, message.tag, snapshot(message.payload))

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from psgdsim.base.types import Payload
 from psgdsim.core import wire
 from psgdsim.sim.values import Value
+
+Sizes = tuple[int, int]
+"""The size of a frame, and that of the tensors in it [byte]."""
 
 
 class FrameSizes:
@@ -15,9 +19,9 @@ class FrameSizes:
         from jax.tree_util import tree_flatten
 
         self._flatten = tree_flatten
-        self._known: dict[Any, tuple[int, int]] = {}
+        self._known: dict[Any, Sizes] = {}
 
-    def of(self, payload: Any) -> tuple[int, int]:
+    def of(self, payload: Payload) -> Sizes:
         """Return the size of a payload's frame and of the tensors in it [byte]; neither depends on the values.
 
         Raises:
@@ -25,13 +29,15 @@ class FrameSizes:
         """
         key: Any
         if isinstance(payload, Value):  # the messages of collectives
-            leaves, key = [payload], payload.code
+            leaves = [payload]
+            key = payload.code
         else:
             leaves, tree = self._flatten(payload)
             key = (tree, *[leaf.code if isinstance(leaf, Value) else type(leaf) for leaf in leaves])
         sizes = self._known.get(key)
         if sizes is None:
             sizes = wire.nbytes(payload), wire.tensor_nbytes(payload)
+            # The key lacks the length of a string and the shape of a plain array.
             if all(isinstance(leaf, Value | bool | float) or type(leaf) is int for leaf in leaves):
                 self._known[key] = sizes
         return sizes

@@ -8,6 +8,7 @@ from typing import Any
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax
+from psgdsim.base.types import PyTree
 from psgdsim.core.codec_times import codec_seconds
 from psgdsim.core.compute_times import Draw
 from psgdsim.core.compute_times.devices import Accelerator
@@ -38,9 +39,15 @@ class KernelTimes:
         update_rate: float | None = None,
         codec_device: Accelerator | None = None,
     ) -> None:
-        self._draw, self._rank_rows, self._speed, self._codec_rate = draw, rank_rows, speed, codec_rate
-        self._update_rate, self._codec_device, self._whole = update_rate, codec_device, 0.0
-        self._amount, self._ahead = 0.0, list[float]()
+        self._draw = draw
+        self._rank_rows = rank_rows
+        self._speed = speed
+        self._codec_rate = codec_rate
+        self._update_rate = update_rate
+        self._codec_device = codec_device
+        self._amount = 0.0  # of the last gradient, as from `measure`
+        self._whole = 0.0  # its time [s], of which the kernels that continue it take their shares
+        self._ahead: list[float] = []  # a time that was drawn, but not used yet [s]
 
     @staticmethod
     def of(experiment: Experiment, topology: Topology, rank: int) -> KernelTimes:
@@ -60,27 +67,32 @@ class KernelTimes:
             return True
         if kernel.kind == "codec" and self._codec_device is not None:
             return False
-        return kernel.rows is None and (self._codec_rate if kernel.kind == "codec" else self._update_rate) is None
+        rate = self._codec_rate if kernel.kind == "codec" else self._update_rate
+        return kernel.rows is None and rate is None
 
-    def timer(self, kernel: Kernel, arguments: tuple[Any, ...], result: Any) -> Callable[[float], float]:
+    def timer(self, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> Callable[[float], float]:
         """Return a function, to be called once, from a call's start time to its duration [s]."""
         return lambda begin: self.seconds(kernel, *self.measure(kernel, arguments, result), begin)
 
-    def measure(self, kernel: Kernel, arguments: tuple[Any, ...], result: Any) -> tuple[float, float | None]:
+    def measure(self, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> tuple[float, float | None]:
         """Return a call's amount of work, and its share of the time if it is one of several kernels.
 
         The amount is in seconds for a codec on a device, in bytes for other codecs and for an update, and otherwise in
         batches of `rank_rows` samples.
         """
         if kernel.kind == "codec" and self._codec_device is not None:
-            return 0.0 if kernel.timed == () else codec_seconds(kernel, arguments, self._codec_device), None
+            if kernel.timed == ():
+                return 0.0, None
+            return codec_seconds(kernel, arguments, self._codec_device), None
         if kernel.kind == "codec" and self._codec_rate is not None:
-            counted = (arguments, result) if kernel.timed is None else ([arguments[i] for i in kernel.timed],)
-            return float(max(map(_nbytes, counted))), None
+            return float(_coded_nbytes(kernel, arguments, result)), None
         if kernel.rows is None:
-            return 0.0 if self.is_free(kernel) else float(_nbytes(arguments)), None
+            nbytes = 0 if self.is_free(kernel) else _nbytes(arguments)
+            return float(nbytes), None
         share = None if kernel.share is None else kernel.share(*arguments)
-        return 0.0 if kernel.continues else kernel.rows(*arguments) / self._rank_rows, share
+        if kernel.continues:  # the first kernel of the computation has counted its samples
+            return 0.0, share
+        return kernel.rows(*arguments) / self._rank_rows, share
 
     def seconds(self, kernel: Kernel, amount: float, share: float | None, begin: float) -> float:
         """Draw the duration [s] of a call that starts at `begin` [s], once per call; `amount` is from `measure`."""
@@ -97,13 +109,22 @@ class KernelTimes:
 
     def again(self, begin: float) -> float:
         """Draw the duration [s] of a gradient like the last one that starts at `begin` [s]."""
-        return self._ahead.pop() if self._ahead else self._draw(begin, self._amount) / self._speed
+        if self._ahead:
+            return self._ahead.pop()
+        return self._draw(begin, self._amount) / self._speed
 
     def put_back(self, seconds: float) -> None:
         """Keep the result of `again` for the next gradient, which starts at the same time."""
         self._ahead.append(seconds)
 
 
-def _nbytes(tree: Any) -> int:
+def _coded_nbytes(kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> int:
+    """Return the size of what a codec's kernel takes its time for [byte]; see `Kernel.timed`."""
+    if kernel.timed is None:
+        return max(_nbytes(arguments), _nbytes(result))
+    return _nbytes([arguments[i] for i in kernel.timed])
+
+
+def _nbytes(tree: PyTree) -> int:
     """Return the size of the arrays in a pytree [byte]."""
     return sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree) if hasattr(leaf, "dtype"))

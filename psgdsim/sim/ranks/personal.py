@@ -36,7 +36,9 @@ class PersonalModels:
 
     def restore(self, saved: Personal) -> None:
         """Continue from the parameters in a checkpoint."""
-        self.known, self._latest, self._restored = saved, dict(saved), dict(saved)
+        self.known = saved
+        self._latest = dict(saved)
+        self._restored = dict(saved)
 
     def take_restored(self, rank: int) -> Mapping[str, Any]:
         """Return a worker's parameters in that checkpoint, for its first process only."""

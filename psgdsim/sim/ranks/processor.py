@@ -17,7 +17,8 @@ class Processor:
 
     Attributes:
         factor: how many times as long as at full speed they take.
-        begun: their durations at full speed [s], since the caller last emptied the list.
+        begun: the durations at full speed of those in the current step [s].
+        last_step: the same for the step before.
     """
 
     def __init__(self, env: simpy.Environment) -> None:
@@ -25,7 +26,10 @@ class Processor:
         self._queue: deque[tuple[Callable[[float], float], Signal]] = deque()
         self.factor = 1.0
         self.begun: list[float] = []
-        self._left = self._since = 0.0
+        self.last_step: list[float] = []
+        self._longest = 0.0
+        self._left = 0.0  # of the running computation, at full speed [s]
+        self._since = 0.0  # when that much was left [s]
         self._timer: simpy.Event | None = None
         self._done: Signal | None = None
 
@@ -37,7 +41,20 @@ class Processor:
     @property
     def busy_until(self) -> float:
         """When the running computation ends at the present speed [s]; 0 if there is none."""
-        return 0.0 if self._done is None else self._since + self._left * self.factor
+        if self._done is None:
+            return 0.0
+        return self._since + self._left * self.factor
+
+    @property
+    def step_seconds(self) -> float:
+        """The longest time that the computations of one step have taken at full speed [s]."""
+        return max(self._longest, sum(self.begun))
+
+    def end_step(self) -> None:
+        """Count further computations as those of the next step."""
+        self._longest = self.step_seconds
+        self.last_step = self.begun
+        self.begun = []
 
     async def run(self, seconds: Callable[[float], float]) -> None:
         """Compute for a while; if this is cancelled, the computation is given up and the next begins.
@@ -64,7 +81,8 @@ class Processor:
     def _begin(self, seconds: Callable[[float], float], done: Signal) -> bool:
         """Begin a computation; return False if it takes no time."""
         now = float(self._env.now)
-        self._left, self._since = seconds(now), now
+        self._left = seconds(now)
+        self._since = now
         self.begun.append(self._left)
         if self._left == 0:
             return False
@@ -81,6 +99,7 @@ class Processor:
 
     def _end(self, timer: simpy.Event) -> None:
         done = self._done
+        # SimPy cannot cancel a timer, so one that was replaced or given up still fires.
         if timer is not self._timer or done is None:
             return
         self._next()
@@ -88,7 +107,8 @@ class Processor:
 
     def _next(self) -> None:
         """Start the computation that has waited longest."""
-        self._done = self._timer = None
+        self._done = None
+        self._timer = None
         while self._queue and self._done is None:
             seconds, done = self._queue.popleft()
             if not self._begin(seconds, done):
@@ -107,4 +127,6 @@ class Processor:
     def stop(self) -> None:
         """Drop all computations; none of their events fires."""
         self._queue.clear()
-        self._done = self._timer = None
+        self.begun = []
+        self._done = None
+        self._timer = None

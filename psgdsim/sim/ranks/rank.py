@@ -1,13 +1,16 @@
-"""The state of a simulated node that the barrier, the coordinator and the shortcuts use."""
+"""The state that a single rank has in common with all vectorized workers."""
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from psgdsim.base.types import Params
 from psgdsim.core.node import Node
+from psgdsim.core.trace import RankReport
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.ranks.coroutines import OrderedMailbox
+from psgdsim.sim.values import Digests
 
 
 class Rank(Node):
@@ -16,20 +19,25 @@ class Rank(Node):
     Attributes:
         ranks: the ranks that it stands for.
         log: what they did.
-        mailbox: the messages that a single rank has received.
         models: the first rank's models at the last checkpoint.
         step: the last step that ended.
+        incarnation: the number of processes that it has had.
         is_up: whether its process lives.
         is_returning: whether it is down, but will be up again.
         fate: why it is down.
     """
 
     def __init__(self, experiment: Experiment, ranks: range, clock: Callable[[], Any]) -> None:
-        self.ranks, self.world_size, self.num_servers = ranks, experiment.world_size, experiment.strategy.num_servers
-        self.log, self.mailbox = experiment.start_log(ranks[0], clock), OrderedMailbox()
-        self.models: Sequence[Any] = ()
-        self.step, self._incarnation = 0, 1
-        self.is_up, self.is_returning, self.fate = True, False, ""
+        self.ranks = ranks
+        self.world_size = experiment.world_size
+        self.num_servers = experiment.strategy.num_servers
+        self.log = experiment.start_log(ranks[0], clock)
+        self.models: Sequence[Params] = ()
+        self.step = 0
+        self.incarnation = 1
+        self.is_up = True
+        self.is_returning = False
+        self.fate = ""
 
     @property
     def earliest(self) -> float:
@@ -44,26 +52,31 @@ class Rank(Node):
     @property
     def is_restarted(self) -> bool:
         """Whether its program has crashed and begun anew."""
-        return self._incarnation > 1
-
-    async def pause(self, seconds: float, name: str) -> None:
-        """Let time pass, under a name on the timeline."""
-        if seconds:
-            start = self.now
-            await self.sleep(seconds)
-            self.log.add_event("pause", name, start)
-
-    def ready_by(self, step: int, seconds: float) -> float:  # noqa: ARG002 - vectorized ranks have no faults
-        """Return a time [s] by which it has surely computed a step, given how long another rank took for one [s]."""
-        return self.now
+        return self.incarnation > 1
 
     @property
-    def step_seconds(self) -> float:
-        """The longest time that its computations in one step have taken at full speed [s]."""
-        return 0.0
+    @abstractmethod
+    def is_idle(self) -> bool:
+        """Whether it is blocked until a message arrives or the others reach a barrier."""
+
+    def models_of_each(self) -> list[Sequence[Params]]:
+        """Return the models of each of its ranks at the last checkpoint."""
+        return [self.models]
 
     async def catch_up(self) -> None:
         """Wait until the clock reaches the latest time of any rank; a single rank is never ahead of the clock."""
 
     def set_time(self, time: float) -> None:
         """Set the time of all ranks; that of a single rank is the clock's."""
+
+    def end_jobs(self) -> None:
+        """End what the program has spawned: nothing of it outlives the program."""
+
+    @abstractmethod
+    def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
+        """Return the report of each of its ranks.
+
+        Args:
+            read: turns values into numbers.
+            digests: of models; None if nothing more can be computed.
+        """

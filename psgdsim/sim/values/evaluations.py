@@ -83,7 +83,8 @@ class Evaluations:
         schedule = self._task.schedule
         needs_replicas = self._task.measures.needs_replicas
         if step <= self._last:
-            saved = [row for row in self._saved if row["step"] == step]
+            # A run's last step is evaluated when all ranks have ended it, and other steps when the first rank has.
+            saved = [row | {"time": time} for row in self._saved if row["step"] == step]
             self._rows += saved
             return schedule.score(saved, self._rows)  # the checkpoint may be that of the run's last step
         replicas: dict[int, Sequence[Params]] = {}

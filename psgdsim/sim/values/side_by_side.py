@@ -44,6 +44,7 @@ class SideBySide(OneByOne):
 
     Attributes:
         devices: those that the ranks take in turn; none unless there are several and a gradient is worth moving.
+        is_parallel: whether a gradient has been found worth a thread or a device.
     """
 
     def __init__(self) -> None:
@@ -52,6 +53,7 @@ class SideBySide(OneByOne):
         self._originals: list[Kernel] = []  # kept alive so that their ids are not reused
         self._num_ranks = 0
         self.devices: list[Device] = []
+        self.is_parallel = False
 
     def of_rank(self, rank: int) -> Values:
         """Return the values that one rank uses."""
@@ -86,6 +88,8 @@ class SideBySide(OneByOne):
                 self.devices = devices
 
         uses_threads = is_large and not self.devices and jax.default_backend() == "cpu"
+        if self.devices or (uses_threads and num_cores() > 1):
+            self.is_parallel = True
         if kernel.chained is None:
             if uses_threads:
                 return replace(kernel, function=Threads(kernel.function))

@@ -10,8 +10,7 @@ from psgdsim.core.task import Task
 
 SUPPORTED: Final = frozenset({
     "model", "dataset", "partition", "optimizer", "codec", "seed", "global_rows", "schedule", "first_step",
-    "last_ended", "has_former_views",
-    "evaluated_rows", "measures", "postprocessors", "origin", "accumulation",
+    "has_former_views", "evaluated_rows", "measures", "postprocessors", "origin", "accumulation",
 })  # fmt: skip
 """The fields of `Task` that every fused step supports. `on_nonfinite` checks each gradient in a kernel of its own."""
 

@@ -8,12 +8,13 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.errors import ProgramError
-from psgdsim.base.types import Params, Payload
-from psgdsim.core.node import ANY, Job, Kernel, Message, Node, Pipeline
+from psgdsim.base.types import Array, Payload
+from psgdsim.core.node import ANY, Message, Node, Pipeline
 from psgdsim.core.views.protocol import tag_in
+from psgdsim.core.wrapped_node import WrappedNode
 
 
-class Members(Node):
+class Members(WrappedNode):
     """A worker as one of several members; its methods are those of `Node`.
 
     Args:
@@ -22,15 +23,21 @@ class Members(Node):
         number: appended to the tags of their messages.
     """
 
-    def __init__(self, node: Node, members: Sequence[int], number: int = 0) -> None:
-        self._places = {rank: place for place, rank in enumerate(members)}
-        self.rank, self.world_size, self.num_servers = self._places[node.rank], len(members), 0
-        self._node, self._members, self._number = node, members, number
+    # The larger world's versions of these would take the members' places for ranks.
+    view = Node.view
+    recv_each = Node.recv_each
+    send_each = Node.send_each
+    collective = Node.collective
+    shortcut = Node.shortcut
 
-    @property
-    def now(self) -> float:
-        """The time since the start of training [s]."""
-        return self._node.now
+    def __init__(self, node: Node, members: Sequence[int], number: int = 0) -> None:
+        super().__init__(node)
+        self._members = members
+        self._places = {rank: place for place, rank in enumerate(members)}
+        self._number = number
+        self.rank = self._places[node.rank]
+        self.world_size = len(members)
+        self.num_servers = 0
 
     @property
     def unpaired(self) -> Node:
@@ -39,26 +46,10 @@ class Members(Node):
         inner._node = self._node.unpaired  # noqa: SLF001 - the same class
         return inner
 
-    async def as_one(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        """Run a coroutine as one operation."""
-        return await self._node.as_one(coroutine)
-
-    def pipeline(self, ring: Pipeline, vector: Any, tag: str) -> Coroutine[Any, Any, Any] | None:
+    def pipeline(self, ring: Pipeline, vector: Array, tag: str) -> Coroutine[Any, Any, Array] | None:
         """Return the driver's model of a ring in chunks among some members."""
         ranks = tuple([self._members[place] for place in ring.ranks])
         return self._node.pipeline(ring._replace(ranks=ranks), vector, tag_in(self._number, tag))
-
-    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        """Run a kernel."""
-        return await self._node.compute(kernel, *arguments)
-
-    async def iterate(self, kernel: Kernel, num: int, carry: Any, *arguments: Any) -> Any:
-        """Run the iterations of a kernel."""
-        return await self._node.iterate(kernel, num, carry, *arguments)
-
-    async def read(self, value: Any) -> Any:
-        """Return the numbers behind a value."""
-        return await self._node.read(value)
 
     def _rank_of(self, place: int) -> int:
         if not 0 <= place < self.world_size:
@@ -80,34 +71,6 @@ class Members(Node):
         rank = ANY if src is ANY else self._rank_of(src)
         message = await self._node.recv(rank, tag=tag_in(self._number, tag), timeout=timeout)
         return replace(message, src=self._places[message.src], tag=tag)
-
-    async def sleep(self, seconds: float) -> None:
-        """Wait for some time."""
-        await self._node.sleep(seconds)
-
-    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
-        """Run coroutines at the same time."""
-        return await self._node.gather(*coroutines)
-
-    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
-        """Run a coroutine in the background."""
-        return self._node.spawn(coroutine)
-
-    def record(self, **values: Any) -> None:
-        """Add values to the current step's row."""
-        self._node.record(**values)
-
-    async def restore(self, state: Any) -> Any:
-        """Return the state with which the program begins."""
-        return await self._node.restore(state)
-
-    async def checkpoint(self, step: int, models: Sequence[Params], state: Any = None) -> bool:
-        """End a step."""
-        return await self._node.checkpoint(step, models, state)
-
-    async def is_last(self, step: int) -> bool:
-        """Return whether the run ends with the current step."""
-        return await self._node.is_last(step)
 
     def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002 - always an error
         """Raise, because all members end their steps with `checkpoint`."""

@@ -82,7 +82,7 @@ class _Island(Members):
     async def _init(self, *arguments: Any) -> Any:
         node, task = self._node.unpaired, self._task
         state = await self._sharding.init(node, task, *arguments)
-        if task.model.facts.has_values:
+        if not self._sharding.divides(task):
             self._coder = self._uncoded(Members(node, self._island), self._island)
             await self._coder.start(state.params)
         else:

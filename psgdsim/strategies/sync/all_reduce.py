@@ -2,30 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
 from dataclasses import dataclass
-from typing import Annotated, Any
+from functools import partial
+from typing import Annotated
 
 from pydantic import Field
 
 from psgdsim.base.lazy import jnp
-from psgdsim.base.types import Params
+from psgdsim.base.types import Array
 from psgdsim.base.units import Duration, Size
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
-from psgdsim.core.task import Task, TrainState
+from psgdsim.core.task import Task
 from psgdsim.data.blocks.assignment import AssignmentName, assign
 from psgdsim.strategies.base import Strategy, register_strategy, with_accumulation
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Shard, Steps, Updates
-from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer, check_pieces
+from psgdsim.strategies.common.averaging import Algorithm, Reducer, check_pieces
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic, refuse_beside
-from psgdsim.strategies.common.fusing import SUPPORTED, can_fuse
 from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
 from psgdsim.strategies.common.parameters import Channels, RingChunk
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.state import Stateful, saved_as, unequal
+from psgdsim.strategies.common.state import unequal
+from psgdsim.strategies.sync.means import ByLayers, InTurn, MeanGradient
 from psgdsim.strategies.sync.overlap import Buckets, DoubleBuffer
-from psgdsim.strategies.sync.sharded import ShardedMean, Sharding
+from psgdsim.strategies.sync.sharded import Sharding
 
 
 @register_strategy("all_reduce")
@@ -111,17 +111,19 @@ def all_reduce(
     if extra_bytes is not None and (algorithm == "broadcast" or double_buffer):
         raise ValueError("extra_bytes: expected neither algorithm 'broadcast' nor double_buffer beside it")
     reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
-    overlap = bucket_size, double_buffer, None if shard is None else Sharding(shard, reducer.chunk)
-    plan = _Plan(reducer, redundancy, assignment, accumulation, *overlap, round_time, extra_bytes)
-    is_plain = redundancy == accumulation == 1 and not (any(overlap) or extra_bytes)
+    sharding = None if shard is None else Sharding(shard, reducer.chunk)
+    plan = _Plan(
+        reducer, redundancy, assignment, accumulation, bucket_size, double_buffer, sharding, round_time, extra_bytes
+    )
+    has_overlap = bucket_size is not None or double_buffer or shard is not None
+    is_plain = redundancy == 1 and accumulation == 1 and not (has_overlap or extra_bytes)
+    idle_keys = {"assignment": "without redundancy"} if redundancy == 1 else {}
     strategy = reducer.strategy(
         plan.work,
         check=plan.check,
         steps=Steps(num_blocks=plan.num_blocks, repeats_from=None if double_buffer else 1, redundancy=redundancy),
         updates=Updates(is_in_pieces=bucket_size is not None),
-        needs=Needs(
-            plain_ring=shard is not None, idle_keys={"assignment": "without redundancy"} if redundancy == 1 else {}
-        ),
+        needs=Needs(plain_ring=shard is not None, idle_keys=idle_keys),
         engines=Engines(vectorized=reducer.is_vectorizable and is_plain),
         models=Models(evaluates_average=True, averages_state=not double_buffer, shard=shard),
         recovery=Recovery(invariant=lambda states: unequal("optimizer states", (own.opt_state for own, _ in states))),
@@ -130,7 +132,7 @@ def all_reduce(
     return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET), keeps_feedback=True)
 
 
-def _zeros(num: int) -> Any:
+def _zeros(num: int) -> Array:
     return jnp.zeros(num, jnp.float32)
 
 
@@ -154,13 +156,14 @@ class _Plan:
     def check(self, world_size: int, codec: Codec) -> None:
         """Validate the settings for this world size and codec, or raise `ValueError`."""
         assign(self.assignment, world_size, self.redundancy)
-        self.reducer.check(
-            world_size if self.sharding is None else self._check_shard(self.sharding, world_size, codec), codec
-        )
-        ways = {"redundancy": self.redundancy, "accumulation": self.accumulation, "bucket_size": self.bucket_size}
-        used = [name for name, value in ways.items() if value not in (1, None)]
+        num_groups = world_size
+        if self.sharding is not None:
+            num_groups = self._check_shard(self.sharding, world_size, codec)
+        self.reducer.check(num_groups, codec)
+        exclusive = {"redundancy": self.redundancy, "accumulation": self.accumulation, "bucket_size": self.bucket_size}
+        used = [name for name, value in exclusive.items() if value not in (1, None)]
         if len(used) > 1:
-            raise ValueError(f"{used[1]}: expected at most one of {', '.join(ways)}; got {' and '.join(used)}")
+            raise ValueError(f"{used[1]}: expected at most one of {', '.join(exclusive)}; got {' and '.join(used)}")
         if self.double_buffer and self.bucket_size is not None:
             raise ValueError("double_buffer: expected false with bucket_size; got true")
         if self.bucket_size is not None:
@@ -168,8 +171,13 @@ class _Plan:
 
     def _check_shard(self, sharding: Sharding, world_size: int, codec: Codec) -> int:
         """Return the number of groups, or raise `ValueError` if a setting would be ignored."""
-        others = {"redundancy": self.redundancy > 1, "bucket_size": self.bucket_size}
-        for name, is_used in (others | {"double_buffer": self.double_buffer, "extra_bytes": self.extra_bytes}).items():
+        others = {
+            "redundancy": self.redundancy > 1,
+            "bucket_size": self.bucket_size,
+            "double_buffer": self.double_buffer,
+            "extra_bytes": self.extra_bytes,
+        }
+        for name, is_used in others.items():
             if is_used:
                 raise ValueError(f"{name}: expected none beside shard, which sums the gradient layer by layer")
         check_pieces("shard", codec)
@@ -187,92 +195,51 @@ class _Plan:
 
     async def work(self, node: Node, task: Task) -> None:
         """Run the training loop."""
-        # With buckets or shards, the two models of `timed_as` differ within a step.
-        inner, run = (node.unpaired, node.as_one) if self.bucket_size or self.sharding else (node, _as_it_is)
-        init = inner.compute(task.init, 0, None) if self.sharding is None else self.sharding.init(inner, task, 0, None)
-        state = await run(init)
-        extra = None if self.extra_bytes is None else await node.compute(_ZEROS, round(self.extra_bytes / 4))
-        mean = self._mean(inner, task)
-        await run(mean.start(state.params))
-        state, mean.snapshot = await node.restore((state, mean.snapshot))
+        mean_gradient = self._mean_gradient(node, task)
+        state = await mean_gradient.init()
+        extra = await self._extra_data(node)
+        await mean_gradient.start(state.params)
+        state, mean_gradient.snapshot = await node.restore((state, mean_gradient.snapshot))
         for step in task.steps():
-            if self.round_time:
-                await node.sleep(self.round_time)
-            if extra is not None and self.bucket_size is not None:  # as individual messages, like the buckets
-                await self.reducer.total(node, extra, tag=f"extra {step}")
-            elif extra is not None:
-                await node.collective(self.reducer.total, extra, tag=f"extra {step}")
-            loss, state = await run(_step(inner, task, mean, state, step))
-            node.record(loss=loss, staleness=mean.staleness(step))
+            await self._overhead(node, extra, step)
+            loss, gradient = await mean_gradient(state.params, step)
+            state = await mean_gradient.apply(state, gradient)
+            node.record(loss=loss, staleness=mean_gradient.staleness(step))
             model = await task.evaluated(node, state)
-            if not await node.checkpoint(step, [model], (state, mean.snapshot)):
-                await mean.end()
-                return
+            if not await node.checkpoint(step, [model], (state, mean_gradient.snapshot)):
+                break
+        await mean_gradient.end()
 
-    def _mean(self, node: Node, task: Task) -> _Mean:
-        if self.sharding is not None and not task.model.facts.has_values:
-            return ShardedMean(node, task, self.reducer, self.sharding)
+    def _mean_gradient(self, node: Node, task: Task) -> MeanGradient:
         if self.bucket_size is not None:
-            return Buckets(node, task, self.reducer, self.bucket_size)
+            return ByLayers(node, task, partial(Buckets, reducer=self.reducer, bucket_size=self.bucket_size))
+        if self.sharding is not None:
+            return ByLayers(node, task, partial(self.sharding.mean, reducer=self.reducer, whole=self._of_whole_model))
+        return self._of_whole_model(node, task)
+
+    def _of_whole_model(self, node: Node, task: Task) -> MeanGradient:
         contribution: Contribution
         if self.accumulation > 1:
             contribution = MicroBatches(node, task, self.accumulation)
         else:
             contribution = Blocks(node, task, assign(self.assignment, node.world_size, self.redundancy))
-        return (DoubleBuffer if self.double_buffer else _InTurn)(node, task, self.reducer, contribution)
+        if self.double_buffer:
+            return DoubleBuffer(node, task, self.reducer, contribution)
+        return InTurn(node, task, self.reducer, contribution)
 
+    async def _extra_data(self, node: Node) -> Array | None:
+        if self.extra_bytes is None:
+            return None
+        return await node.compute(_ZEROS, round(self.extra_bytes / 4))
 
-async def _step(node: Node, task: Task, mean: _Mean, state: TrainState, step: int) -> tuple[Any, Any]:
-    """Return this rank's loss, and the state after applying the mean gradient, if there is one yet."""
-    loss, gradient = await mean(state.params, step)
-    if isinstance(mean, _InTurn) and mean.is_sum:
-        return loss, await node.compute(task.apply_sum, state, gradient, 1 / node.world_size)
-    return loss, state if gradient is None else await node.compute(task.apply, state, gradient)
-
-
-async def _as_it_is(coroutine: Coroutine[Any, Any, Any]) -> Any:
-    return await coroutine
-
-
-class _InTurn(Stateful):
-    """Computes this rank's gradient, then averages it, without overlap.
-
-    Args:
-        node: this rank.
-        task: the training task.
-        reducer: the averaging settings.
-        contribution: computes this rank's gradient.
-
-    Attributes:
-        is_sum: whether calls return the sum of the gradients instead, to be weighted in the optimizer's step.
-    """
-
-    kept = saved_as(average="_average")
-    is_sum = False
-
-    def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:
-        self._node, self._task, self._reducer, self._contribution = node, task, reducer, contribution
-        self._average: Averager
-
-    async def start(self, params: Params) -> None:
-        """Initialize the codec state."""
-        node, task, rows = self._node, self._task, self._contribution.rows
-        is_fused = can_fuse(node, task, SUPPORTED | {"on_nonfinite"})  # the gradient is still a call of its own
-        total = await self._reducer.start_sum(node, task, params, rows) if is_fused else None
-        self.is_sum = total is not None
-        self._average = total or await self._reducer.start(node, task, params, rows=rows)
-
-    async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
-        """Return this rank's loss and the mean gradient of all ranks."""
-        loss, own = await self._contribution(params, step)
-        return loss, await self._average(own, step)
-
-    def staleness(self, _step: int) -> int:
-        """Return 0: each step applies a gradient of the current model."""
-        return 0
-
-    async def end(self) -> None:
-        """Do nothing: no sum outlives its step."""
-
-
-_Mean = _InTurn | DoubleBuffer | Buckets | ShardedMean
+    async def _overhead(self, node: Node, extra: Array | None, step: int) -> None:
+        """Spend a step's `round_time`, and sum its `extra_bytes`."""
+        if self.round_time:
+            await node.sleep(self.round_time)
+        if extra is None:
+            return
+        if self.bucket_size is None:
+            await node.collective(self.reducer.total, extra, tag=f"extra {step}")
+        else:
+            # A `collective` needs the network to itself, and the first ranks to leave it send their buckets.
+            await self.reducer.total(node, extra, tag=f"extra {step}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from psgdsim.base.types import Params, PyTree
 from psgdsim.codecs.base import Codec
@@ -66,7 +65,8 @@ class _Plan:
         state = await node.compute(task.init, 0, None)
         workers = range(node.world_size) if node.role == "server" else [node.rank]
         uplinks = dict.fromkeys(workers, await node.compute(task.init_codec, state.params))
-        encoder = decoder = await node.compute(down.init, state.params)
+        encoder = await node.compute(down.init, state.params)
+        decoder = encoder  # both ends of a codec begin with the same state
         aggregator = Aggregator(node, task, self.aggregation, attackers)
         state, uplinks, encoder, decoder = await aggregator.restore((state, uplinks, encoder, decoder), state.params)
         for step in task.steps():
@@ -84,7 +84,7 @@ class _Plan:
             if not await node.checkpoint(step, [state.params], aggregator.saved((state, uplinks, encoder, decoder))):
                 return
 
-    async def _push(self, node: Node, task: Task, params: Params, uplinks: dict[int, Any], step: int) -> None:
+    async def _push(self, node: Node, task: Task, params: Params, uplinks: dict[int, PyTree], step: int) -> None:
         """Send this worker's gradient and update its codec state in `uplinks`."""
         ids = task.blocks(node.world_size).ids(step, node.rank)
         [loss], [gradient] = await node.compute(task.gradients, [params], [ids], *task.draws(step))
@@ -92,10 +92,12 @@ class _Plan:
         node.record(loss=loss)
         await node.send(node.servers[0], payload, tag=f"gradient {step}")
 
-    async def _collect(self, node: Node, task: Task, like: PyTree, uplinks: dict[int, Any], step: int) -> Any:
+    async def _collect(
+        self, node: Node, task: Task, like: PyTree, uplinks: dict[int, PyTree], step: int
+    ) -> Sequence[Params]:
         """Return all workers' gradients and update their codec states in `uplinks`."""
 
-        async def take(message: Message) -> Any:
+        async def take(message: Message) -> Params:
             src = message.src
             gradient, uplinks[src] = await node.compute(task.decode, message.payload, uplinks[src], like)
             return gradient

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import functools
-from typing import Any
 
 from psgdsim.base import rng
 from psgdsim.base.settings import Share
+from psgdsim.base.types import Params
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
@@ -54,9 +54,10 @@ def marina(
     reducer = Reducer(algorithm, group_size, segments)
 
     async def worker(node: Node, task: Task) -> None:
-        blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
+        blocks = task.blocks(node.world_size)
+        state = await node.compute(task.init, 0, None)
         mean = await reducer.start(node, task, state.params, name="change")
-        last: Any  # the previous step's gradient with `full_batch`, otherwise its parameters
+        last: Params  # the previous step's gradient with `full_batch`, otherwise its parameters
         state, estimate, last, mean.snapshot = await node.restore((state, state.params, state.params, mean.snapshot))
         for step in task.steps():
             is_uncoded = step == 1 or _coin(task.seed, step) < probability
@@ -65,7 +66,10 @@ def marina(
             if is_uncoded:
                 estimate = await world_mean(node, task, gradient, RING, tag=f"gradient {step}")
             else:
-                before = last if full_batch else (await own_gradient(node, task, last, ids, step))[1]
+                if full_batch:
+                    before = last
+                else:
+                    _, before = await own_gradient(node, task, last, ids, step)
                 change = await mean(await node.compute(DIFFERENCE, gradient, before), step)
                 estimate = await node.compute(MOVE, estimate, change)
             last = gradient if full_batch else state.params

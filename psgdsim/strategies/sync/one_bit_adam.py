@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import flatten_util, jnp
 from psgdsim.base.settings import Count, Decay, Positive
-from psgdsim.base.types import Params, PyTree
+from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.packing import pack_codes, unpack_codes
@@ -55,8 +55,10 @@ def one_bit_adam(warmup_steps: Count = 100, *, b1: Decay = 0.9, b2: Decay = 0.99
             )
 
     async def worker(node: Node, task: Task) -> None:
-        blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
-        state, moments = await node.restore((state, await node.compute(START, state.params, node.world_size)))
+        blocks = task.blocks(node.world_size)
+        state = await node.compute(task.init, 0, None)
+        moments = await node.compute(START, state.params, node.world_size)
+        state, moments = await node.restore((state, moments))
         for step in task.steps():
             loss, gradient = await own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
             if step <= warmup_steps:
@@ -64,7 +66,8 @@ def one_bit_adam(warmup_steps: Count = 100, *, b1: Decay = 0.9, b2: Decay = 0.99
                 moments = await node.compute(WARM_UP, mean, moments, b1, b2)
             else:
                 moments = await _average_momenta(node, task, gradient, moments, b1, step)
-            state = await node.compute(task.apply, state, await node.compute(DIRECTION, moments, eps, state.params))
+            direction = await node.compute(DIRECTION, moments, eps, state.params)
+            state = await node.compute(task.apply, state, direction)
             node.record(loss=loss)
             if not await node.checkpoint(step, [state.params], (state, moments)):
                 return
@@ -88,26 +91,30 @@ class _Moments(NamedTuple):
         mean_residual: the compression error of the mean of this rank's part, `(n,)`.
     """
 
-    momentum: Any
-    squares: Any
-    residual: Any
-    mean_residual: Any
+    momentum: Array
+    squares: Array
+    residual: Array
+    mean_residual: Array
 
 
-async def _average_momenta(node: Node, task: Task, gradient: Params, moments: _Moments, b1: float, step: int) -> Any:
+async def _average_momenta(
+    node: Node, task: Task, gradient: Params, moments: _Moments, b1: float, step: int
+) -> _Moments:
     """Return the state after a compressed step."""
-    group, shares = Group(node), [rows / task.global_rows for rows in task.rows(node.world_size)]
+    group = Group(node)
+    shares = [rows / task.global_rows for rows in task.rows(node.world_size)]
     parts, residual = await node.compute(ENCODE, gradient, moments, b1)
     received = await all_to_all(group, parts, f"signs {step}")
     mean, mean_residual = await node.compute(ENCODE_MEAN, moments.mean_residual, received, shares)
     means = await all_to_all(group, [mean] * group.size, f"mean signs {step}")
-    return _Moments(await node.compute(DECODE, means, moments.squares), moments.squares, residual, mean_residual)
+    momentum = await node.compute(DECODE, means, moments.squares)
+    return _Moments(momentum, moments.squares, residual, mean_residual)
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------
 
 
-def _in_parts(tree: PyTree, num: int) -> Any:
+def _in_parts(tree: PyTree, num: int) -> Array:
     vector = flatten_util.ravel_pytree(tree)[0].astype(jnp.float32)
     return jnp.pad(vector, (0, -vector.size % (8 * num))).reshape(num, -1)
 
@@ -124,39 +131,41 @@ def _warm_up(gradient: Params, moments: _Moments, b1: float, b2: float) -> _Mome
     )
 
 
-def _to_signs(values: Any) -> tuple[Any, Any, Any]:
+def _to_signs(values: Array) -> tuple[Array, Array, Array]:
     """Return the root mean square, the packed signs, and the residual."""
-    scale, is_positive = jnp.sqrt(jnp.mean(values * values)), values >= 0
+    scale = jnp.sqrt(jnp.mean(values * values))
+    is_positive = values >= 0
     return scale, pack_codes(is_positive.reshape(-1), 1), values - jnp.where(is_positive, scale, -scale)
 
 
-def _from_signs(payloads: list[tuple[Any, Any]]) -> Any:
+def _from_signs(payloads: list[tuple[Array, Array]]) -> Array:
     """Decode `(scale, signs)` pairs, one row each."""
     scales, signs = (jnp.stack(each) for each in zip(*payloads, strict=True))
     is_positive = unpack_codes(signs.reshape(-1), 1, 8 * signs.size).reshape(len(payloads), -1) == 1
     return jnp.where(is_positive, scales[:, None], -scales[:, None])
 
 
-def _encode(gradient: Params, moments: _Moments, b1: float) -> tuple[list[tuple[Any, Any]], Any]:
+def _encode(gradient: Params, moments: _Moments, b1: float) -> tuple[list[tuple[Array, Array]], Array]:
     num = len(moments.momentum)
     scale, signs, residual = _to_signs(b1 * moments.momentum + (1 - b1) * _in_parts(gradient, num) + moments.residual)
     return [(scale, part) for part in signs.reshape(num, -1)], residual
 
 
-def _encode_mean(residual: Any, payloads: list[tuple[Any, Any]], shares: list[float]) -> tuple[tuple[Any, Any], Any]:
+def _encode_mean(
+    residual: Array, payloads: list[tuple[Array, Array]], shares: list[float]
+) -> tuple[tuple[Array, Array], Array]:
     scale, signs, residual = _to_signs(jnp.sum(jnp.asarray(shares)[:, None] * _from_signs(payloads), 0) + residual)
     return (scale, signs), residual
 
 
-def _decode(payloads: list[tuple[Any, Any]], squares: Any) -> Any:
+def _decode(payloads: list[tuple[Array, Array]], squares: Array) -> Array:
     return _from_signs(payloads) * (squares > 0)
 
 
-def _direction(moments: _Moments, eps: float, like: PyTree) -> Any:
+def _direction(moments: _Moments, eps: float, like: PyTree) -> Array:
     vector, unravel = flatten_util.ravel_pytree(like)
-    return unravel(
-        (moments.momentum / (jnp.sqrt(moments.squares) + eps)).reshape(-1)[: vector.size].astype(vector.dtype)
-    )
+    padded = moments.momentum / (jnp.sqrt(moments.squares) + eps)
+    return unravel(padded.reshape(-1)[: vector.size].astype(vector.dtype))
 
 
 START: Final = Kernel("start_moments", lazy_jit(_start, static=("num",)))

@@ -13,11 +13,12 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.core.codec_kernels import UPLINK
 from psgdsim.core.node import Job, Node
-from psgdsim.core.task import Task
+from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.averaging import Reducer
 from psgdsim.strategies.common.gradients import Contribution
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.summable_payloads import Coder, beside
+from psgdsim.strategies.sync.means import MeanGradient
 
 
 class Channel(Stateful):
@@ -31,7 +32,9 @@ class Channel(Stateful):
     """
 
     def __init__(self, node: Node, coder: Coder, name: str) -> None:
-        self._node, self._coder, self._name = node, coder, name
+        self._node = node
+        self._coder = coder
+        self._name = name
         self.job: Job | None = None
         self._begun: dict[str, Any] | None = None
 
@@ -66,23 +69,26 @@ class Channel(Stateful):
             await after.wait()
         return await self._coder.exchange(coded, tag, beside(self._node))
 
-    async def end(self) -> Any:
+    async def end(self) -> PyTree:
         """Wait for the in-flight average and return it, or return None if there is none."""
         if self._begun is None:
             return None
-        if self.job is None:
+        if self.job is None:  # it began before the run was resumed
             await self.begin(self._structure.unflatten(self._begun["own"]), self._begun["step"])
         assert self.job is not None
-        job, self.job, self._begun = self.job, None, None
+        job = self.job
+        self.job = None
+        self._begun = None
         return await self._coder.decode(await job.wait())
 
 
-class DoubleBuffer(Stateful):
+class DoubleBuffer(MeanGradient):
     """Averages the previous step's gradient while this step's is computed."""
 
     kept = saved_as(channel="_channel")
 
     def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:
+        super().__init__(node, task)
         self._contribution = contribution
         self._channel = Channel(node, reducer.coder(node, task, task.uplink, contribution.rows), "gradient")
 
@@ -90,26 +96,32 @@ class DoubleBuffer(Stateful):
         """Initialize the codec state."""
         await self._channel.start(params)
 
-    async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
+    async def __call__(self, params: Params, step: int) -> tuple[Array, Params]:
         """Return this step's loss and the previous step's mean gradient, which is None in the first step."""
         loss, own = await self._contribution(params, step)
         mean = await self._channel.end()
         await self._channel.begin(own, step)
         return loss, mean
 
+    async def apply(self, state: TrainState, gradient: Params | None) -> TrainState:
+        """Return the state after the optimizer's step, if there is a gradient yet."""
+        if gradient is None:
+            return state
+        return await super().apply(state, gradient)
+
     def staleness(self, step: int) -> int:
         """Return the staleness, in updates, of the gradient that a step applies.
 
         The first gradient is applied to the model at which it was computed.
         """
-        return int(step > 2)
+        return 1 if step > 2 else 0
 
     async def end(self) -> None:
         """Wait for the last sum, which is never applied."""
         await self._channel.end()
 
 
-class Buckets(Stateful):
+class Buckets(MeanGradient):
     """Averages the gradient in buckets of layers. Later layers are in flight while earlier ones are computed.
 
     Buckets are added up one after the other, in the order in which backpropagation fills them. A model without stages
@@ -119,11 +131,14 @@ class Buckets(Stateful):
     kept = saved_as(channels="_channels")
 
     def __init__(self, node: Node, task: Task, reducer: Reducer, bucket_size: float) -> None:
-        self._node, self._task = node, task
+        super().__init__(node, task)
         self._blocks = task.blocks(node.world_size)
         backward = task.backward
         self._is_staged = backward.has_stages and task.accumulation == 1
-        order = [*itertools.chain(*reversed(backward.leaves))] if self._is_staged else [*backward.leaf_work]
+        if self._is_staged:
+            order = [leaf for stage in reversed(backward.leaves) for leaf in stage]
+        else:
+            order = list(backward.leaf_work)
         self._buckets = fill(order, backward.leaf_nbytes, bucket_size)
         rows = task.rows(node.world_size)
         names = [f"bucket {i}" for i in range(len(self._buckets))]
@@ -136,15 +151,16 @@ class Buckets(Stateful):
         for channel, bucket in zip(self._channels, self._buckets, strict=True):
             await channel.start(self._named(leaves, bucket))
 
-    async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
+    async def __call__(self, params: Params, step: int) -> tuple[Array, Params]:
         """Return this rank's loss and the mean gradient of all ranks."""
         compute = self._by_stages if self._is_staged else self._at_once
         loss = await compute(params, self._blocks.ids(step, self._node.rank), step)
         return loss, await self._end_all()
 
-    async def _at_once(self, params: Params, ids: Array, step: int) -> Any:
+    async def _at_once(self, params: Params, ids: Array, step: int) -> Array:
         """Compute the whole gradient, start each sum after its share of the time, and return the loss."""
-        node, task = self._node, self._task
+        node = self._node
+        task = self._task
         [loss], [gradient] = await node.compute(task.early_gradients, [params], [ids], *task.draws(step))
         leaves = dict(enumerate(jax.tree.leaves(gradient)))
         for i, bucket in enumerate(self._buckets):
@@ -152,11 +168,12 @@ class Buckets(Stateful):
             await self._begin(i, leaves, step)
         return loss
 
-    async def _by_stages(self, params: Params, ids: Array, step: int) -> Any:
+    async def _by_stages(self, params: Params, ids: Array, step: int) -> Array:
         """Compute the gradient stage by stage, start each sum when its bucket is full, and return the loss."""
-        node, backward = self._node, self._task.backward
+        node = self._node
+        backward = self._task.backward
         loss, inputs, slope = await node.compute(backward.forward, params, ids)
-        gradients: dict[int, Any] = {}
+        gradients: dict[int, Array] = {}
         num_begun = 0
         for place in reversed(range(len(backward.stages))):
             own = backward.stages[place].own(params)
@@ -165,33 +182,26 @@ class Buckets(Stateful):
             num_begun += await self._begin_full(gradients, num_begun, step)
         return loss
 
-    async def _begin_full(self, gradients: dict[int, Any], first: int, step: int) -> int:
+    async def _begin_full(self, gradients: dict[int, Array], first: int, step: int) -> int:
         """Start the sums of all buckets that are now full, and return their number."""
         full = list(itertools.takewhile(lambda bucket: gradients.keys() >= set(bucket), self._buckets[first:]))
         for i in range(first, first + len(full)):
             await self._begin(i, gradients, step)
         return len(full)
 
-    async def _begin(self, i: int, gradients: Mapping[int, Any], step: int) -> None:
+    async def _begin(self, i: int, gradients: Mapping[int, Array], step: int) -> None:
         before = self._channels[i - 1].job if i else None
         await self._channels[i].begin(self._named(gradients, self._buckets[i]), step, before)
 
-    def _named(self, leaves: Mapping[int, Any], bucket: Sequence[int]) -> dict[str, Any]:
+    def _named(self, leaves: Mapping[int, Array], bucket: Sequence[int]) -> dict[str, Array]:
         """Return the leaves of a bucket by name."""
         return {self._task.backward.leaf_names[i]: leaves[i] for i in bucket}
 
-    async def _end_all(self) -> Any:
-        leaves: dict[str, Any] = {}
+    async def _end_all(self) -> Params:
+        leaves: dict[str, Array] = {}
         for channel in self._channels:
             leaves |= await channel.end()
         return self._task.backward.whole([leaves[name] for name in self._task.backward.leaf_names])
-
-    def staleness(self, _step: int) -> int:
-        """Return 0: each step applies a gradient of the current model."""
-        return 0
-
-    async def end(self) -> None:
-        """Do nothing: no sum outlives its step."""
 
 
 def fill(leaves: Sequence[int], nbytes: Sequence[int], bucket_size: float) -> list[list[int]]:

@@ -20,13 +20,13 @@ from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params
 from psgdsim.core.backward import FORWARD_SHARE
 from psgdsim.core.node import Job, Kernel, Node, Pipeline
-from psgdsim.core.task import Task
+from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.capabilities import Shard
 from psgdsim.strategies.common.averaging import Reducer
 from psgdsim.strategies.common.members import Members
 from psgdsim.strategies.common.ops import placeholder
-from psgdsim.strategies.common.state import Stateful
 from psgdsim.strategies.common.summable_payloads import Coder
+from psgdsim.strategies.sync.means import MeanGradient
 from psgdsim.strategies.sync.overlap import Channel
 
 
@@ -49,13 +49,25 @@ class Sharding:
         group = self.shard.group_size(node.world_size)
         return ranks[node.rank % group :: group]
 
-    async def init(self, node: Node, task: Task, *arguments: Any) -> Any:
-        """Return the result of `Task.init`; without values, that for one shard of each array."""
-        state = await node.compute(task.init, *arguments)
-        if task.model.facts.has_values:
-            return state
-        shards = await node.compute(_SHARDS, state.params, self.shard.group_size(node.world_size))
-        return await node.compute(task.start, shards)
+    def divides(self, task: Task) -> bool:
+        """Return whether a task's model is divided. One with values stays whole, because shards only take time."""
+        return not task.model.facts.has_values
+
+    async def init(self, node: Node, task: Task, *arguments: Any) -> TrainState:
+        """Return the result of `Task.init`, for one shard of each array if the model is divided."""
+        state: TrainState = await node.compute(task.init, *arguments)
+        if self.divides(task):
+            shards = await node.compute(_SHARDS, state.params, self.shard.group_size(node.world_size))
+            state = await node.compute(task.start, shards)
+        return state
+
+    def mean(
+        self, node: Node, task: Task, reducer: Reducer, whole: Callable[[Node, Task], MeanGradient]
+    ) -> MeanGradient:
+        """Return the mean gradient of all groups; `whole` makes that of a model that is not divided."""
+        if self.divides(task):
+            return _ShardedMean(node, task, reducer, self)
+        return whole(node, task)
 
 
 class _Work(NamedTuple):
@@ -81,52 +93,66 @@ class ShardedGradient:
     def __init__(
         self, node: Node, task: Task, sharding: Sharding, peers: range, coder: Callable[[Node], Coder]
     ) -> None:
-        self._node, self._task, self._stage = node, task, sharding.shard.stage
+        self._node = node
+        self._task = task
+        self._stage = sharding.shard.stage
         group = sharding.shard.group_size(node.world_size)
         first = node.rank - node.rank % group
         self._ring = Pipeline(tuple(range(first, first + group)), sharding.chunk or math.inf, passes=1)
-        self._leaves, prepared = jax.tree.leaves(task.backward.shapes), task.model.setup.prepared
+        self._leaves = jax.tree.leaves(task.backward.shapes)
+        prepared = task.model.setup.prepared
         self._frozen = 0 if prepared is None else prepared.num_frozen // len(self._leaves)  # per unit
-        between, units = Members(node, peers), range(len(self._leaves) if len(peers) > 1 else 0)
-        self._channels = {unit: Channel(between, coder(between), f"shard {unit}") for unit in units}
+        self._channels: list[Channel] = []  # by unit; none if there is only one group
+        if len(peers) > 1:
+            between = Members(node, peers)
+            self._channels = [Channel(between, coder(between), f"shard {unit}") for unit in range(len(self._leaves))]
         self._plan = list(self._passes())
         self._queued: Job | None = None
 
     def _passes(self) -> Iterator[_Work]:
-        sizes, num = [leaf.size + self._frozen for leaf in self._leaves], self._task.accumulation
+        """Yield the forward and the backward pass of each micro-batch, unit by unit."""
+        sizes = [leaf.size + self._frozen for leaf in self._leaves]
+        num = self._task.accumulation
         shares = list(enumerate(size / (num * sum(sizes)) for size in sizes))
+        # Stage 2 keeps the parameters once they are gathered; stage 3 frees them after each use.
+        is_freed = self._stage == 3
         for i in range(num):
             for unit, share in shares:
-                yield _Work(False, unit, FORWARD_SHARE * share, self._stage == 3 or i == 0)
+                yield _Work(False, unit, FORWARD_SHARE * share, is_freed or i == 0)
             for unit, share in reversed(shares):
-                yield _Work(True, unit, (1 - FORWARD_SHARE) * share, self._stage == 3)
+                yield _Work(True, unit, (1 - FORWARD_SHARE) * share, is_freed)
 
     async def start(self, shards: Params) -> None:
         """Make the vectors that stand for the units, and initialize the codec states."""
-        node, frozen = self._node, self._frozen * (self._stage == 3)
+        node = self._node
+        frozen = self._frozen if self._stage == 3 else 0  # otherwise each rank has all frozen parameters
         self._gradients = [await node.compute(_VECTOR, leaf.size, leaf.dtype.name) for leaf in self._leaves]
         self._params = [await node.compute(_VECTOR, leaf.size + frozen, leaf.dtype.name) for leaf in self._leaves]
-        for unit, channel in self._channels.items():
-            await channel.start([jax.tree.leaves(shards)[unit]])
+        for channel, shard in zip(self._channels, jax.tree.leaves(shards), strict=False):
+            await channel.start([shard])
 
-    async def __call__(self, shards: Params, ids: Array, step: int) -> tuple[Any, Any]:
+    async def __call__(self, shards: Params, ids: Array, step: int) -> tuple[Array, Params]:
         """Return a loss and a gradient without values."""
-        node, plan, leaves = self._node, self._plan, jax.tree.leaves(shards)
+        node = self._node
+        leaves = jax.tree.leaves(shards)
+        last_backward = len(self._plan) - len(leaves)
         loss = await node.compute(_BEGIN, ids)
-        gathering, averaging = self._gather(0, step), None
-        for i, work in enumerate(plan):
+        gathering = self._gather(0, step)
+        averaging = None
+        for i, work in enumerate(self._plan):
             await _after(gathering)
             gathering = self._gather(i + 1, step)
-            await node.compute(_part(f"{'back' if work.is_back else 'forward'} {work.unit}"), work.share)
+            direction = "back" if work.is_back else "forward"
+            await node.compute(_part(f"{direction} {work.unit}"), work.share)
             if not work.is_back:
                 continue
             scattering = self._queue(self._gradients[work.unit], f"scatter {step}.{i}")
-            if self._channels and len(plan) - i <= len(leaves):  # only the last micro-batch leaves the group
+            if self._channels and i >= last_backward:  # only the last micro-batch leaves the group
                 channel = self._channels[work.unit]
                 await channel.begin([leaves[work.unit]], step, node.spawn(_after(scattering, averaging)))
                 averaging = channel.job
         await _after(self._queued)
-        for channel in reversed(self._channels.values()):
+        for channel in reversed(self._channels):
             await channel.end()
         return loss, shards
 
@@ -135,7 +161,7 @@ class ShardedGradient:
             return None
         return self._queue(self._params[self._plan[i].unit], f"gather {step}.{i}")
 
-    def _queue(self, vector: Any, tag: str) -> Job:
+    def _queue(self, vector: Array, tag: str) -> Job:
         """Pass a vector once around the group's ring, after the collectives that were queued before."""
 
         async def run(before: Job | None) -> None:
@@ -147,11 +173,13 @@ class ShardedGradient:
         return self._queued
 
 
-class ShardedMean(Stateful):
+class _ShardedMean(MeanGradient):
     """The mean gradient of all groups, for `all_reduce`."""
 
     def __init__(self, node: Node, task: Task, reducer: Reducer, sharding: Sharding) -> None:
-        self._rank, self._blocks = node.rank, task.blocks(node.world_size)
+        super().__init__(node, task)
+        self._sharding = sharding
+        self._blocks = task.blocks(node.world_size)
         reducer = replace(reducer, chunk=reducer.chunk or math.inf)  # one message per ring is simulated much faster
 
         def coder(between: Node) -> Coder:
@@ -159,20 +187,14 @@ class ShardedMean(Stateful):
 
         self._gradient = ShardedGradient(node, task, sharding, sharding.peers(node, range(node.world_size)), coder)
 
+    async def init(self) -> TrainState:
+        return await self._sharding.init(self._node, self._task, 0, None)
+
     async def start(self, shards: Params) -> None:
-        """Initialize the codec states."""
         await self._gradient.start(shards)
 
-    async def __call__(self, shards: Params, step: int) -> tuple[Any, Any]:
-        """Return a loss and a gradient without values."""
-        return await self._gradient(shards, self._blocks.ids(step, self._rank), step)
-
-    def staleness(self, _step: int) -> int:
-        """Return 0: each step applies a gradient of the current model."""
-        return 0
-
-    async def end(self) -> None:
-        """Do nothing: no sum outlives its step."""
+    async def __call__(self, shards: Params, step: int) -> tuple[Array, Params]:
+        return await self._gradient(shards, self._blocks.ids(step, self._node.rank), step)
 
 
 async def _after(*jobs: Job | None) -> None:
@@ -181,11 +203,11 @@ async def _after(*jobs: Job | None) -> None:
             await job.wait()
 
 
-def _shards(params: Params, group: int) -> Any:
+def _shards(params: Params, group: int) -> Params:
     return jax.tree.map(lambda leaf: leaf[: -(-len(leaf) // group)], params)
 
 
-def _vector(size: int, dtype: str) -> Any:
+def _vector(size: int, dtype: str) -> Array:
     return jnp.zeros(size, dtype)
 
 

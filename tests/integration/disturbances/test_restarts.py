@@ -13,7 +13,7 @@ from psgdsim.base.errors import RankFailed
 from psgdsim.report import plot_timeline
 from psgdsim.report.explain import explain
 from psgdsim.runs.sweeps.table import Record, row_of
-from psgdsim.sim import restarts
+from psgdsim.sim.recovery import restarts
 from psgdsim.testing.training import run_scenario
 
 FAIL = {"kind": "all_reduce"}

@@ -24,6 +24,7 @@ from psgdsim.core.trace import Event, Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim import run as driver
+from psgdsim.sim import ways
 from psgdsim.sim.arrivals_first import gradients
 from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.network.flow_table import Flow
@@ -97,7 +98,7 @@ def experiment_of(**changes: Any) -> Experiment:
 
 def run_engine(experiment: Experiment) -> Outcome:
     """Run the arrivals-first engine; fail if it does not apply."""
-    assert arrivals_first.can_run(experiment)
+    assert ways.ARRIVALS_FIRST.applies(experiment)
     return arrivals_first.run(experiment)
 
 
@@ -149,7 +150,7 @@ def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     ids=lambda changes: next(iter(changes)),
 )
 def test_what_a_message_may_decide_is_not_supported(changes: dict[str, Any]) -> None:
-    assert not arrivals_first.can_run(experiment_of(**changes))
+    assert not ways.ARRIVALS_FIRST.applies(experiment_of(**changes))
 
 
 @pytest.mark.parametrize(
@@ -162,7 +163,7 @@ def test_what_a_message_may_decide_is_not_supported(changes: dict[str, Any]) -> 
 )
 def test_networks_with_other_ways_to_meet_take_the_event_driven_engine(changes: dict[str, Any]) -> None:
     experiment = experiment_of(**changes)
-    assert arrivals_first.can_run(experiment)
+    assert ways.ARRIVALS_FIRST.applies(experiment)
     with pytest.raises(Parted):
         arrivals_first.run(experiment)
     assert run_sim(experiment).error is None

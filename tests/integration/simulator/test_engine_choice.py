@@ -17,7 +17,7 @@ from psgdsim.core.node import Kernel
 from psgdsim.scenario import Scenario, from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import run as driver
-from psgdsim.sim.arrivals_first import run as arrivals_first
+from psgdsim.sim import ways
 from psgdsim.sim.run import run_clock, run_sim
 
 ENGINES = {"ring": "vectorized", "synchronous server": "vectorized", "asynchronous server": "arrivals first"}
@@ -58,20 +58,20 @@ def test_arrivals_first_lists_the_keys_of_the_network_that_it_models():
     for priority in (False, True):
         network = NewerNetwork.model_construct(**dict(experiment.scenario.network), priority=priority)
         scenario = experiment.scenario.model_copy(update={"network": network})
-        assert arrivals_first.can_run(replace(experiment, scenario=scenario)) is not priority
+        assert ways.ARRIVALS_FIRST.applies(replace(experiment, scenario=scenario)) is not priority
 
 
 def test_the_engines_list_only_keys_that_exist():
-    listed = driver.VECTORIZED_WITHOUT_SERVERS | arrivals_first.SUPPORTED
+    listed = ways.OF_VECTORIZED_WITHOUT_SERVERS | ways.OF_ARRIVALS_FIRST
     assert {key.partition(".")[0] for key in listed} <= set(Scenario.model_fields)
 
 
 @pytest.mark.parametrize(
     ("name", "place"),
     [
-        ("ring", "ranks.vectorized.VectorizedNode.collective"),
-        ("ring", "ranks.vectorized.VectorizedNode.reports"),
-        ("synchronous server", "ranks.node.SimNode._repeat_events"),
+        ("ring", "vectorized.workers.VectorizedNode.collective"),
+        ("ring", "vectorized.workers.VectorizedNode.reports"),
+        ("synchronous server", "vectorized.server.ServerNode._repeat_events"),
         ("asynchronous server", "arrivals_first.gradients._many"),
         ("asynchronous server", "arrivals_first.gradients.Values.add"),
     ],

@@ -16,7 +16,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.ranks.node import SimNode
+from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import chains
 from psgdsim.sim.values.one_by_one import OneByOne

@@ -22,8 +22,8 @@ from psgdsim.report.plots.dispatch import plot
 from psgdsim.runs.retiming import retime
 from psgdsim.scenario import read
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.ranks.node import SimNode
 from psgdsim.sim.run import run_clock, run_sim
+from psgdsim.sim.skipping import Skipping
 from psgdsim.strategies.base import strategies
 
 LARGE = {"parameters": 1_000_003, "dtype": "bfloat16", "layers": 3, "width": 128}
@@ -252,7 +252,7 @@ def test_a_clock_that_skips_rounds_meets_each_evaluation_in_time(strategy, end_t
     changes = [TIMED, f"strategy={strategy}", "compute={kind: constant, time: 50 ms}", "trace=steps", "max_steps=30"]
     changes += ["evaluate.every=12 steps", "target={metric: test_loss, value: 0.01}"]
     trained, skips = psgdsim.run(tiny, overrides=changes, out=tmp_path / "run"), []
-    monkeypatch.setattr(SimNode, "skip", lambda *given, skip=SimNode.skip: skips.append(given[1]) or skip(*given))
+    monkeypatch.setattr(Skipping, "_skip", lambda *given, skip=Skipping._skip: skips.append(given[2]) or skip(*given))
     retimed = retime(build(read(tiny, changes)), trained.folder, None, may_skip=True)
     assert max(skips) >= 6 if end_together else not skips  # an evaluation makes ranks that are apart wait
     assert [row["time"] for row in retimed.evals] == pytest.approx(trained.evals["time"].tolist(), rel=1e-6)

@@ -42,7 +42,7 @@ def nearly(tree):
 def test_the_summary_does_not_depend_on_what_is_kept(tiny, strategy, tmp_path):
     tiny |= {"world_size": 4, "strategy": STRATEGIES[strategy], "execution": "exact"}
     runs = [psgdsim.run({**tiny, "trace": level}, out=tmp_path / level) for level in ("full", "steps", "off")]
-    timed = ("wall_s", "compile_s")
+    timed = ("wall_s", "compile_s", "ways")
     full, steps, off = ({key: value for key, value in run.summary.items() if key not in timed} for run in runs)
     assert full["steps"] == 4
     assert off == steps

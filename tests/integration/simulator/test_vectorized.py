@@ -20,8 +20,9 @@ from psgdsim.core.trace import Event, Outcome
 from psgdsim.data.blocks.order import SampleOrder
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.sim import ways
 from psgdsim.sim.clock import Clock
-from psgdsim.sim.run import can_vectorize, run_sim
+from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
 
@@ -96,7 +97,7 @@ def assert_alike(one: Any, other: Any) -> None:
 @pytest.mark.parametrize("case", CASES)
 def test_the_results_are_those_of_the_event_driven_engine(case: str) -> None:
     experiment = experiment_of(**CASES[case])
-    assert can_vectorize(experiment)
+    assert ways.VECTORIZED.applies(experiment)
     one, other = run_both_ways(experiment)
     is_coded = "top_k" in case or "qsgd" in case or "downlink" in case or "cast" in case
     assert wrong(compare_outcomes(case, one, other, CODED_TOLERANCE if is_coded else 10 * TOLERANCE)) == []
@@ -155,7 +156,7 @@ def test_replicas_end_with_the_same_parameters() -> None:
     ],
 )
 def test_settings_that_treat_ranks_differently_are_not_supported(changes: dict[str, Any]) -> None:
-    assert not can_vectorize(experiment_of(**changes))
+    assert not ways.VECTORIZED.applies(experiment_of(**changes))
 
 
 # --- programs that part -----------------------------------------------------------------------------------------------

@@ -131,4 +131,4 @@ def test_a_resumed_run_hears_only_of_the_faults_that_still_last(tiny):
     cluster, found = SimulatedCluster(build(scenario.from_dict({**tiny, "real": {"heartbeat_timeout": "1 s"}}))), []
     cluster.start(lambda rank, notice, due: found.append((rank, type(notice).__name__)), at=5.0)
     cluster.advance(10.0)
-    assert (found, cluster.transport.lost_by(2)) == ([(1, "Crash"), (1, "Restart")], {})
+    assert (found, cluster.cluster.transport.lost_by(2)) == ([(1, "Crash"), (1, "Restart")], {})

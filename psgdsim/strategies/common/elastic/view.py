@@ -9,9 +9,10 @@ from psgdsim.base.errors import PeerLost, ProgramError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Params
 from psgdsim.core.columns import RECORDED
-from psgdsim.core.node import Collective, Job, Node
+from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import View
+from psgdsim.core.wrapped_node import WrappedNode
 from psgdsim.data.blocks.order import SampleOrder
 from psgdsim.strategies.common.members import Members
 
@@ -36,6 +37,8 @@ class ViewNode(Members):
         has_failed: whether one of its jobs has lost a peer.
     """
 
+    shortcut = WrappedNode.shortcut  # the driver knows the members of a view
+
     def __init__(self, node: Node, view: View, steps: Steps) -> None:
         super().__init__(node, view.members, view.number)
         self.has_failed = False
@@ -46,10 +49,6 @@ class ViewNode(Members):
     def view(self) -> View:
         """The members, by their ranks in the whole run."""
         return self._view
-
-    async def collective(self, operation: Collective, vector: Any, *, tag: str) -> Any:
-        """Run a collective among the members."""
-        return await (self._node.shortcut(operation, self, vector, tag) or operation(self, vector, tag=tag))
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
         """Run a coroutine in the background; if it loses a peer, that fails the next vote instead of the run."""

@@ -1,0 +1,23 @@
+"""The call of a kernel, as every kind of simulated node makes it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from psgdsim.core.node import Kernel
+from psgdsim.core.trace import RankLog
+from psgdsim.sim import ways
+from psgdsim.sim.node.services import Services
+from psgdsim.sim.values import Values
+
+
+def call(run: Services, values: Values, kernel: Kernel, arguments: tuple[Any, ...], log: RankLog) -> Any:
+    """Return the result of a kernel from a backend; `log` counts the updates that its `judge` replaces."""
+    if kernel.forwards is not None:
+        return tuple([arguments[place] for place in kernel.forwards])
+    if kernel.chained is not None and run.has_values:
+        run.ways_used.add(ways.FUSED_STEPS)
+    result = values.call(kernel, arguments)
+    if kernel.judge is not None:
+        return run.late_checks.take(kernel, arguments, result, log)
+    return result

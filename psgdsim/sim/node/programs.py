@@ -1,0 +1,205 @@
+"""The running programs of a simulation: they start, end, crash, freeze and restart."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Protocol
+
+from psgdsim.base.errors import PeerLost, RankFailed
+from psgdsim.sim.ranks.coroutines import Running
+from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.ranks.rank import Rank
+from psgdsim.sim.ranks.services import Run
+from psgdsim.sim.recovery.restarts import Restarts
+from psgdsim.sim.recovery.saving import Saving
+from psgdsim.sim.shortcuts.collectives import Collectives
+
+Launch = Callable[[Any, int], Coroutine[Any, Any, None]]
+"""`(node, first step)` -> the coroutine of a node's program."""
+
+
+class _Run(Run, Protocol):
+    collectives: Collectives
+    saving: Saving
+    restarts: Restarts
+
+
+class Programs:
+    """The program of each node.
+
+    Attributes:
+        running: by node, its latest program, which may have ended.
+        awaited: the nodes whose program runs or will run again; the run is over when there are none.
+        must_look: whether a check for a deadlock is due.
+    """
+
+    def __init__(self, run: _Run, launch: Launch) -> None:
+        self.running: dict[Rank, Running] = {}
+        self.awaited: set[Rank] = set()
+        self.must_look = False
+        self._run = run
+        self._launch = launch
+
+    def start_all(self) -> None:
+        """Start the program of each node; vectorized workers have one between them."""
+        self.awaited.update(self._run.nodes)
+        for node in dict.fromkeys(self._run.nodes):
+            self._start(node, self._launch(node, 1))
+
+    def _start(self, node: Rank, coroutine: Coroutine[Any, Any, None]) -> None:
+        self.running[node] = Running(self._run.env, coroutine, lambda program: self._on_end(node, program))
+
+    def _on_end(self, node: Rank, program: Running) -> None:
+        run = self._run
+        if not node.is_returning:
+            self.awaited.discard(node)
+        node.end_jobs()
+        if program.error is not None:
+            self.fail(node.rank, program.error)
+        elif not (program.is_cancelled or run.restarts.is_pending):
+            run.barrier.end(node.ranks)
+            if node.ranks[0] in run.experiment.counting_ranks and self._is_dismissed:
+                self._forget_absent()
+
+    @property
+    def _is_dismissed(self) -> bool:
+        """Whether the run's last step has ended, by the coordinator's word or that of the servers that lead it."""
+        run = self._run
+        return run.members.is_over or (run.experiment.is_server_driven and run.barrier.have_all_ended)
+
+    def _forget_absent(self) -> None:
+        """Stop waiting for the ranks that are down."""
+        for node in self._run.nodes:
+            if node.is_returning:
+                node.is_returning = False
+                self.awaited.discard(node)
+
+    def stop_all(self) -> None:
+        """Cancel all programs for good."""
+        for program in self.running.values():
+            program.cancel()
+        self.awaited.clear()
+
+    def fail(self, rank: int, error: BaseException) -> None:
+        """End the run because of an error in a program, unless it restarts from a checkpoint."""
+        run = self._run
+        if self._is_late_cut(error):
+            self.awaited.clear()
+        elif run.barrier.is_over or not run.restarts.take(rank, error):
+            run.failure.blame(rank, error)
+
+    def _is_late_cut(self, error: BaseException) -> bool:
+        """Return whether an error is a cut that comes too late to matter, because the servers have the final model."""
+        run = self._run
+        is_cut = isinstance(error, PeerLost) and run.cluster.partitions.has_parted
+        return is_cut and run.experiment.is_server_driven and run.barrier.has_final_model
+
+    # --- faults -----------------------------------------------------------------------------------------------
+
+    def is_running(self, rank: int) -> bool:
+        """Return whether a fault can stop a rank: its program runs, and the final model does not exist yet."""
+        if self._run.barrier.has_final_model:
+            return False
+        return not self.running[self._run.nodes[rank]].is_done
+
+    def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
+        """Stop a rank's program immediately, and report the cause to the others; it may be due back `at_step`."""
+        run = self._run
+        node = run.nodes[rank]
+        run.failure.keep(run.collectives.interruption(rank))
+        node.is_returning = returns
+        if returns:
+            self.awaited.add(node)
+        else:
+            self.awaited.discard(node)
+        self.running[node].cancel()
+        node.crash(cause)
+        run.cluster.transport.crash(rank, cause)
+        if not run.barrier.is_over:
+            run.restarts.on_crash(node)
+        if not run.restarts.is_pending:
+            self._continue_without(node, at_step)
+
+    def _continue_without(self, node: Process, at_step: int | None) -> None:
+        """Tell all that wait for a rank of its crash; any of them may find that the run cannot continue."""
+        run = self._run
+        if run.experiment.is_server_driven and not run.members.first.is_up:
+            self.fail(node.rank, RankFailed(f"rank {node.rank} (server)", f"step {node.log.step}", node.fate))
+        run.members.lose(node, at_step)
+        run.saving.look()
+        run.barrier.crash(node)
+        if not any(each.is_up or each.is_returning for each in run.nodes):
+            self.fail(node.rank, node.loss(", and no rank is left"))
+
+    def freeze(self, rank: int, *, returns: bool) -> None:  # noqa: ARG002 - for an emulated run
+        """Stop a rank's computations and messages, without a word to the others."""
+        run = self._run
+        run.nodes[rank].thaw = run.env.event()
+        run.failure.keep(run.collectives.interruption(rank))
+
+    def thaw(self, rank: int) -> None:
+        """Let a frozen rank continue."""
+        node = self._run.nodes[rank]
+        event = node.thaw
+        assert event is not None
+        node.thaw = None
+        event.succeed()
+
+    def restart(self, rank: int) -> None:
+        """Give a rank a new process, unless the run has ended."""
+        run = self._run
+        node = run.nodes[rank]
+        if not node.is_returning:
+            return
+        strategy = run.experiment.strategy
+        is_needed = strategy.is_lock_step and not strategy.recovery.tolerates_loss
+        if is_needed and node.has_state and not run.restarts.is_pending:
+            # It is back before any rank has missed it, but its state is lost all the same.
+            self.fail(rank, node.loss())
+        node.restart()
+        run.cluster.transport.restart(rank)
+        run.cluster.partitions.look_again()
+        if run.restarts.is_pending:
+            self._start(node, self._from_checkpoint(node))
+        else:
+            self._start(node, self._launch(node, 1))
+        if run.restarts.is_pending:  # the new program itself may have met a loss
+            run.restarts.look()
+        else:
+            run.faults.begin_step(rank, 1)
+
+    async def _from_checkpoint(self, node: Process) -> None:
+        """Wait for the restart of all ranks, and continue after its checkpoint."""
+        step, state = await self._run.restarts.beginning(node)
+        node.begin_after(step, state)
+        self._run.faults.begin_step(node.rank, step + 1)
+        await self._launch(node, step + 1)
+
+    # --- deadlocks --------------------------------------------------------------------------------------------
+
+    def look(self) -> None:
+        """Request a deadlock check after an external event, so that such events do not keep a stuck run alive."""
+        self.must_look = True
+
+    def are_stuck(self) -> bool:
+        """Return whether all programs wait for each other, once all events at the current time have been processed."""
+        run = self._run
+        if run.env.peek() <= run.env.now:
+            return False
+        self.must_look = False
+        if run.members.is_paused or run.restarts.is_pending:
+            return False
+        if run.cluster.transport.is_busy or run.collectives.is_busy:
+            return False
+        if any(node.is_returning for node in run.nodes):
+            return False
+        return all(program.is_done or node.is_idle for node, program in self.running.items())
+
+    @property
+    def have_ended(self) -> bool:
+        """Whether all programs have ended, except those that restarted too late to be told of the run's end."""
+        if not self.awaited:
+            return True
+        if not self._is_dismissed:
+            return False
+        return all(program.is_done or node.is_restarted for node, program in self.running.items())

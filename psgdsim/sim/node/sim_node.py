@@ -1,0 +1,251 @@
+"""The simulator's `Node`: the operations that a program awaits, in virtual time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any
+
+from psgdsim.base.errors import PeerLost, ProgramError
+from psgdsim.base.types import Array, Params, Payload, PyTree
+from psgdsim.core import wire
+from psgdsim.core.columns import Activity
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Pipeline, snapshot
+from psgdsim.core.trace import Moment
+from psgdsim.core.views.protocol import Request
+from psgdsim.sim import ways
+from psgdsim.sim.node.calls import call
+from psgdsim.sim.node.services import Services
+from psgdsim.sim.ranks.coroutines import SimJob, gather, wait
+from psgdsim.sim.ranks.frame_sizes import Sizes
+from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.values.ahead import wait_for
+
+
+class SimNode(Process):
+    """One rank of the event-driven engine.
+
+    Each operation that a frozen process could not begin first waits for `thaw`. The test is written out in each of
+    them, because a call would slow down every message.
+    """
+
+    def __init__(self, run: Services, rank: int) -> None:
+        super().__init__(run.experiment, run.env, run.cluster.topology, rank)
+        self.fuses_steps = ways.FUSED_STEPS.applies(run.experiment)
+        self._run = run
+        self._transport = run.cluster.transport
+        self._values = run.values_of(self)
+
+    # --- values -----------------------------------------------------------------------------------------------
+
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        """Run the kernel now, and let the time pass that the machine needs for it."""
+        if self.thaw is not None:
+            await self.sleep_until(self.thaw)
+        start = self.now
+        result = call(self._run, self._values, kernel, arguments, self.log)
+        activity: Activity = "encode" if kernel.kind == "codec" else "compute"
+        # Even a kernel that takes no time waits for its turn.
+        if not kernel.is_concurrent and not (self.processor.is_idle and self.times.is_free(kernel)):
+            await self._work(activity, self.times.timer(kernel, arguments, result))
+        self.log.count_samples(kernel, arguments)
+        self.log.add_event(activity, kernel.name, start)
+        return result
+
+    async def iterate(self, kernel: Kernel, num: int, carry: PyTree, *arguments: Any) -> Any:
+        """Let the time of each iteration pass, and compute all of them with the last; a cancelled call costs less."""
+        arguments = (carry, 0, num, *arguments)
+        if num > 1 and self._run.has_values:
+            self._run.ways_used.add(ways.FUSED_STEPS)
+        timer = self.times.timer(kernel, arguments, None)
+        for _ in range(num - 1):
+            start = self.now
+            await self._work("compute", timer)
+            self.log.count_samples(kernel, arguments)
+            self.log.add_event("compute", kernel.name, start)
+        return await self.compute(kernel, *arguments)
+
+    async def _work(self, activity: Activity, timer: Callable[[float], float]) -> None:
+        self.log.enter(activity)
+        try:
+            await self.processor.run(timer)
+        finally:
+            self.log.leave(activity)
+
+    async def read(self, value: PyTree) -> Any:
+        """Return the numbers; takes no time."""
+        return self._values.read(value)
+
+    # --- messages ---------------------------------------------------------------------------------------------
+
+    async def send(self, dst: int, payload: Payload, *, tag: str, sizes: Sizes | None = None) -> None:
+        """Send one frame over the route to `dst`; with `sizes`, one message that stands for several frames."""
+        if self.thaw is not None:
+            await self.sleep_until(self.thaw)
+        self._check_peer(dst)
+        start = self.now
+        nbytes = self._count(payload, tag, sizes)
+        message = Message(self.rank, tag, snapshot(payload))
+        arrived = self._transport.send(self.rank, dst, message, nbytes)
+        self._run.nodes[dst].mailbox.expect(message, "send")
+        self.log.enter("transfer")
+        try:
+            await wait(arrived)
+        finally:
+            self.log.leave("transfer")
+        self.log.add_event("send", tag, start, peer=dst, nbytes=nbytes)
+
+    async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
+        """Send one payload to several ranks, at the cost that the topology says."""
+        if self.thaw is not None:
+            await self.sleep_until(self.thaw)
+        for dst in dsts:
+            self._check_peer(dst)
+        if not dsts:
+            return
+        if self._run.cluster.topology.multicast == "unicast":
+            await self.gather(*(self.send(dst, payload, tag=tag) for dst in dsts))
+            return
+        start = self.now
+        nbytes = self._count(payload, tag, copies=len(dsts))
+        message = Message(self.rank, tag, snapshot(payload))
+        taken = self._transport.multicast(self.rank, dsts, message, nbytes)
+        for dst in dict.fromkeys(dsts):
+            if dst not in self._transport.lost_by(self.rank):
+                self._run.nodes[dst].mailbox.expect(message, "multicast", is_shared=True)
+        with self.log.during("transfer"):
+            await wait(taken)
+        self.log.add_event("send", tag, start, nbytes=nbytes)
+
+    def _count(self, payload: Payload, tag: str, sizes: Sizes | None = None, *, copies: int = 0) -> int:
+        """Count a message as sent, and return the size of its frame [byte]."""
+        wire.check_tag(tag)
+        self._run.collectives.refuse(self, tag)
+        nbytes, tensor_nbytes = sizes or self.frame_sizes(payload)
+        self.log.count_sent(nbytes, tensor_nbytes, copies=copies)
+        return nbytes
+
+    def frame_sizes(self, payload: Payload) -> Sizes:
+        """Return the size of a payload's frame and of the tensors in it [byte]."""
+        return self._run.sizes.of(payload)
+
+    def _check_peer(self, dst: int) -> None:
+        last = self.world_size + self.num_servers - 1
+        if dst == self.rank or not 0 <= dst <= last:
+            raise ProgramError(
+                f"rank {self.rank} cannot send to rank {dst}: expected a different rank from 0 to {last}"
+            )
+
+    async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
+        """Take a message that has come, or wait for one."""
+        if src is ANY:
+            loss = self.mailbox.take_loss(tag)
+            if loss is not None:
+                raise PeerLost(self.rank, *loss)
+        kept = self.mailbox.take(src, tag)
+        if kept is not None:
+            return kept
+        self._check_alive(src)
+        self.log.enter("wait")
+        try:
+            return await self.mailbox.arrival(src, tag, timeout)
+        finally:
+            self.log.leave("wait")
+
+    def _check_alive(self, src: int | None) -> None:
+        """Raise `PeerLost` if no message can come from `src` any more."""
+        lost = self._transport.lost_by(self.rank)
+        if src is ANY and 0 < len(lost) == len(self._run.nodes) - 1:
+            src = next(iter(lost))
+        if src is not ANY and src in lost:
+            raise PeerLost(self.rank, src, lost[src])
+
+    def lose(self, peer: int, cause: str) -> None:
+        """Fail all that waits for a peer that is gone."""
+        self.mailbox.forget(peer)
+        self._run.pipelines.lose(self.rank, peer, cause)
+        self.mailbox.fail_receives(peer, cause)
+
+    # --- collectives ------------------------------------------------------------------------------------------
+
+    def shortcut(self, operation: Collective, member: Node, vector: Array, tag: str) -> Coroutine[Any, Any, Any] | None:
+        """Return a collective without messages for this node, or its node in a view, if there is one."""
+        return self._run.collectives.shortcut(self, operation, member, vector, tag)
+
+    def pipeline(self, ring: Pipeline, vector: Array, tag: str) -> Coroutine[Any, Any, Any] | None:
+        """Return a ring in chunks, with one message per member."""
+        if len(ring.ranks) == 1:
+            return None
+        return self._run.pipelines.run(self, ring, vector, tag)
+
+    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
+        """Run coroutines at the same time."""
+        return await gather(self._env, coroutines)
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
+        """Start a concurrent coroutine; an error that is never awaited ends the run."""
+        return SimJob(self._env, coroutine, self.jobs, lambda error: self._run.programs.fail(self.rank, error))
+
+    # --- steps ------------------------------------------------------------------------------------------------
+
+    async def consult(self, request: Request) -> Any:
+        """Return the coordinator's answer."""
+        if self.thaw is not None:
+            await self.sleep_until(self.thaw)
+        return await self._run.members.consult(self, request)
+
+    async def restore(self, state: PyTree) -> Any:
+        """Return the state of the checkpoint after a restart, and otherwise the given one."""
+        return state if self.restored is None else snapshot(self.restored)
+
+    def record(self, **values: Any) -> None:
+        """Add numbers to the row of the current step."""
+        self.log.record(values)
+
+    def keep_local(self, local: Mapping[str, Array]) -> None:
+        """Declare this worker's local parameters."""
+        self._run.personal.keep(self.rank, local)
+
+    def saved_local(self) -> Mapping[str, Array]:
+        """Return this worker's local parameters in the checkpoint of a restart."""
+        return self._run.personal.take_restored(self.rank)
+
+    async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
+        """End a step, and wait at a barrier if the schedule has one."""
+        run = self._run
+        if self.rank == run.experiment.counting_ranks[0]:
+            wait_for(models)  # if they fail, the run saves those of the step before
+        start = self.now
+        nbytes = await run.saving.write(self, step, state)
+        has_paused = self.now > start
+        self._close(step)
+        self.models = models
+        self.has_state = state is not None
+        if nbytes is not None:
+            run.saving.add(self, state, nbytes)
+        if not await run.steps.end(self):
+            run.resuming.hold()
+            return False
+        if run.skipping is not None:
+            await run.skipping.after_step(self, has_paused=has_paused)
+        run.faults.begin_step(self.rank, self.step + 1)
+        return True
+
+    async def is_last(self, step: int) -> bool:
+        """Return whether time ends the run with a step."""
+        return self._run.resuming.is_last(step, is_over=self._run.barrier.is_last(self.now, step))
+
+    def moment(self) -> Moment:
+        """Return what the row of a step that ends now would say."""
+        return self.log.moment()
+
+    def end_step(self, step: int, moment: Moment | None = None) -> None:
+        """Close the row of a step, and begin the next."""
+        self._close(step, moment)
+        self._run.faults.begin_step(self.rank, step + 1)
+
+    def _close(self, step: int, moment: Moment | None = None) -> None:
+        if self.is_restarted:
+            self.log.record_incarnation(self.incarnation)
+        self.log.close_step(step, moment)
+        self.processor.end_step()
+        self.step = step

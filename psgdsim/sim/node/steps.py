@@ -1,0 +1,137 @@
+"""The end of a step on a counting rank: progress, evaluations, the decision to continue, and the run's checkpoint."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
+
+from psgdsim.base.errors import Interrupted
+from psgdsim.base.types import Params
+from psgdsim.core.stop_rules import Score
+from psgdsim.core.trace import Journal, Progress
+from psgdsim.sim.node.findings import Findings
+from psgdsim.sim.ranks.coroutines import wait
+from psgdsim.sim.ranks.rank import Rank
+from psgdsim.sim.ranks.services import Run
+from psgdsim.sim.recovery.resuming import Resuming
+from psgdsim.sim.values import processes
+from psgdsim.sim.values.evaluations import Evaluations
+from psgdsim.sim.values.last_loss import last_loss
+
+Verdict = Callable[[int, float], Score]
+"""`(step, time)` -> `Schedule.score`; takes the place of each evaluation in a run without values."""
+
+
+class _Run(Run, Protocol):
+    resuming: Resuming
+    evaluations: Evaluations
+
+    @property
+    def distinct_nodes(self) -> Sequence[Rank]: ...
+
+
+class StepEnds:
+    """Handles the calls of `Node.checkpoint`; the arguments are those of `Simulation`."""
+
+    def __init__(self, run: _Run, progress: Progress | None, journal: Journal | None, verdict: Verdict | None) -> None:
+        self._run = run
+        self._progress = progress
+        self._journal = journal
+        self._verdict = verdict
+        experiment = run.experiment
+        self._needs_replicas = run.has_values and experiment.task.measures.needs_replicas
+        self._findings = Findings(run.nodes, run.evaluations, self._state, is_untraced=experiment.trace == "off")
+
+    async def end(self, node: Rank) -> bool:
+        """Return whether a node continues after the step that it has ended."""
+        run = self._run
+        if run.failure.error is not None:
+            # The run is over, and a program that never waits would not notice.
+            await wait(run.env.event())
+        run.members.end_step(node)
+        if node is run.members.reporter:
+            self._report_progress(node)
+            run.personal.end_step(run.nodes)
+        continues = await self._decide(node)
+        if node is run.members.first:
+            run.resuming.end_step(node.step, run.distinct_nodes, run.evaluations.known, is_end=not continues)
+        if not continues:
+            run.members.end()
+        return continues
+
+    async def _decide(self, node: Rank) -> bool:
+        """Ask the barrier, and hand in the node's models if the step's evaluation needs those of all workers."""
+        run = self._run
+        if not (self._needs_replicas and run.experiment.strategy.is_lock_step):
+            return await run.barrier.decide(node)
+        is_evaluation = run.barrier.is_evaluation(node.earliest, node.step)
+        if is_evaluation:
+            run.evaluations.add_replicas(node.step, self._models_of(node))
+        continues = await run.barrier.decide(node)
+        if not (continues or is_evaluation):  # the last step is always evaluated
+            run.evaluations.add_replicas(node.step, self._models_of(node))
+        return continues
+
+    # --- evaluations ------------------------------------------------------------------------------------------
+
+    def evaluate(self, step: int, time: float) -> Score:
+        """Evaluate the first counting rank's models; return `Schedule.score` if they may end the run."""
+        run = self._run
+        if not run.has_values:
+            return None if self._verdict is None else self._verdict(step, time)
+        num_awaited = self._collect_replicas(step, time) if self._needs_replicas else 0
+        return run.evaluations.add(time, step, run.members.first.models, num_awaited)
+
+    def _collect_replicas(self, step: int, time: float) -> int:
+        """Give an evaluation the workers' models; return how many workers it must wait for instead."""
+        run = self._run
+        strategy = run.experiment.strategy
+        if strategy.models.is_personal:
+            personal = run.experiment.personal_models(run.members.first.models, run.personal.known)
+            run.evaluations.add_replicas(step, personal)
+            return 0
+        if not strategy.is_lock_step:
+            # The workers have no common step, so each counts with its latest models.
+            latest: dict[int, Sequence[Params]] = {}
+            for node in run.distinct_nodes:
+                latest |= self._models_of(node)
+            run.evaluations.add_replicas(step, latest)
+            return 0
+        if run.barrier.awaits_verdict(time, step):  # all have handed in theirs before the barrier
+            return 0
+        return sum(run.nodes[rank].is_up for rank in run.members.workers)
+
+    def _models_of(self, node: Rank) -> dict[int, Sequence[Params]]:
+        """Return the latest models of a node's workers, by rank."""
+        is_worker = node.ranks[0] < node.world_size
+        if not (is_worker and node.is_up and node.models):
+            return {}
+        return dict(zip(node.ranks, node.models_of_each(), strict=True))
+
+    # --- progress ---------------------------------------------------------------------------------------------
+
+    def _report_progress(self, node: Rank) -> None:
+        run = self._run
+        if processes.are_several():
+            signum = processes.end_step(node.step, run.failure.signum)
+            if signum:
+                run.failure.error = Interrupted(signum)
+        if self._progress is not None:
+            # A server has no loss of its own.
+            worker = node if run.members.is_elastic else run.nodes[0]
+            last_step = run.experiment.task.schedule.last_step
+            self._progress(node.first_time, node.step, last_step, last_loss(worker.log), self._sent_nbytes())
+        if self._journal is not None and self._journal.is_due:
+            self._journal.write(self._findings)
+
+    def _state(self) -> dict[str, Any]:
+        first = self._run.members.first
+        return {"steps": first.step, "time_s": first.first_time, "bytes": {"total": self._sent_nbytes()}}
+
+    def _sent_nbytes(self) -> int:
+        """Return the total that all ranks have sent so far [byte]."""
+        total = 0
+        for node in self._run.distinct_nodes:
+            nbytes: Any = node.log.sent_nbytes  # vectorized workers have an array once their counts differ
+            total += nbytes * len(node.ranks) if isinstance(nbytes, int) else int(nbytes.sum())
+        return total

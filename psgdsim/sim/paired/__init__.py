@@ -1,0 +1,22 @@
+"""`timed_as`: each rank runs its program twice, with the large model for the clock and the small one for the values.
+
+The timed node runs the large model without values, on the simulated machines and links. Its times and bytes are those
+of a run of the model `sized`. The follower trains the small model in zero time, and catches up whenever a timed node
+ends a step and needs the loss and the models. `replayed` gives it the timed node's order of events. `lock_step` is for
+strategies whose values do not depend on that order, and lets the two models differ in their buckets and fragments.
+"""
+
+from __future__ import annotations
+
+from psgdsim.sim.node.services import Services
+from psgdsim.sim.paired.lock_step import LockStep
+from psgdsim.sim.paired.pairs import Pairs
+from psgdsim.sim.paired.replayed import Replayed
+
+
+def pairs_for(run: Services) -> Pairs:
+    """Return the coupling of the two models that suits a simulation's strategy and faults."""
+    strategy = run.experiment.strategy
+    has_losses = strategy.recovery.tolerates_loss or any(fault.may_lose_ranks for fault in run.experiment.faults)
+    needs_order = strategy.steps.depends_on_time or has_losses or not strategy.is_lock_step
+    return Replayed(run) if needs_order else LockStep(run)

@@ -1,0 +1,202 @@
+"""The two nodes of a rank, and their meeting at the end of a step."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Coroutine, Mapping, Sequence
+from typing import Any, NamedTuple, NoReturn
+
+import simpy
+
+from psgdsim.base.errors import PeerLost, ProgramError, RankFailed
+from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.core.columns import as_columns
+from psgdsim.core.node import Kernel, Node, snapshot
+from psgdsim.core.wrapped_node import WrappedNode
+from psgdsim.sim.clock import Clock
+from psgdsim.sim.node.calls import call
+from psgdsim.sim.node.services import Services
+from psgdsim.sim.node.sim_node import SimNode
+from psgdsim.sim.ranks.coroutines import Running, wait
+from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.recovery.saving import Both
+from psgdsim.sim.values import Values
+from psgdsim.sim.values.shapes import Shapes
+from psgdsim.strategies.base import Program
+
+
+class Ended(NamedTuple):
+    """What a follower has at the end of a step: the tensors that it has recorded, its models and its state."""
+
+    recorded: dict[str, Array]
+    models: Sequence[Params]
+    state: PyTree
+
+
+class Meeting(NamedTuple):
+    """A collective of followers: the contributions so far by rank, and the event of its result."""
+
+    vectors: dict[int, Array]
+    done: simpy.Event
+
+
+class Pairs(ABC):
+    """The timed nodes and followers of a simulation.
+
+    Attributes:
+        shapes: the backend of the timed nodes' values.
+        env: schedules the followers' coroutines; its time stays 0.
+        free: by rank, the followers that exchange their own messages.
+        next_step: fires when those may begin their next step.
+        meetings: their unfinished collectives, by operation and tag.
+    """
+
+    def __init__(self, services: Services) -> None:
+        self.services = services
+        self.shapes = Shapes()
+        self.env = Clock()
+        self.free: list[Any] = []
+        self.next_step = self.env.event()
+        self.meetings: dict[tuple[object, str], Meeting] = {}
+
+    def settle(self) -> None:
+        """Run the followers' coroutines until all of them wait."""
+        while self.env.agenda:
+            self.env.step()
+
+    @abstractmethod
+    def run(self, program: Program, node: SimNode, first_step: int) -> Coroutine[Any, Any, None]:
+        """Run a rank's program, or restart it, with both models."""
+
+    @abstractmethod
+    def advance(self) -> None:
+        """Let the followers catch up with a timed node that ends a step."""
+
+    @abstractmethod
+    def finish(self) -> None:
+        """End the followers, after the timed nodes have ended."""
+
+
+class Follower(Node):
+    """The node of the small model.
+
+    Attributes:
+        ended: the steps that its timed node has yet to end.
+    """
+
+    def __init__(self, pairs: Pairs, node: Process, values: Values) -> None:
+        self.rank = node.rank
+        self.world_size = node.world_size
+        self.num_servers = node.num_servers
+        self.fuses_steps = node.fuses_steps
+        self.ended: deque[Ended] = deque()
+        self._pairs = pairs
+        self._node = node
+        self._run = pairs.services
+        self._values = values
+        self._recorded: dict[str, Any] = {}
+        self._running: dict[Running, None] = {}
+
+    def start(self, coroutine: Coroutine[Any, Any, Any], *, is_program: bool = False) -> Running:
+        """Start a coroutine; the error of a program ends the run, and its end cancels its jobs."""
+
+        def on_end(running: Running) -> None:
+            self._running.pop(running, None)
+            if is_program:
+                self.stop()
+                if running.error is not None:
+                    self.fail(running.error)
+
+        running = Running(self._pairs.env, coroutine, on_end)
+        if not running.is_done:
+            self._running[running] = None
+        return running
+
+    def stop(self) -> None:
+        """Cancel all its coroutines."""
+        for running in list(self._running):
+            running.cancel()
+
+    def fail(self, error: BaseException) -> None:
+        """End the run because of an error of the small model's program."""
+        # A follower only repeats the losses of its timed node, which has reported them, and may have restarted since.
+        if not isinstance(error, PeerLost | RankFailed):
+            self._run.programs.fail(self.rank, error)
+
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        """Run a kernel; an error ends the run, because the timed node cannot have the same one."""
+        try:
+            return call(self._run, self._values, kernel, arguments, self._node.log)
+        except Exception as error:
+            self.fail(error)
+            raise
+
+    async def read(self, value: Any) -> Any:
+        """Return the numbers."""
+        return self._values.read(value)
+
+    def record(self, **values: Any) -> None:
+        """Keep the tensors for the row of the current step; the timed node records the plain numbers."""
+        tensors = {name: value for name, value in values.items() if hasattr(value, "dtype")}
+        self._recorded |= as_columns(self.rank, tensors)
+
+    def keep_local(self, local: Mapping[str, Any]) -> None:
+        """Declare this worker's local parameters; those of the large model are not kept."""
+        self._node.keep_local(local)
+
+    def saved_local(self) -> Mapping[str, Any]:
+        """Return this worker's local parameters in the checkpoint of a restart."""
+        return self._node.saved_local()
+
+    def _take_recorded(self) -> dict[str, Any]:
+        recorded = self._recorded
+        self._recorded = {}
+        return recorded
+
+    def diverge(self, large: str, small: str) -> NoReturn:
+        """End the run, because the programs of the two models do different things."""
+        error = ProgramError(
+            f"timed_as: expected the same operations with both models; rank {self.rank} got to {large} with the large "
+            f"one and to {small} with the small one. With fragments, each model needs at least one array per fragment"
+        )
+        self.fail(error)
+        raise error
+
+
+class TimedNode(WrappedNode):
+    """The node of the large model: the simulated rank itself, but with the follower's losses and models."""
+
+    _node: SimNode
+
+    def __init__(self, pairs: Pairs, node: SimNode, follower: Follower) -> None:
+        super().__init__(node)
+        self._pairs = pairs
+        self._follower = follower
+
+    def record(self, **values: Any) -> None:
+        """Add the plain numbers to the row of the current step; the follower records the tensors."""
+        self._node.record(**{name: value for name, value in values.items() if not hasattr(value, "dtype")})
+
+    # The local parameters of the run are those of the small model.
+    keep_local = Node.keep_local
+    saved_local = Node.saved_local
+
+    async def restore(self, state: PyTree) -> Any:
+        """Return the large model's state in the checkpoint of a restart, and otherwise the given one."""
+        restored: Both | None = self._node.restored
+        return state if restored is None else snapshot(restored.large)
+
+    async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:  # noqa: ARG002
+        """End a step with the values of the small model."""
+        run = self._pairs.services
+        if not self._follower.ended:
+            self._pairs.advance()
+        if run.failure.error is not None:  # the follower has failed, so this step never ends
+            await wait(run.env.event())
+        if not self._follower.ended:
+            self._follower.diverge(f"the end of step {step}", "another place")
+        small = self._follower.ended.popleft()
+        self._node.record(**small.recorded)
+        both = None if state is None else Both(snapshot(state), small.state)
+        return await self._node.checkpoint(step, small.models, both)

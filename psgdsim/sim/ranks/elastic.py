@@ -1,0 +1,267 @@
+"""The coordinator of a simulated run whose workers may leave and join. A vote takes a round trip; all else no time."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import simpy
+
+from psgdsim.base.errors import RankFailed
+from psgdsim.core.trace import VOTE
+from psgdsim.core.views.history import History
+from psgdsim.core.views.protocol import Request, View, is_older
+from psgdsim.core.views.quorum import Quorum
+from psgdsim.core.views.rules import Evict, QuorumState
+from psgdsim.scenario.cluster.coordinator import vote_latencies
+from psgdsim.scenario.cluster.quorum import start_quorum
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.schema import RealMode
+from psgdsim.sim.disturbances.cluster import Cluster
+from psgdsim.sim.disturbances.faults import Faults
+from psgdsim.sim.ranks.coroutines import wait
+from psgdsim.sim.ranks.membership import Membership
+from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.ranks.rank import Rank
+
+
+def _first_quorum(experiment: Experiment) -> Quorum:
+    elasticity = experiment.strategy.recovery.elasticity
+    assert elasticity is not None
+    quorum = start_quorum(experiment.scenario, elasticity, experiment.faults)
+    has_default_timeout = experiment.scenario.real.join_timeout == RealMode().join_timeout
+    if experiment.may_restart and has_default_timeout:
+        quorum.state.timeout = math.inf  # as in the wait for a restart
+    return quorum
+
+
+class ElasticMembers(Membership):
+    """Connects the simulated workers to a `Quorum`; `fail(rank, error)` ends the run."""
+
+    is_elastic = True
+
+    def __init__(
+        self, cluster: Cluster, faults: Faults, nodes: Sequence[Process], fail: Callable[[int, Exception], None]
+    ) -> None:
+        self._env = cluster.env
+        self._transport = cluster.transport
+        self._faults = faults
+        self._nodes = nodes
+        self._fail = fail
+        self._quorum = _first_quorum(cluster.experiment)
+        self._latencies = vote_latencies(cluster.experiment.scenario, cluster.bare)
+        self._join_timeout = cluster.experiment.scenario.real.join_timeout
+        self._front = 0
+        self._answers: dict[tuple[int, str, int], simpy.Event] = {}  # by rank, kind of request, and view
+        self._alarm: float | None = None
+
+    @property
+    def _state(self) -> QuorumState:
+        return self._quorum.state
+
+    @property
+    def workers(self) -> set[int]:
+        """The members of the view that are not lost."""
+        return self._state.members
+
+    @property
+    def counting(self) -> set[int]:
+        """All members, because an elastic strategy is in lock step and has no servers."""
+        return self._state.members
+
+    @property
+    def num_expected(self) -> int:
+        """The number of members."""
+        return len(self._state.members)
+
+    @property
+    def first(self) -> Process:
+        """The member that has ended the most steps, or the first of them to get there."""
+        return self._nodes[self._front]
+
+    @property
+    def reporter(self) -> Process:
+        """The first member, because any worker may be absent."""
+        return self.first
+
+    @property
+    def view(self) -> View:
+        """The latest view."""
+        return self._state.view
+
+    @property
+    def history(self) -> History:
+        """The views so far."""
+        return self._quorum.history
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether training waits for workers, until a time at which that is decided anew."""
+        return self._quorum.paused_until is not None
+
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether a pause has lasted for `real.join_timeout`."""
+        since = self._state.paused_since
+        return since is not None and self._env.now >= since + self._state.timeout
+
+    @property
+    def is_over(self) -> bool:
+        """Whether a member has ended the last step."""
+        return self._quorum.is_over
+
+    # --- requests ---------------------------------------------------------------------------------------------
+
+    async def consult(self, node: Process, request: Request) -> Any:
+        """Pass on a worker's request, and wait for the answer."""
+        if request.kind != "commit":
+            return await self._ask(node, request)
+        up, down = self._latencies[node.rank]
+        await node.pause(up, VOTE)
+        verdict = await self._ask(node, request)
+        await node.pause(down, VOTE)
+        return verdict
+
+    async def _ask(self, node: Process, request: Request) -> Any:
+        answer = self._env.event()
+        self._answers[node.rank, request.kind, request.view] = answer
+        lost = tuple(self._transport.lost_by(node.rank))
+        self._quorum.on_request(node.rank, request._replace(lost=lost))
+        self._settle()
+        if request.kind == "watch":  # it runs beside the program, so its time is no wait of the rank
+            return await wait(answer)
+        with node.log.during("wait"):
+            value = await wait(answer)
+        view = request.view
+        if isinstance(value, View):
+            view = value.number
+            node.log.step = value.step + 1
+            self._faults.begin_step(node.rank, value.step + 1)  # a new member has not begun it before
+        node.mailbox.drop(partial(is_older, view))
+        return value
+
+    def waits_of(self, node: Process) -> list[str]:
+        """Describe what a worker waits for from the coordinator."""
+        waits = []
+        if node.rank in self._state.votes:
+            waits.append("the others' votes")
+        if node.rank in self._state.waiting:
+            waits.append("a new view")
+        return waits
+
+    def lose(self, node: Process, at_step: int | None) -> None:
+        """Report a crash; `at_step` is the step at which the worker is expected back."""
+        self._quorum.lose(node.rank, node.fate, returns=node.is_returning, at_step=at_step)
+        if node is self.first:
+            members = [self._nodes[rank] for rank in sorted(self._state.members)]
+            self._front = max(members, key=lambda each: each.step, default=node).rank
+        self._settle()
+
+    def end_step(self, node: Rank) -> None:
+        """Record that a member has ended a step."""
+        if node.step > self.first.step:
+            self._front = node.rank
+
+    def end(self) -> None:
+        """Dismiss the workers that wait to be admitted."""
+        self._quorum.end()
+        self._settle()
+
+    def limit_pause(self) -> bool:
+        """Let a pause without a timeout end after `real.join_timeout`; return whether there is one."""
+        if self._quorum.paused_until != math.inf:
+            return False
+        self._state.timeout = self._join_timeout
+        self._settle()
+        return True
+
+    def _settle(self) -> None:
+        """Carry out all that the quorum can decide now."""
+        try:
+            effects = self._quorum.settle(float(self._env.now))
+        except RankFailed as error:
+            self._fail(self.first.rank, error)
+            return
+        for effect in effects:
+            if isinstance(effect, Evict):
+                # The evicted worker's own program may be running now.
+                self._env.soon(partial(self._faults.evict, effect.rank, effect.peer))
+            else:
+                answer = self._answers.pop((effect.rank, effect.request.kind, effect.request.view))
+                answer.succeed(effect.value)
+        until = self._quorum.paused_until
+        if until is not None and until != self._alarm:
+            self._alarm = until
+            self._env.at_written(until, self._wake)
+
+    def _wake(self) -> None:
+        if self.is_paused:
+            self._settle()
+
+    # --- skipped steps ----------------------------------------------------------------------------------------
+
+    def next_change(self) -> tuple[float, float]:
+        """Return the first step after which a new view may begin without a further fault, and the first time [s]."""
+        state = self._state
+        if state.is_revoked:
+            return 0, 0.0
+        later = {rank: step - 1 for rank, step in state.from_step.items() if step > state.committed + 1}
+        outside = {*state.waiting, *state.awaited}
+        times = [state.from_time.get(rank, 0.0) for rank in outside if rank not in later]
+        return min(later.values(), default=math.inf), min(times, default=math.inf)
+
+    def commit_until(self, step: int, time: float) -> None:
+        """Record that all members vote for the rounds up to a step, the last of them at `time` [s]."""
+        self._state.committed = step
+        self.history.commit(step, time)
+
+    # --- restarts ---------------------------------------------------------------------------------------------
+
+    def rewind(self, step: int) -> None:
+        """Forget all members and requests, because the run goes back to the end of a step."""
+        state = self._state
+        history = self.history
+        history.rewind(step, float(self._env.now))
+        # A worker that has joined at its step need not wait for that step a second time.
+        joined = state.former - state.awaited
+        rewound = replace(
+            state,
+            view=View(state.view.number, (), step),
+            members=set(),
+            committed=step,
+            votes={},
+            waiting={},
+            from_step={rank: first for rank, first in state.from_step.items() if rank not in joined},
+            is_revoked=True,
+            paused_since=None,
+        )
+        self._quorum = Quorum(rewound)
+        self._quorum.history = history
+        self._answers = {}
+
+    @property
+    def join_times(self) -> Collection[float]:
+        """The times from which late workers may take part [s]."""
+        return self._state.from_time.values()
+
+    def eligible(self, ranks: set[int], now: float = math.inf) -> set[int]:
+        """Return those of some workers that may take part in the next step, at a time [s]."""
+        state = self._state
+        due = {rank for rank in ranks if state.from_step.get(rank, 0) <= state.committed + 1}
+        return {rank for rank in due if state.from_time.get(rank, 0.0) <= now}
+
+    def are_enough(self, ranks: set[int], _num_left: int) -> bool:
+        """Return whether these workers may train without the others."""
+        state = self._state
+        if state.elasticity.waits and not state.former <= ranks:
+            return False
+        return len(ranks) >= state.elasticity.min_workers
+
+    def admit(self, ranks: Collection[int]) -> None:
+        """Make the workers that read a checkpoint the members."""
+        self._state.members = set(ranks)
+        self._state.gone = {node.rank for node in self._nodes if not (node.is_up or node.is_returning)}
+        self._front = min(ranks)

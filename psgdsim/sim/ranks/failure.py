@@ -1,0 +1,52 @@
+"""The error or signal that ends a simulation early."""
+
+from __future__ import annotations
+
+import signal
+
+from psgdsim.base.errors import Interrupted, of_program
+from psgdsim.base.per_rank import Parted, PerRank
+from psgdsim.sim.clock import Clock
+from psgdsim.sim.values import processes
+
+
+class Failure:
+    """Keeps the first error of a run; later ones are mostly its consequences.
+
+    Attributes:
+        error: that error; None while the run continues.
+        signum: the signal that has asked the run to stop, or 0.
+    """
+
+    def __init__(self, env: Clock) -> None:
+        self.error: BaseException | None = None
+        self.signum = 0
+        self._env = env
+        self._where = ""
+
+    def keep(self, error: BaseException | None) -> None:
+        """End the run with an error that belongs to no program."""
+        if self.error is None:
+            self.error = error
+
+    def blame(self, rank: int | PerRank, error: BaseException) -> None:
+        """End the run with an error in a rank's program."""
+        if self.error is not None:
+            return
+        if type(rank) is PerRank:
+            raise Parted("an error must name its rank") from error
+        self._where = f"in the program of rank {rank} at {self._env.now:.9g} s of virtual time"
+        self.error = error
+
+    def interrupt(self, signum: int) -> None:
+        """End the run and keep its results so far; a second signal ends the process."""
+        self.signum = signum
+        if not processes.are_several():  # several processes must stop after the same step
+            self.keep(Interrupted(signum))
+        signal.signal(signum, signal.SIG_DFL)
+
+    def located(self) -> Exception | None:
+        """Return the error with its rank and time, for the run's outcome."""
+        if self.error is None:
+            return None
+        return of_program(self.error, self._where)

@@ -1,0 +1,187 @@
+"""The members of a simulated run: the interface, and the members of a run without a coordinator."""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Sequence
+from typing import Any, ClassVar
+
+from psgdsim.core.node import Node
+from psgdsim.core.views.history import History
+from psgdsim.core.views.protocol import Request, View
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.ranks.rank import Rank
+
+
+class Membership(ABC):
+    """Who takes part in a run. The defaults are for members that never change."""
+
+    is_elastic: ClassVar[bool] = False
+
+    @property
+    @abstractmethod
+    def workers(self) -> Collection[int]:
+        """The workers that train together."""
+
+    @property
+    @abstractmethod
+    def counting(self) -> Collection[int]:
+        """The ranks that end steps with `Node.checkpoint`, and write the checkpoints."""
+
+    @property
+    @abstractmethod
+    def num_expected(self) -> int:
+        """The number of counting ranks that a barrier waits for."""
+
+    @property
+    @abstractmethod
+    def first(self) -> Rank:
+        """The node whose models are those of the run."""
+
+    @property
+    @abstractmethod
+    def reporter(self) -> Rank:
+        """The node whose steps are reported as the run's progress."""
+
+    @property
+    def view(self) -> View | None:
+        """The latest view; None without a coordinator."""
+        return None
+
+    @property
+    def history(self) -> History | None:
+        """The views so far; None without a coordinator."""
+        return None
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether training waits for workers, until a time at which that is decided anew."""
+        return False
+
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether a pause has lasted for `real.join_timeout`."""
+        return False
+
+    @property
+    def is_over(self) -> bool:
+        """Whether a coordinator has ended the run."""
+        return False
+
+    async def consult(self, node: Process, request: Request) -> Any:
+        """Return the coordinator's answer to a worker's request."""
+        return await Node.consult(node, request)
+
+    def waits_of(self, _node: Process, /) -> list[str]:
+        """Describe what a worker waits for from the coordinator."""
+        return []
+
+    @abstractmethod
+    def lose(self, node: Process, at_step: int | None) -> None:
+        """Record a crash; `at_step` is the step at which the rank is expected back."""
+
+    def end_step(self, node: Rank) -> None:  # noqa: B027 - only a coordinator follows the steps
+        """Record that a member has ended a step."""
+
+    def end(self) -> None:  # noqa: B027
+        """Dismiss the workers that wait to be admitted."""
+
+    def limit_pause(self) -> bool:
+        """Let a pause without a timeout end, because nothing else will happen; return whether there is one."""
+        return False
+
+    # --- skipped steps ----------------------------------------------------------------------------------------
+
+    def next_change(self) -> tuple[float, float]:
+        """Return the first step after which the members may change without a further fault, and the first time [s]."""
+        return math.inf, math.inf
+
+    def commit_until(self, step: int, time: float) -> None:  # noqa: B027
+        """Record that all members vote for the rounds up to a step, the last of them at `time` [s]."""
+
+    # --- restarts ---------------------------------------------------------------------------------------------
+
+    def rewind(self, step: int) -> None:  # noqa: B027
+        """Forget all members and requests, because the run goes back to the end of a step."""
+
+    @property
+    def join_times(self) -> Collection[float]:
+        """The times from which late workers may take part [s]."""
+        return ()
+
+    def eligible(self, ranks: set[int], _now: float = math.inf, /) -> set[int]:
+        """Return those of some ranks that may take part in the next step, at a time [s]."""
+        return ranks
+
+    @abstractmethod
+    def are_enough(self, ranks: set[int], num_left: int, /) -> bool:
+        """Return whether these ranks may restart without the others; `num_left` were up when training stopped."""
+
+    @abstractmethod
+    def admit(self, ranks: Collection[int]) -> None:
+        """Make the ranks that read a checkpoint the members."""
+
+
+class FixedMembers(Membership):
+    """All ranks of a run. Its programs may do without a lost one, but no coordinator changes their world."""
+
+    def __init__(self, experiment: Experiment, nodes: Sequence[Process]) -> None:
+        self._experiment = experiment
+        self._nodes = nodes
+        self._counting = experiment.counting_ranks
+        self._gone: set[int] = set()  # the counting ranks that will not come back
+
+    @property
+    def workers(self) -> range:
+        """All workers."""
+        return range(self._experiment.world_size)
+
+    @property
+    def counting(self) -> range:
+        """The strategy's counting ranks."""
+        return self._counting
+
+    @property
+    def num_expected(self) -> int:
+        """The number of counting ranks that are up or will come back."""
+        return len(self._counting) - len(self._gone)
+
+    @property
+    def first(self) -> Rank:
+        """The node of the first counting rank that is up, or of the first counting rank if none is."""
+        for rank in self._counting:
+            if self._nodes[rank].is_up:
+                return self._nodes[rank]
+        return self.reporter
+
+    @property
+    def reporter(self) -> Rank:
+        """The node of the first counting rank."""
+        return self._nodes[self._counting[0]]
+
+    def lose(self, node: Process, at_step: int | None) -> None:  # noqa: ARG002 - only a coordinator waits for a step
+        """Stop expecting a counting rank that will not come back."""
+        if node.rank in self._counting and not node.is_returning:
+            self._gone.add(node.rank)
+
+    def are_enough(self, ranks: set[int], num_left: int) -> bool:
+        """Return whether all ranks are there; or, if the strategy survives losses, more than it had to stop with."""
+        num_ranks = self._experiment.num_ranks
+        if len(ranks) == num_ranks:
+            return True
+        if not self._experiment.strategy.recovery.survives_loss:
+            return False
+        servers = range(self._experiment.world_size, num_ranks)
+        return ranks.issuperset(servers) and len(ranks) > max(num_left, len(servers))
+
+    def admit(self, ranks: Collection[int]) -> None:
+        """Continue with these ranks, and with those that are yet to come back."""
+        for node in self._nodes:
+            if not node.is_up:
+                self.lose(node, None)
+        if not self._experiment.is_server_driven:
+            # They begin with the same step, so the barrier may compare their steps again.
+            for rank in ranks:
+                self._nodes[rank].incarnation = 1

@@ -1,0 +1,125 @@
+"""The process of a single rank: it computes, waits, freezes, crashes and restarts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import simpy
+
+from psgdsim.base.errors import RankFailed
+from psgdsim.base.types import PyTree
+from psgdsim.core.trace import RankReport
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.clock import Clock
+from psgdsim.sim.ranks.coroutines import SimJob, wait
+from psgdsim.sim.ranks.inbox import Inbox
+from psgdsim.sim.ranks.kernel_times import KernelTimes
+from psgdsim.sim.ranks.processor import Processor
+from psgdsim.sim.ranks.rank import Rank
+from psgdsim.sim.values import Digests
+from psgdsim.topologies.base import Topology
+
+
+class Process(Rank):
+    """The state of one rank that faults, restarts, shortcuts and skips act on; `SimNode` adds a program's operations.
+
+    Attributes:
+        host: the index of its host.
+        times: the durations of its kernels.
+        processor: its CPU.
+        mailbox: the messages that it has received.
+        jobs: the coroutines that its program has spawned, and that still run.
+        thaw: while it is frozen, the event that fires when it continues; otherwise None.
+        skips_until: the end of the last steps that it has begun to skip [s].
+        restored: the state that its program continues from after a restart; None for the initial one.
+        has_state: whether its program has ended a step with a state, which a crash loses.
+    """
+
+    def __init__(self, experiment: Experiment, env: Clock, topology: Topology, rank: int) -> None:
+        # The log reads the clock at every event, and this is faster than a lambda.
+        super().__init__(experiment, range(rank, rank + 1), partial(getattr, env, "now"))
+        self.rank = rank
+        self.host = topology.host_of(rank)
+        self.times = KernelTimes.of(experiment, topology, rank)
+        self.processor = Processor(env)
+        self.mailbox = Inbox(env, rank)
+        self.jobs: dict[SimJob, None] = {}
+        self.thaw: simpy.Event | None = None
+        self.skips_until = 0.0
+        self.restored: PyTree = None
+        self.has_state = False
+        self._env = env
+        self._num_alarms = 0
+
+    @property
+    def now(self) -> float:
+        """The virtual time [s]."""
+        return self._env.now
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it is blocked until a message arrives or the others reach a barrier."""
+        if self._num_alarms or self.mailbox.has_timeouts:
+            return False
+        return self.log.is_only_waiting
+
+    async def sleep_until(self, alarm: simpy.Event) -> None:
+        """Wait for an event that comes without any other rank, so that the wait is never part of a deadlock."""
+        self._num_alarms += 1
+        try:
+            await wait(alarm)
+        finally:
+            self._num_alarms -= 1
+
+    async def sleep(self, seconds: float) -> None:
+        """Let virtual time pass."""
+        await self.sleep_until(self._env.timeout(seconds))
+
+    async def pause(self, seconds: float, name: str) -> None:
+        """Let time pass, under a name on the timeline."""
+        if not seconds:
+            return
+        start = self.now
+        await self.sleep(seconds)
+        self.log.add_event("pause", name, start)
+
+    def end_jobs(self) -> None:
+        """End what the program has spawned: nothing of it outlives the program."""
+        for job in list(self.jobs):
+            job.cancel()
+
+    def crash(self, cause: str) -> None:
+        """Discard all in-memory state; the program has already been stopped."""
+        self.is_up = False
+        self.fate = cause
+        self.thaw = None
+        self.end_jobs()
+        self.processor.stop()
+        self.mailbox = Inbox(self._env, self.rank)
+
+    def restart(self) -> None:
+        """Reset the rank to its initial state, except for the log."""
+        self.is_up = True
+        self.is_returning = False
+        self.fate = ""
+        self.incarnation += 1
+        self.models = ()
+        self.has_state = False
+        self.begin_after(0, None)
+
+    def begin_after(self, step: int, state: PyTree) -> None:
+        """Let the program continue from its state after a step."""
+        self.step = step
+        self.log.step = step + 1
+        self.restored = state
+
+    def loss(self, remark: str = "") -> RankFailed:
+        """Return the error of a run that cannot continue without this rank; `remark` follows its fate."""
+        return RankFailed(f"rank {self.rank}", f"step {self.log.step}", self.fate + remark)
+
+    def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
+        """Return the report of this rank."""
+        digest = "" if digests is None else digests.of(self.models)
+        return [self.log.report(read, digest, len(self.mailbox.unread))]

@@ -1,0 +1,208 @@
+"""Restarts from the last checkpoint, after a loss that the strategy does not survive.
+
+All processes are replaced. The new ones wait until enough of them are there, read the checkpoint, and begin their
+programs as in a resumed real run. The clock continues, but the results of the steps after the checkpoint are dropped.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple, Protocol
+
+from psgdsim.base.errors import PeerLost, RankFailed
+from psgdsim.base.types import PyTree
+from psgdsim.core.trace import READING, Restart
+from psgdsim.core.views.rules import named
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.ranks.coroutines import wait
+from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.recovery.rewinding import Rewound, end_with, reconnect, rewind
+from psgdsim.sim.recovery.saving import Saving
+
+MAX_IN_VAIN: Final = 1000
+"""After this many restarts from one checkpoint, a run without `max_time` fails, because it might never end."""
+
+
+class Beginning(NamedTuple):
+    """The step after which a program begins, and the result of its `Node.restore`; None for its initial state."""
+
+    step: int = 0
+    state: PyTree = None
+
+
+class _Cause(NamedTuple):
+    """The loss that has stopped training, and the rank that has reported it."""
+
+    rank: int
+    error: BaseException
+
+
+class _Run(Rewound, Protocol):
+    saving: Saving
+
+
+def _begins_in_an_outage(experiment: Experiment) -> bool:
+    """Return whether a trace of availability lacks a worker at time 0."""
+    traces = [fault.outages for fault in experiment.faults if fault.outages is not None]
+    return any(outages and outages[0].start <= 0 for trace in traces for outages in trace.values())
+
+
+class Restarts:
+    """The restarts of one run.
+
+    Attributes:
+        done: those so far.
+        has_run_out: whether `max_time` has ended the run during a wait for workers.
+        waits_at_start: whether the run waits for workers that a trace lacks at time 0, even without `checkpoint`.
+    """
+
+    def __init__(self, run: _Run) -> None:
+        self.done: list[Restart] = []
+        self.has_run_out = False
+        self._run = run
+        self._env = run.env
+        self._max_time = run.experiment.task.schedule.max_time
+        self._cause: _Cause | None = None  # from a fatal loss until the programs begin again
+        self.waits_at_start = _begins_in_an_outage(run.experiment)
+        self._is_waiting = False
+        self._has_loss = False
+        self._num_left = 0  # the ranks that were up when training stopped
+        self._ready = run.env.event()
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether training has stopped for a restart."""
+        return self._cause is not None and not self.has_run_out
+
+    @property
+    def _is_possible(self) -> bool:
+        experiment = self._run.experiment
+        if experiment.may_restart:
+            return self._run.saving.has_states
+        # Before anything is trained, a restart needs no checkpoint.
+        if not self.waits_at_start:
+            return False
+        return self.is_pending or self._env.now == 0
+
+    def on_crash(self, node: Process) -> None:
+        """Restart at once if the strategy needs all ranks; otherwise its programs decide whether to continue."""
+        self._has_loss = True
+        if not self._run.experiment.strategy.recovery.tolerates_loss:
+            self.take(node.rank, node.loss())
+        self.look()
+
+    def take(self, rank: int, error: BaseException) -> bool:
+        """Begin a restart if that is the answer to an error, and return whether it is."""
+        is_loss = self._has_loss and isinstance(error, PeerLost | RankFailed)
+        if not (is_loss and self._is_possible) or self._run.members.has_timed_out:
+            return False
+        if self._cause is None:
+            self._cause = _Cause(rank, error)
+            self._env.soon(self._stop_all)  # a program may be running now, and further faults may begin now
+        return True
+
+    def _stop_all(self) -> None:
+        run = self._run
+        self._record_stop()
+        left = [node for node in run.nodes if node.is_up]
+        self._num_left = len(left)
+        for node in left:
+            run.faults.relaunch(node.rank)
+        rewind(run, run.saving.last)
+        self._is_waiting = True
+        if self._is_in_vain:
+            self._give_up(f"{MAX_IN_VAIN} restarts have not reached the next checkpoint; lower checkpoint.every")
+            return
+        self.look()
+        # At these times the wait may end although no rank comes or goes.
+        for time in (self._max_time, *run.members.join_times):
+            if time is not None and time > self._env.now:
+                self._env.at_written(time, self.look)
+
+    def _record_stop(self) -> None:
+        run = self._run
+        now = self._env.now
+        if self.done:  # the reading of the checkpoint may have been cut short
+            before = self.done[-1]
+            self.done[-1] = before._replace(wait_s=min(before.wait_s, now - before.time))
+        last_rows = [row for node in run.nodes for row in node.log.rows[-1:]]
+        lost_steps = max(0, run.experiment.num_steps(last_rows) - run.saving.last.step)
+        lost_seconds = max(0.0, now - run.saving.since)
+        self.done.append(Restart(now, run.saving.last.step, lost_steps, lost_seconds, 0.0))
+
+    @property
+    def _is_in_vain(self) -> bool:
+        if self._max_time is not None or len(self.done) < MAX_IN_VAIN:
+            return False
+        return self.done[-MAX_IN_VAIN].after_step == self._run.saving.last.step
+
+    # --- the wait for workers ---------------------------------------------------------------------------------
+
+    def look(self) -> None:
+        """Decide whether the wait for workers ends, once all that come and go at this time have done so."""
+        if self._is_waiting:
+            self._env.soon(self._decide)
+
+    def _decide(self) -> None:
+        """End the wait for workers if enough are there, if the time is up, or if they will never be."""
+        if not self._is_waiting:
+            return
+        run = self._run
+        everyone = set(range(len(run.nodes)))
+        up = {node.rank for node in run.nodes if node.is_up}
+        returning = {node.rank for node in run.nodes if node.is_returning}
+        ready = run.members.eligible(up, self._env.now)
+        possible = run.members.eligible(up | returning)
+        is_late = self._max_time is not None and self._env.now >= self._max_time
+        if is_late and run.saving.last.ranks:
+            self._end_wait()
+            self.has_run_out = True
+            end_with(run, run.saving.last)
+        elif run.members.are_enough(ready, self._num_left):
+            self._begin(ready)
+        elif is_late:
+            self._give_up(f"max_time has passed before the first checkpoint, in a wait for {named(everyone - ready)}")
+        elif not (run.members.are_enough(possible, self._num_left) or self._may_run_out):
+            missing = named(everyone - possible)
+            self._give_up(f"the run cannot restart, because too few workers come back: not {missing}")
+
+    @property
+    def _may_run_out(self) -> bool:
+        """Whether `max_time` may end the run during an outage that lasts until the end of a trace."""
+        return self._max_time is not None and any(fault.outages for fault in self._run.experiment.faults)
+
+    def _end_wait(self, reading_seconds: float = 0.0) -> None:
+        self._is_waiting = False
+        restart = self.done[-1]
+        self.done[-1] = restart._replace(wait_s=self._env.now - restart.time + reading_seconds)
+
+    def _give_up(self, why: str) -> None:
+        assert self._cause is not None
+        self._end_wait()
+        self._cause.error.add_note(why)
+        self._run.failure.blame(self._cause.rank, self._cause.error)
+
+    def _begin(self, ranks: set[int]) -> None:
+        run = self._run
+        seconds = run.saving.reading_seconds()
+        self._end_wait(seconds)
+        self._cause = None
+        self._has_loss = len(ranks) < len(run.nodes)
+        run.saving.begin(self._env.now + seconds)
+        reconnect(run, ranks)
+        ready = self._ready
+        self._ready = self._env.event()
+        ready.succeed((run.saving.last, ranks, seconds))
+
+    async def beginning(self, node: Process) -> Beginning:
+        """Return where the program of a new process begins, once it may."""
+        if self._cause is None:
+            return Beginning()
+        checkpoint, ranks, seconds = await wait(self._ready)
+        if node.rank not in ranks or not checkpoint.ranks:
+            return Beginning()
+        await node.pause(seconds, READING)
+        if node.rank in checkpoint.ranks:
+            return Beginning(checkpoint.step, checkpoint.ranks[node.rank].state)
+        if self._run.members.is_elastic:  # it was no member then, and takes a member's state
+            return Beginning(checkpoint.step, checkpoint.first.state)
+        return Beginning(checkpoint.step)

@@ -1,0 +1,182 @@
+"""Checkpointing and resuming of simulations.
+
+A coroutine's local variables cannot be restored, but the scenario determines what programs do. A resumed simulation
+therefore replays its clock from the start and skips all computations that were already done. A checkpoint holds the
+tensors that were still referenced, each keyed by the call that returned it, and the few numbers that programs had read,
+because these determine the control flow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from time import monotonic
+from typing import Any, Final
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.compat.checkpoints import PRESENT_CALLS
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.trace import Journal
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.ranks.rank import Rank
+from psgdsim.sim.recovery.rank_values import ASTRAY, RankValues, VectorizedRankValues
+from psgdsim.sim.values import Values
+from psgdsim.sim.values.shapes import Shapes
+from psgdsim.sim.values.side_by_side import SideBySide
+from psgdsim.sim.values.vectorized import VectorizedValues
+
+_TIMING: Final = "timing"
+"""The key of `_timing` in a checkpoint."""
+
+
+def is_timed_otherwise(saved: RunState, experiment: Experiment) -> bool:
+    """Return whether the run that wrote a checkpoint took another course, by other settings or an earlier release."""
+    return bool(saved.ranks[0].get(_TIMING, "") != _timing(experiment))
+
+
+def _timing(experiment: Experiment) -> str:
+    """Describe the settings that a resume may change, and that the steps before a checkpoint depend on."""
+    keeping = experiment.scenario.checkpoint
+    real = experiment.scenario.real
+    faults = experiment.faults
+    parts: list[object] = []
+    if keeping is not None and experiment.times_checkpoints:
+        parts += [str(keeping.every), keeping.restart, keeping.write_rate, keeping.read_rate]
+    if experiment.strategy.recovery.elasticity is not None:
+        parts.append(real.coordinator_latency)
+    if real.startup_time or sum(fault.may_lose_ranks for fault in faults) > 1:  # these may overlap
+        parts.append(real.startup_time)
+    is_by_layers = experiment.strategy.updates.is_in_pieces or experiment.strategy.models.shard is not None
+    if faults and experiment.large is not None and is_by_layers:
+        parts.append("by layers")  # releases before 0.10 number the small model's calls otherwise in a failed step
+    schedule = experiment.task.schedule
+    if schedule.evaluate_seconds is not None and schedule.has_target and experiment.strategy.is_lock_step:
+        parts.append("verdicts")  # ranks wait for them, which moves the later evaluations to other steps
+    return " ".join(map(str, parts))
+
+
+def former_ends(saved: RunState) -> list[int]:
+    """Return the steps at which a run has ended, before it was extended."""
+    return list(saved.ranks[0]["ends"])
+
+
+def is_of_vectorized(saved: RunState) -> bool:
+    """Return whether a checkpoint was written by the vectorized engine."""
+    return "deferred" in saved.ranks[0]
+
+
+class Resuming:
+    """Checkpoints a simulation on the scenario's schedule, and resumes it from a checkpoint."""
+
+    def __init__(self, experiment: Experiment, values: Values, journal: Journal | None) -> None:
+        self._saved = experiment.resumed
+        self._schedule = experiment.task.schedule
+        self._journal = journal
+        self._values = values
+        self._shapes = Shapes()
+        self._ranks: dict[int, RankValues] = {}
+        self._changed: set[RankValues] = set()
+        self._is_saved = journal is not None and self._schedule.is_saved
+        # Without values a checkpoint holds nothing, so only the last one is of any use.
+        self._is_empty = isinstance(values, Shapes) and experiment.times_checkpoints
+        self._saved_at = monotonic()
+        self._timing = _timing(experiment)
+        self._has_file = self._saved is not None
+        self._last_step = 0 if self._saved is None else self._saved.step
+        self._first_end = self._last_step  # the run must not end before this step
+        self._former_ends = [] if self._saved is None else former_ends(self._saved)
+        self._ends = set(self._former_ends)
+        self._why = ASTRAY
+
+    def hold(self) -> None:
+        """Keep all values that are in use now: the calling program may end before the last step is saved.
+
+        A program also uses values that other ranks have computed. Only ranks with new calls need another look.
+        """
+        while self._is_saved and self._changed:
+            self._changed.pop().hold()
+
+    def is_last(self, step: int, *, is_over: bool) -> bool:
+        """Return whether a step is the last, or was in an earlier run: a round cut short then must be cut again."""
+        if is_over:
+            self._ends.add(step)
+        return is_over or step in self._former_ends
+
+    def rewind(self, step: int) -> None:
+        """Allow the run to end before the checkpoint that it has resumed from, because it goes back to a step."""
+        if self.has_caught_up:
+            self._first_end = min(self._first_end, step)
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether all ranks have passed the point at which they were saved."""
+        return all(values.has_caught_up for values in self._ranks.values())
+
+    def refuse_if_astray(self) -> None:
+        """Raise if the run failed before all ranks reached the checkpoint; its folder stays unchanged."""
+        if not self.has_caught_up:
+            raise ScenarioError(self._why)
+
+    @property
+    def evals(self) -> tuple[int, list[dict[str, Any]]]:
+        """The step after which the run was saved, and the rows of all evaluations until then."""
+        return (0, []) if self._saved is None else (self._saved.step, self._saved.evals)
+
+    def start(self, node: Rank) -> Values:
+        """Return the `Values` that computes a node's values; vectorized workers share it with servers."""
+        rank = node.ranks[0]
+        values = self._values
+        if isinstance(values, SideBySide):
+            values = values.of_rank(rank)
+        if self._is_empty or (self._saved is None and not self._is_saved):
+            return values
+        saved = None if self._saved is None else self._saved.ranks[rank]
+        if saved is not None:
+            node.log.num_replaced = saved["num_replaced"]
+        if not isinstance(self._values, VectorizedValues):
+            self._ranks[rank] = RankValues(values, self._shapes, saved, self._changed)
+        elif rank == 0:
+            self._ranks[rank] = VectorizedRankValues(self._values, self._shapes, saved, self._changed)
+        return self._ranks.get(rank) or self._ranks[0]
+
+    def end_step(
+        self, step: int, nodes: Iterable[Rank], evals: Callable[[], list[dict[str, Any]]], *, is_end: bool
+    ) -> None:
+        """Save a checkpoint if one is due, after the counting rank has ended a step, possibly the last."""
+        if not self.is_due(step, is_end=is_end):
+            return
+        ranks: dict[int, dict[str, Any]] = {node.ranks[0]: {"num_replaced": node.log.num_replaced} for node in nodes}
+        for rank, values in self._ranks.items():
+            ranks[rank] |= values.state()
+        self.save(step, ranks, evals())
+
+    def is_due(self, step: int, *, is_end: bool) -> bool:
+        """Return whether to save after a step; raise if it ends a resumed run before its checkpoint."""
+        if is_end and step < self._first_end:
+            self._why = f"the run would end after step {step}, before its checkpoint of step {self._first_end}"
+            raise ScenarioError(self._why)
+        if not self._is_saved or step <= self._last_step:
+            return False
+        self._last_step = step  # a step that is made again is not saved
+        if self._is_empty:
+            return is_end
+        seconds = self._schedule.checkpoint_seconds
+        is_late = seconds is not None and monotonic() - self._saved_at >= seconds
+        return is_end or is_late or self._schedule.is_checkpoint(step)
+
+    def save_unless_saved(self, step: int) -> None:
+        """Let a run that has ended without a file, after going back to a step, be extended from the start."""
+        if self._journal is not None and not self._has_file:
+            self._journal.save(RunState(step, {0: {PRESENT_CALLS: True, _TIMING: None, "ends": []}}, []))
+
+    def save(self, step: int, ranks: dict[int, dict[str, Any]], evals: list[dict[str, Any]]) -> None:
+        """Write the checkpoint of a step."""
+        assert self._journal is not None
+        self._last_step = step
+        self._saved_at = monotonic()
+        self._has_file = True
+        ends = set(self._ends)
+        if step >= self._schedule.last_step:
+            ends.add(step)
+        ranks[0]["ends"] = sorted(ends)
+        ranks[0] |= {PRESENT_CALLS: True, _TIMING: self._timing}
+        self._journal.save(RunState(step, ranks, evals))

@@ -1,0 +1,1 @@
+"""Collectives that are simulated as a whole, with fewer messages or none."""

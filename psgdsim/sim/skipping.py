@@ -1,0 +1,298 @@
+"""Skip the steps of a run without values whose outcome is known, with the times and counts that they would have had.
+
+A rank skips *local steps* by drawing their times at once. All members skip *whole rounds* once one round has taken all
+of them equally long: it has then left them as it found them, only later, and so will the next. That needs compute
+times without chance. The local steps of sharded islands have messages, so they are skipped like rounds of one step.
+Nothing is skipped beyond the next fault, checkpoint or limit, or the next evaluation of a retimed run.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, fields
+from typing import Final, NamedTuple, Protocol
+
+from psgdsim.base.units import ROUNDING
+from psgdsim.core.columns import Step, row_of
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.task import Task
+from psgdsim.core.trace import Counts
+from psgdsim.sim import ways
+from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.ranks.services import Run
+from psgdsim.sim.recovery.saving import Saving
+from psgdsim.sim.shortcuts.collectives import Collectives
+from psgdsim.strategies.base import Row
+
+MIN_ROUNDS: Final = 3
+"""Fewer rounds are not worth skipping, which evens out their traffic in `link_series.csv`."""
+
+ALIKE: Final = 1e-7
+"""Rounds are equally long within this fraction; in a ring, parts that differ by one value may delay ranks in turn."""
+
+
+class _Run(Run, Protocol):
+    """The parts of a simulation that limit a skip, or must know of it."""
+
+    collectives: Collectives
+    saving: Saving
+
+
+@dataclass(frozen=True)
+class _SkippingSchedule(Schedule):
+    """A schedule whose next step follows the last that a rank has ended or skipped."""
+
+    last_ended: Callable[[], int] = field(kw_only=True, compare=False)
+
+    def step_after(self, _step: int) -> int:
+        return self.last_ended() + 1
+
+
+def with_skips(task: Task, node: Process) -> Task:
+    """Return a task whose `steps` leave out those that a rank has skipped."""
+    settings = {each.name: getattr(task.schedule, each.name) for each in fields(Schedule)}
+    return task.derived(schedule=_SkippingSchedule(**settings, last_ended=lambda: node.step))
+
+
+class _Start(NamedTuple):
+    """The beginning of a rank's round: the step before it, its time [s], and the rank's counts by then."""
+
+    step: int
+    time: float
+    counts: Counts
+
+
+class _Round(NamedTuple):
+    """One rank's round: its end [s], its length [s], what it added to the counts, and its rows that are kept."""
+
+    end: float
+    seconds: float
+    counts: Counts
+    rows: Sequence[Row]
+
+
+@dataclass
+class _Steady:
+    """A round that repeats: its length [s], the time from its first end to its last [s], and the links' traffic."""
+
+    seconds: float
+    spread: float
+    traffic: Floats
+    rounds: dict[int, _Round]
+
+
+class Skipping:
+    """The skips of one run.
+
+    Args:
+        run: the simulation.
+        is_retimed: whether the evaluations are those of another run, and need the times of their steps.
+        period: the steps of a round, for shorter rounds within each of the strategy's.
+    """
+
+    def __init__(self, run: _Run, *, is_retimed: bool, period: int | None = None) -> None:
+        experiment = run.experiment
+        self._run = run
+        self._is_retimed = is_retimed
+        self._schedule = experiment.task.schedule
+        self._period = period or experiment.strategy.steps.period
+        self._within: Skipping | None = None
+        if self._period > 1 and experiment.strategy.models.shard:
+            self._within = Skipping(run, is_retimed=is_retimed, period=1)
+        self._first = experiment.strategy.steps.repeats_from or 1
+        self._skips_rounds = experiment.compute.is_steady and run.collectives.slow_start is None
+        self._rows = experiment.task.rows(experiment.world_size)
+        self._forget(None)
+
+    def _forget(self, circumstances: object) -> None:
+        """Begin to watch rounds anew, because earlier ones say nothing about these circumstances."""
+        self._circumstances = circumstances
+        self._starts: dict[int, _Start] = {}
+        self._rounds: dict[int, _Round] = {}
+        self._traffic: Floats | None = None
+        self._steady: _Steady | None = None
+        self._step = 0  # the end of the latest round that a rank has ended
+        self._num_ended = 0  # the ranks that have ended it
+        self._num_skipped = 0  # the rounds that each of them skips after it
+
+    async def after_step(self, node: Process, *, has_paused: bool, stop: float = math.inf) -> None:
+        """Skip what follows the step that a rank has ended, up to before `stop`; `has_paused` if it was saved."""
+        circumstances = (self._run.faults.num_events, self._run.members.view, stop)
+        if circumstances != self._circumstances:
+            self._forget(circumstances)
+        if has_paused:  # this round is longer than the others
+            self._starts.pop(node.rank, None)
+        if node.step < self._first:
+            return
+        place = (node.step - self._first + 1) % self._period
+        round_end = node.step - place + self._period
+        if place == 0:
+            if self._skips_rounds:
+                await self._skip_rounds(node, stop)
+        elif self._within is not None:
+            await self._within.after_step(node, has_paused=has_paused, stop=round_end)
+        else:
+            await self._skip_local_steps(node, round_end)
+
+    def _limits(self, step: int) -> tuple[float, float]:
+        """Return the next step that must be simulated, and the time before which a skip must end [s]."""
+        run = self._run
+        next_step = min(self._schedule.last_step, run.saving.next_step(step))
+        every = self._schedule.evaluate_every
+        if self._is_retimed and every:
+            next_step = min(next_step, step - step % every + every)
+        deadline = min(self._schedule.max_time or math.inf, run.faults.next_time(), run.saving.due_at)
+        # A sum of durations that stands for a written time may miss it by rounding.
+        return next_step, deadline * (1 - 3 * ROUNDING)
+
+    def _pass_until(self, step: int) -> None:
+        self._run.barrier.pass_until(step)
+        self._run.saving.pass_until(step)
+
+    async def _skip(self, node: Process, num: int, counts: Counts, rows: Sequence[Row]) -> None:
+        """Let `num` steps of a rank pass, until the time of the last row; see `RankLog.add_steps`."""
+        self._run.ways_used.add(ways.SKIPPING)
+        node.log.step = node.step + num + 1
+        node.skips_until = rows[-1]["time"]
+        await node.sleep_until(self._run.env.at(node.skips_until, lambda: None))
+        node.log.add_steps(num, counts, rows)
+        node.step += num
+
+    # --- local steps ------------------------------------------------------------------------------------------
+
+    async def _skip_local_steps(self, node: Process, round_end: int) -> None:
+        run = self._run
+        if not run.members.is_elastic and run.faults.next_step(run.members.workers) <= round_end + 1:
+            return  # another rank's crash, at a time that is not known yet, may stop this one
+        next_step, deadline = self._limits(node.step)
+        stop = min(round_end, next_step, run.faults.next_step((node.rank,)) - 1)
+        ends = _draw_steps(node, stop - node.step - 1, deadline)
+        if not ends:
+            return
+        samples = self._rows[node.rank]
+        counts = Counts(0, 0, 0, len(ends) * samples, (ends[-1] - node.now, 0.0, 0.0, 0.0))
+        rows = _local_rows(node, ends, samples)
+        self._pass_until(node.step + len(ends))
+        await self._skip(node, len(ends), counts, rows)
+
+    # --- whole rounds -----------------------------------------------------------------------------------------
+
+    async def _skip_rounds(self, node: Process, stop: float) -> None:
+        if node.step > self._step:  # the first rank to end a round decides for all
+            self._step = node.step
+            self._num_ended = 0
+            self._num_skipped = self._plan(node, stop)
+        if node.step < self._step:  # an island that has fallen behind
+            return
+        if self._steady is None:
+            self._watch(node)
+        elif self._num_skipped:
+            num = self._num_skipped
+            own = self._steady.rounds[node.rank]
+            rows = self._repeated_rows(node, own, self._steady.seconds, num)
+            await self._skip(node, num * self._period, own.counts.times(num), rows)
+
+    def _repeated_rows(self, node: Process, own: _Round, seconds: float, num: int) -> list[Row]:
+        """Return the rows of `num` further rounds like a rank's own, of `seconds` each."""
+        # The watched round is not always the rank's latest.
+        steps_since = node.step - own.rows[-1]["step"]
+        seconds_since = node.now - own.rows[-1]["time"]
+        nbytes_since = node.log.sent_nbytes - own.rows[-1]["bytes"]
+        first = 1 if node.log.keeps_rows else num
+        return [
+            row
+            | {
+                "step": row["step"] + steps_since + i * self._period,
+                "time": row["time"] + seconds_since + i * seconds,
+                "bytes": row["bytes"] + nbytes_since + i * own.counts.sent_nbytes,
+            }
+            for i in range(first, num + 1)
+            for row in own.rows
+        ]
+
+    def _plan(self, node: Process, stop: float) -> int:
+        """Return how many rounds all members skip after this one, and account for them."""
+        run = self._run
+        steady = self._steady
+        if steady is None:
+            return 0
+        if self._is_retimed and steady.spread > ALIKE * steady.seconds:  # evaluations align the ranks
+            return 0
+        next_step, deadline = self._limits(node.step)
+        join_step, join_time = run.members.next_change()
+        next_step = min(next_step, stop, run.faults.next_step(run.members.workers) - 1, join_step)
+        by_steps = (next_step - 1 - node.step) / self._period
+        by_time = (min(deadline, join_time) - node.now - steady.spread) / steady.seconds
+        most = min(by_steps, by_time)
+        if not MIN_ROUNDS <= most < math.inf:
+            return 0
+        num = int(most)
+        last = node.step + num * self._period
+        end = node.now + num * steady.seconds
+        self._pass_until(last)
+        run.cluster.link_stats.spread(num * steady.traffic, node.now, end)
+        run.members.commit_until(last, end)
+        return num
+
+    def _watch(self, node: Process) -> None:
+        """Record the round that a rank has ended; with the last rank's, find out whether it repeats."""
+        counts = node.log.counts()
+        start = self._starts.get(node.rank)
+        self._starts[node.rank] = _Start(node.step, node.now, counts)
+        self._rounds.pop(node.rank, None)
+        if start is not None and start.step == node.step - self._period:
+            num_rows = self._period if node.log.keeps_rows else 1
+            rows = node.log.rows[-num_rows:]
+            self._rounds[node.rank] = _Round(node.now, node.now - start.time, counts.since(start.counts), rows)
+        self._num_ended += 1
+        if self._num_ended != len(self._run.members.workers):
+            return
+        before = self._traffic
+        self._traffic = self._run.cluster.link_stats.totals(node.now)
+        if before is not None and len(self._rounds) == self._num_ended:
+            self._steady = _if_steady(self._rounds, self._traffic - before)
+
+
+def _draw_steps(node: Process, num: float, deadline: float) -> list[float]:
+    """Return the ends [s] of up to `num` steps like a rank's last, if that was one gradient, before a time [s]."""
+    if len(node.processor.last_step) != 1:
+        return []
+    ends: list[float] = []
+    time = node.now
+    while len(ends) < num:
+        seconds = node.times.again(time)
+        time += seconds * node.processor.factor
+        if not time < deadline:
+            node.times.put_back(seconds)
+            break
+        ends.append(time)
+    return ends
+
+
+def _local_rows(node: Process, ends: Sequence[float], samples: int) -> list[Row]:
+    """Return the rows of a rank's next local steps, which end at these times [s]."""
+    log = node.log
+    spans = list(enumerate(itertools.pairwise([node.now, *ends]), node.step + 1))
+    if not log.keeps_rows:
+        spans = spans[-1:]
+    return [
+        log.rows[-1] | row_of(Step(node.rank, step, end, log.sent_nbytes, (end - begin, 0.0, 0.0, 0.0), samples))
+        for step, (begin, end) in spans
+    ]
+
+
+def _if_steady(rounds: dict[int, _Round], traffic: Floats) -> _Steady | None:
+    """Return the round if it took all ranks equally long, and none of them sent before all had ended the last."""
+    ends = [each.end for each in rounds.values()]
+    lengths = [each.seconds for each in rounds.values()]
+    spread = max(ends) - min(ends)
+    rounding = 1e-13 * max(ends)
+    least_compute = min(each.counts.seconds[0] for each in rounds.values())
+    are_apart = spread <= least_compute + rounding
+    are_alike = max(lengths) - min(lengths) <= rounding + ALIKE * min(lengths)
+    if are_apart and are_alike and rounding < min(lengths):
+        return _Steady(sum(lengths) / len(lengths), spread, traffic, rounds)
+    return None

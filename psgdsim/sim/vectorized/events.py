@@ -1,0 +1,64 @@
+"""The events that a collective's kernels and messages would have left on the timeline of vectorized workers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from psgdsim.core.collectives.base import ADD, CUT, JOIN
+from psgdsim.core.collectives.direct import STACK, UNSTACK, direct_all_reduce, swap_stacked
+from psgdsim.core.node import Collective, Kernel
+from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.shortcuts.all_to_all import Stage
+from psgdsim.sim.shortcuts.rings import SizedRing
+from psgdsim.sim.vectorized.timeline import Timeline
+
+
+def kernels_of(operation: Collective, num_ranks: int) -> list[list[Kernel]]:
+    """Return the kernels that a collective of `direct` calls before each all-to-all, and after the last."""
+    if operation is direct_all_reduce:
+        return [[CUT], [ADD] * (num_ranks - 1), [JOIN]]
+    if operation is swap_stacked:
+        return [[UNSTACK], [STACK]]
+    return [[], [STACK]]
+
+
+def record_kernels(timeline: Timeline, kernels: Sequence[Kernel], times: Floats, step: int) -> None:
+    """Record kernels that take no time."""
+    for kernel in kernels:
+        timeline.add("compute", kernel.name, times, times, step)
+
+
+def record_stage(timeline: Timeline, stage: Stage, starts: Floats, arrivals: Floats, step: int, tag: str) -> None:
+    """Record the messages of an all-to-all; `arrivals` has their ends [s] by sender and receiver."""
+    num = len(starts)
+    ranks = np.arange(num)
+    for distance in range(1, num):
+        others = (ranks + distance) % num
+        sent = (ranks, others)
+        received = (others, ranks)
+        timeline.add("send", tag, starts, arrivals[sent], step, peer=others, nbytes=stage.frames[sent])
+        timeline.add(
+            "receive", tag, starts[others], arrivals[received], step, peer=others, nbytes=stage.frames[received]
+        )
+
+
+def record_ring(timeline: Timeline, sized: SizedRing, starts: Floats, step: int, tag: str) -> None:
+    """Record the kernels and messages of `collectives.ring_all_reduce`."""
+    num = len(starts)
+    before = (np.arange(num) - 1) % num
+    after = (np.arange(num) + 1) % num
+    sizes = sized.frames
+    done = starts
+    record_kernels(timeline, [CUT], done, step)
+    for phase, (begin, end) in enumerate(sized.ring.phases(starts)):
+        is_reducing = phase < num - 1
+        name = f"{tag} rs{phase}" if is_reducing else f"{tag} ag{phase - num + 1}"
+        timeline.add("send", name, begin, end, step, peer=after, nbytes=sizes)
+        sizes = sizes[before]  # a rank receives its predecessor's part, and forwards that in the next phase
+        timeline.add("receive", name, begin[before], end[before], step, peer=before, nbytes=sizes)
+        done = np.maximum(end, end[before])
+        if is_reducing:
+            record_kernels(timeline, [ADD], done, step)
+    record_kernels(timeline, [JOIN], done, step)

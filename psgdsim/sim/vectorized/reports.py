@@ -1,0 +1,52 @@
+"""Split the one report of vectorized workers, which has lists where they differ, into a report for each."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from psgdsim.core.trace import RankReport
+from psgdsim.sim.vectorized.timeline import Timeline
+
+
+def split_report(whole: RankReport, timeline: Timeline, *, is_untraced: bool) -> list[RankReport]:
+    """Return the report of each worker; without a trace, all rows but the last are those of the first alone."""
+    events = timeline.events()
+    num = len(events)
+    num_of_first = len(whole.rows) - 1 if is_untraced else 0
+    columns = [{name: _spread(value, num) for name, value in row.items()} for row in whole.rows[num_of_first:]]
+    seconds = {name: _spread(value, num) for name, value in whole.seconds.items()}
+    sent = _spread(whole.sent_nbytes, num)
+    payload = _spread(whole.payload_nbytes, num)
+    replaced = _spread(whole.num_replaced, num)
+    reports = [
+        replace(
+            whole,
+            rank=rank,
+            rows=[_entries_of(rank, row) | {"rank": rank} for row in columns],
+            events=events[rank],
+            dropped_events=timeline.num_dropped,
+            seconds=_entries_of(rank, seconds),
+            sent_nbytes=sent[rank],
+            payload_nbytes=payload[rank],
+            staleness=dict(whole.staleness),
+            num_replaced=replaced[rank],
+        )
+        for rank in range(num)
+    ]
+    reports[0].rows[:0] = whole.rows[:num_of_first]
+    return reports
+
+
+def _entries_of(rank: int, columns: dict[str, Sequence[Any]]) -> dict[str, Any]:
+    return {name: column[rank] for name, column in columns.items()}
+
+
+def _spread(value: Any, num: int) -> Sequence[Any]:
+    """Return one value for each of `num` ranks."""
+    if isinstance(value, np.ndarray):
+        value = value.tolist()
+    return value if isinstance(value, list) else [value] * num

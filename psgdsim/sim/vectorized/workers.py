@@ -1,0 +1,328 @@
+"""The vectorized engine: one program runs for all workers, and each worker has its own time.
+
+Values do not affect timing, so the program may run ahead of the clock: a computation advances the ranks' times, and the
+program waits for the clock only to communicate. Messages leave at their rank's time, and the program continues when the
+last one has arrived; the next send must not be due earlier. If the ranks' actions or data would diverge, `Parted` is
+raised and the run restarts with the event-driven engine (`run_sim`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Final, NoReturn, cast
+
+import numpy as np
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.per_rank import Each, Parted, PerRank, per_rank
+from psgdsim.base.types import Array, Params, Payload, PyTree
+from psgdsim.core import wire
+from psgdsim.core.collectives.direct import direct_all_reduce
+from psgdsim.core.columns import Activity
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
+from psgdsim.core.task import Task
+from psgdsim.core.trace import RankReport
+from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.ring_model import SUM, Course
+from psgdsim.sim.node.calls import call
+from psgdsim.sim.node.services import Services
+from psgdsim.sim.ranks.coroutines import wait
+from psgdsim.sim.ranks.kernel_times import KernelTimes
+from psgdsim.sim.ranks.rank import Rank
+from psgdsim.sim.shortcuts.all_to_all import RESULTS, is_all_to_all
+from psgdsim.sim.shortcuts.collectives import Crowded, chunk_of
+from psgdsim.sim.values import Digests
+from psgdsim.sim.values.rows import OfAllRanks, Rows, row_of
+from psgdsim.sim.vectorized.burst import Burst
+from psgdsim.sim.vectorized.events import kernels_of, record_kernels, record_ring, record_stage
+from psgdsim.sim.vectorized.reports import split_report
+from psgdsim.sim.vectorized.server import ServerNode
+from psgdsim.sim.vectorized.timeline import Timeline
+from psgdsim.strategies.base import Program
+
+_RING_SUM: Final = OfAllRanks(SUM.name, SUM.function)
+
+
+class VectorizedNode(Rank):
+    """All workers in virtual time, as long as they do the same.
+
+    Each has a time of its own in `times` [s], which is never changed in place; `log` has arrays where they differ.
+    """
+
+    rank: Any
+    fuses_steps = False  # this engine compiles each step for all workers itself
+
+    def __init__(self, run: Services) -> None:
+        experiment = run.experiment
+        topology = run.cluster.topology
+        ranks = range(experiment.world_size)
+        self.times: Floats = np.zeros(len(ranks))
+        super().__init__(experiment, ranks, lambda: self.times)
+        self.rank = PerRank(ranks)
+        self.timeline = Timeline(len(ranks), experiment.max_events)
+        self.hosts = [topology.host_of(rank) for rank in ranks]
+        self.values = run.resuming.start(self)
+        self._run = run
+        self._env = run.env
+        self._all_models: Sequence[Params] = ()
+        self._kernel_times = [KernelTimes.of(experiment, topology, rank) for rank in ranks]
+        self._is_untraced = experiment.trace == "off"
+        self._waits_for: tuple[int | None, str] | None = None  # the sender and the tag
+
+    @property
+    def now(self) -> Any:
+        """The virtual time [s]."""
+        return per_rank(self.times.tolist())
+
+    @property
+    def earliest(self) -> float:
+        """The earliest time of any rank [s]."""
+        return float(self.times.min())
+
+    @property
+    def first_time(self) -> float:
+        """The time of the first rank [s]."""
+        return float(self.times[0])
+
+    # --- values -----------------------------------------------------------------------------------------------
+
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        """Defer the kernel for all ranks, and advance each rank's time by its duration."""
+        result = call(self._run, self.values, kernel, arguments, self.log)
+        activity: Activity = "encode" if kernel.kind == "codec" else "compute"
+        starts = self.times
+        if not (kernel.is_concurrent or self._kernel_times[0].is_free(kernel)):
+            with self.log.during(activity):
+                amount, share = self._kernel_times[0].measure(kernel, arguments, result)
+                pairs = zip(self._kernel_times, self.times.tolist(), strict=True)
+                self.times = self.times + [each.seconds(kernel, amount, share, begin) for each, begin in pairs]
+        self.log.count_samples(kernel, arguments)
+        self.timeline.add(activity, kernel.name, starts, self.times, self.log.step)
+        return result
+
+    async def read(self, value: Any) -> Any:
+        """Return the numbers, which must not differ between ranks."""
+        if any(type(leaf) in (Rows, PerRank) for leaf in jax.tree.leaves(value)):
+            raise Parted("a program reads numbers of its own rank")
+        return self.values.read(value)
+
+    # --- messages ---------------------------------------------------------------------------------------------
+
+    async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
+        """Send a message of each rank to a server."""
+        if type(dst) is not int or dst not in self.servers:
+            self._part("send to a worker")
+        nbytes = self._count(payload, tag)
+        cluster = self._run.cluster
+        server = cast(ServerNode, self._run.nodes[dst])
+        burst = Burst(self._env, cluster.network, snapshot(payload), server.log.enter_several, server.log.leave_several)
+        starts = self.times
+        with cluster.transport.busy(), self.log.during("transfer"):
+            burst.send(self.hosts, [server.host] * len(self.ranks), nbytes, starts)
+            await wait(burst.over)
+            self.times = burst.ends
+        self.timeline.add("send", tag, starts, self.times, self.log.step, peer=dst, nbytes=nbytes)
+        server.take_burst(tag, burst, starts, nbytes)
+
+    def _count(self, payload: Payload, tag: str) -> int:
+        """Count a message that each rank sends; return its size [byte]."""
+        wire.check_tag(tag)
+        if any(type(leaf) is PerRank for leaf in jax.tree.leaves(payload)):
+            self._part("send numbers of its own")
+        sizes = self._run.sizes.of(payload)
+        self.log.count_sent(*sizes)
+        return sizes[0]
+
+    async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
+        """Wait for the messages that a server sends to each rank."""
+        if type(src) is not int or timeout is not None:
+            self._part("receive from any rank, or not for ever")
+        self._waits_for = src, tag
+        self._arrival = self._env.event()
+        self.log.enter("wait")
+        payload = await wait(self._arrival)
+        self.log.leave("wait")
+        return Message(src, tag, payload)
+
+    def burst_starts(self, src: int, tag: str) -> None:
+        """Record that messages to all ranks are being sent now."""
+        if self._waits_for != (src, tag) or self.times.max() > self._env.now:
+            self._part("get a message that it does not wait for yet")
+        self.times = np.full(len(self.ranks), self._env.now)
+        self.log.enter("transfer")
+
+    def burst_ends(self, burst: Burst, src: int, nbytes: int) -> None:
+        """Take what has arrived at all ranks."""
+        assert self._waits_for is not None
+        self.timeline.add("receive", self._waits_for[1], self.times, burst.ends, self.log.step, peer=src, nbytes=nbytes)
+        self.times = burst.ends
+        self.log.leave("transfer")
+        self._waits_for = None
+        self._arrival.succeed(burst.payload)
+
+    async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:  # noqa: ARG002 - refused
+        """Refuse: each rank has other receivers."""
+        self._part(f"multicast {tag!r}")
+
+    async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
+        """Compute the result of a collective of all workers without simulating its messages."""
+        shortcuts = self._run.collectives
+        if not shortcuts.covers(operation) or shortcuts.slow_start is not None:
+            raise Parted("a collective of many messages")
+        wire.check_tag(f"{tag} rs{self.world_size - 2}")  # the longest tag of its messages
+        if self._run.cluster.transport.is_busy:
+            raise Parted(f"collective {tag!r} while a message is in flight")
+        try:
+            if is_all_to_all(operation):
+                await self._all_to_alls(operation, vector, tag)
+            else:
+                await self._ring(operation, vector, tag)
+        except Crowded as error:
+            raise Parted(str(error)) from None
+        return self._result_of(operation, vector)
+
+    def _result_of(self, operation: Collective, vector: Array) -> Any:
+        is_sum = operation is direct_all_reduce or not is_all_to_all(operation)
+        # Shorter types are added in the order of the messages, because their rounding is part of the method.
+        if is_sum and vector.dtype == np.float32:
+            weights = np.ones(self.world_size, np.float32)
+            return self.values.call(self._run.experiment.task.weighted_sum, (weights, Each(vector, self.world_size)))
+        kernel = RESULTS[operation] if is_all_to_all(operation) else _RING_SUM
+        return self.values.call(kernel, (vector,))
+
+    async def _ring(self, operation: Collective, vector: Array, tag: str) -> None:
+        """Let the time of a ring all-reduce pass."""
+        shortcuts = self._run.collectives
+        await self.catch_up()
+        chunk = chunk_of(operation)
+        course, sent = shortcuts.course(vector, self.times, chunk)
+        if self.timeline.is_kept:
+            record_ring(self.timeline, shortcuts.rings.ring(vector, chunk), self.times, self.log.step, tag)
+        self._pass(course, sent)
+
+    async def _all_to_alls(self, operation: Collective, value: PyTree, tag: str) -> None:
+        """Let the time of a collective of `direct` pass."""
+        shortcuts = self._run.collectives
+        *before_each, after = kernels_of(operation, self.world_size)
+        for stage, before in zip(shortcuts.all_to_alls.stages(operation, value), before_each, strict=True):
+            record_kernels(self.timeline, before, self.times, self.log.step)
+            await self.catch_up()
+            course, arrivals = shortcuts.course_of_stage(stage, self.times)
+            if self.timeline.is_kept:
+                record_stage(self.timeline, stage, self.times, arrivals, self.log.step, tag + stage.suffix)
+            self._pass(course, stage.sent)
+        record_kernels(self.timeline, after, self.times, self.log.step)
+
+    def _pass(self, course: Course, sent: Ints) -> None:
+        """Move each rank to its end of a collective, and count its seconds and bytes."""
+        now = float(self._env.now)
+        with self.log.during("wait"):
+            self.times = now + np.maximum(0.0, course.ends - now)
+        self.log.charge_wait("transfer", course.transfer)  # type: ignore[arg-type]
+        self.log.count_sent(sent[:, 0], sent[:, 1])  # type: ignore[arg-type]
+
+    # --- time -------------------------------------------------------------------------------------------------
+
+    async def catch_up(self) -> None:
+        """Wait until the clock reaches the latest time of any rank."""
+        last = float(self.times.max())
+        if last > self._env.now:
+            await wait(self._env.at(last, lambda: None))
+
+    def set_time(self, time: float) -> None:
+        """Set the time of all ranks."""
+        self.times = np.full(len(self.ranks), time)
+
+    async def sleep(self, seconds: float) -> None:
+        """Let time pass for each rank."""
+        if type(seconds) not in (int, float) or not 0 <= seconds < np.inf:
+            self._part(f"sleep for {seconds!r} s")
+        self.times = self.times + seconds
+
+    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
+        """Run a single coroutine."""
+        if len(coroutines) != 1:
+            for coroutine in coroutines:
+                coroutine.close()
+            self._part("do several things at once")
+        return [await coroutines[0]]
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
+        """Refuse."""
+        coroutine.close()
+        self._part("spawn")
+
+    def _part(self, what: str) -> NoReturn:
+        raise Parted(f"ranks {self.ranks} {what}")
+
+    # --- steps ------------------------------------------------------------------------------------------------
+
+    def record(self, **values: Any) -> None:
+        """Add numbers to the rows of the current step."""
+        if any(isinstance(value, np.ndarray) for value in values.values()):
+            self._part("record arrays")
+        self.log.record(values)
+
+    async def checkpoint(self, step: int, models: Sequence[Params], state: Any = None) -> bool:  # noqa: ARG002 - it is alive
+        """End a step, and wait at a barrier if the schedule has one."""
+        self.end_step(step)
+        self._all_models = models
+        self.models = jax.tree.map(lambda leaf: row_of(leaf, 0), list(models))
+        return await self._run.steps.end(self)
+
+    def models_of_each(self) -> list[Sequence[Params]]:
+        """Return the models of each rank at the last checkpoint."""
+        models = list(self._all_models)
+        return [jax.tree.map(lambda leaf, i=place: row_of(leaf, i), models) for place in range(len(self.ranks))]
+
+    async def is_last(self, step: int) -> bool:
+        """Return whether time ends the run with a step."""
+        return self._run.resuming.is_last(step, is_over=self._run.barrier.is_last(self.earliest, step))
+
+    def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002 - all ranks end it now
+        """Close the rows of a step, and begin the next; without a trace, only the first rank keeps older ones."""
+        self.log.close_step(step)
+        self.step = step
+        rows = self.log.rows
+        if self._is_untraced and len(rows) > 1:
+            rows[-2] = {name: _of_first(value) for name, value in rows[-2].items()}
+
+    # --- what is known at the end -----------------------------------------------------------------------------
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the ranks can do nothing until a message comes."""
+        return self.log.is_only_waiting
+
+    def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
+        """Return the report of each rank; without `digests`, nothing more can be computed."""
+        self.times = np.maximum(self.times, self._env.now)  # until the end of the run, those that have ended wait
+        whole = self.log.report(lambda value: _column(value, read), "", 0)
+        reports = split_report(whole, self.timeline, is_untraced=self._is_untraced)
+        if digests is not None:
+            # Digests tell models apart by their identity, so all of them live until all digests are known.
+            models = self.models_of_each()
+            for report, own in zip(reports, models, strict=True):
+                report.digest = digests.of(own)
+        return reports
+
+
+async def run_all(program: Program, node: Rank, task: Task) -> None:
+    """Run a program in the vectorized engine; it ends only when the clock has reached the time of its last rank."""
+    await program(node, task)
+    await node.catch_up()
+
+
+def _of_first(value: Any) -> Any:
+    """Return the first rank's part of a value that may differ between ranks."""
+    return value[0].item() if isinstance(value, np.ndarray) else row_of(value, 0)
+
+
+def _column(value: Any, read: Callable[[Any], Any]) -> Any:
+    """Return the number that all ranks have, or a list with one for each."""
+    if isinstance(value, np.ndarray):
+        return value.tolist()
+    number = read(value)
+    if type(value) is Rows and number is not None:
+        return [each.item() for each in number]
+    return number

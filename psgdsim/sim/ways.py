@@ -1,0 +1,238 @@
+"""The nine ways of simulating beside plain events, and the conditions of each.
+
+A way changes what a run costs, never its times, bytes or parameters. Whatever chooses a way asks `Way.applies`, so this
+table is the only place that lists conditions. `tests/property/test_ways.py` holds each way against plain events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Set
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from pydantic import BaseModel, TypeAdapter
+from pydantic.fields import FieldInfo
+
+from psgdsim.scenario.disturbances.faults import Disconnect
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.schema import Scenario
+
+
+class Condition(NamedTuple):
+    """A requirement in words, and its test; None if only the running simulation can tell."""
+
+    text: str
+    holds: Callable[[Experiment], bool] | None = None
+
+
+@dataclass(frozen=True, eq=False)
+class Way:
+    """A way of simulating, by its name in `summary.json`."""
+
+    name: str
+    purpose: str
+    conditions: tuple[Condition, ...]
+
+    def applies(self, experiment: Experiment) -> bool:
+        """Return whether an experiment meets all conditions that are known before it runs."""
+        return all(each.holds(experiment) for each in self.conditions if each.holds is not None)
+
+
+# --- the scenario keys that the two engines support ---------------------------------------------------------------
+
+COMMON: Final = frozenset({
+    "name", "seed", "world_size", "model", "data", "batch_size", "global_batch_size", "optimizer", "strategy", "codec",
+    "topology", "hosts", "compute", "timed_as", "on_nonfinite", "epochs", "max_steps", "target_accuracy", "target",
+    "evaluate", "checkpoint.every", "checkpoint.keep", "checkpoint.restart", "checkpoint.read_rate", "trace", "plugins",
+    "sweep", "real",
+})  # fmt: skip
+"""The keys that both engines support; any key that an engine does not list must have its default."""
+
+OF_VECTORIZED: Final = COMMON | {"network"}
+OF_VECTORIZED_WITHOUT_SERVERS: Final = OF_VECTORIZED | {"codec_rate", "server_rate", "max_time"}
+OF_ARRIVALS_FIRST: Final = COMMON | {"max_time", "network.message_overhead.nbytes"}
+
+
+def _sets_only(section: BaseModel, keys: Set[str], prefix: str = "") -> bool:
+    """Return whether only these keys differ from their defaults; `a` includes all keys `a.b`."""
+    for name, field in type(section).model_fields.items():
+        key = prefix + name
+        value = getattr(section, name)
+        if key in keys or value == _default(field):
+            continue
+        has_listed_parts = any(each.startswith(f"{key}.") for each in keys)
+        if not (has_listed_parts and _sets_only(value, keys, f"{key}.")):
+            return False
+    return True
+
+
+def _default(field: FieldInfo) -> Any:
+    default = field.get_default(call_default_factory=True)
+    if isinstance(default, str):  # that of a quantity is written with its unit
+        return TypeAdapter(field.rebuild_annotation()).validate_python(default)
+    return default
+
+
+def _has_vectorized_keys(experiment: Experiment) -> bool:
+    keys = OF_VECTORIZED if experiment.strategy.num_servers else OF_VECTORIZED_WITHOUT_SERVERS
+    return _sets_only(experiment.scenario, keys)
+
+
+def _has_no_clock_on_server(experiment: Experiment) -> bool:
+    if not experiment.strategy.num_servers:
+        return True
+    # An evaluation by time needs the time at which the first rank ends a step, as `max_time` does.
+    return experiment.task.schedule.evaluate_seconds is None and not experiment.times_codec_on_device
+
+
+def _has_equal_messages(experiment: Experiment) -> bool:
+    task = experiment.task
+    has_equal_batches = task.global_rows % experiment.world_size == 0 and not task.partition.has_rates
+    return has_equal_batches and task.codec.pack is None and task.codec.unpack is None
+
+
+# --- the other conditions that take more than a line --------------------------------------------------------------
+
+
+def has_steady_links(experiment: Experiment) -> bool:
+    """Return whether no link ever changes or is cut."""
+    has_cuts = any(fault.effect(Disconnect) for fault in experiment.faults)
+    return not (has_cuts or experiment.changes)
+
+
+def has_fluid_messages(experiment: Experiment) -> bool:
+    """Return whether a message's time follows from its size and its links, without queues or time on a CPU."""
+    network = experiment.scenario.network
+    return network.model != "fifo" and not network.message_overhead.cpu
+
+
+def is_time_free(scenario: Scenario) -> bool:
+    """Return whether a scenario's values are the same whatever its `TIME_KEYS` are."""
+    follows_clock = scenario.max_time is not None or scenario.evaluate.seconds is not None
+    return not (scenario.strategy.build().steps.depends_on_time or scenario.faults or follows_clock)
+
+
+def _repeats(experiment: Experiment) -> bool:
+    strategy = experiment.strategy
+    return strategy.is_lock_step and strategy.steps.repeats_from is not None
+
+
+# --- the table ----------------------------------------------------------------------------------------------------
+
+_OWN_CLOCK: Final = Condition("no `timed_as`", lambda run: run.large is None)
+_MAY_ROUND: Final = Condition("no `Models.is_bitwise`", lambda run: not run.strategy.models.is_bitwise)
+_NO_TIMELINE: Final = Condition("`trace` is not `full`", lambda run: run.trace != "full")
+_STEADY_LINKS: Final = Condition("no `changes`, and no fault that cuts links", has_steady_links)
+_PAYS_OFF: Final = Condition("enough ranks, gradients or parameters to repay the compilation")
+
+NO_VALUES: Final = Way(
+    "no values",
+    "runs the programs on shapes: for the model `sized`, and wherever only the time is wanted",
+    (
+        Condition("no target that ends the run", lambda run: not run.task.schedule.has_target),
+        Condition("no program reads a number, and no size of a message depends on one"),
+    ),
+)
+VECTORIZED: Final = Way(
+    "vectorized",
+    "runs one program for all workers",
+    (
+        Condition("`Engines.vectorized`", lambda run: run.strategy.engines.vectorized),
+        Condition("two or more workers in lock step", lambda run: run.strategy.is_lock_step and run.world_size > 1),
+        _OWN_CLOCK,
+        _MAY_ROUND,
+        Condition(
+            "`execution: batched`; no `faults`, `changes` or `checkpoint.write_rate`; "
+            "with a server no `codec_rate`, `server_rate` or "
+            "`max_time`",
+            _has_vectorized_keys,
+        ),
+        Condition("with a server, no evaluation by time and no codec on a device", _has_no_clock_on_server),
+        Condition("each collective has a shortcut"),
+        _PAYS_OFF,
+    ),
+)
+TIMED_AS: Final = Way(
+    "timed_as",
+    "runs each program twice: a large model without values for the clock, and a small one for the values",
+    (Condition("`timed_as` describes another model than the scenario's", lambda run: run.large is not None),),
+)
+RETIMING: Final = Way(
+    "retiming",
+    "takes the values from a run of the same sweep that differs only in its clock",
+    (
+        Condition(
+            "no `Steps.depends_on_time`, `faults`, `max_time` or evaluation by time",
+            lambda run: is_time_free(run.scenario),
+        ),
+        Condition("the clock needs no values"),
+    ),
+)
+SHORTCUTS: Final = Way(
+    "shortcuts",
+    "computes a ring or an all-to-all as a whole, without its messages",
+    (
+        _NO_TIMELINE,
+        _STEADY_LINKS,
+        Condition("no `network.model: fifo`, and no CPU time per message", has_fluid_messages),
+        Condition("three or more members, whose messages share no link with each other or with other traffic"),
+    ),
+)
+SKIPPING: Final = Way(
+    "skipping",
+    "lets steps of a run without values pass whose outcome is known",
+    (
+        Condition("`Steps.repeats_from`, in lock step", _repeats),
+        _NO_TIMELINE,
+        _STEADY_LINKS,
+        Condition("for whole rounds, compute times without chance"),
+    ),
+)
+FUSED_STEPS: Final = Way(
+    "fused steps",
+    "computes a worker's local steps between two messages in one compiled loop",
+    (
+        Condition("a model that jax computes, without convolutions"),
+        Condition("batches of at most 1,024 samples, and neither `on_nonfinite` nor `shard`"),
+    ),
+)
+ARRIVALS_FIRST: Final = Way(
+    "arrivals first",
+    "finds when an asynchronous server gets each gradient, and then applies them in one compiled loop",
+    (
+        Condition("`Engines.arrivals_first`", lambda run: run.strategy.engines.arrivals_first is not None),
+        _OWN_CLOCK,
+        _MAY_ROUND,
+        Condition(
+            "`execution: batched`; no `faults`, `changes`, `checkpoint.write_rate`, `codec_rate` or `server_rate`; "
+            "of `network` only `message_overhead.nbytes`",
+            lambda run: _sets_only(run.scenario, OF_ARRIVALS_FIRST),
+        ),
+        Condition("no codec on a device", lambda run: not run.times_codec_on_device),
+        Condition("batches and messages of one size", _has_equal_messages),
+        Condition("messages meet on the server's link alone, and the workers' links have equal latency"),
+        _PAYS_OFF,
+    ),
+)
+SIDE_BY_SIDE: Final = Way(
+    "side by side",
+    "computes the gradients of several ranks at once, on threads, processes or devices",
+    (Condition("several cores or devices, and a model of at least 50,000 parameters or one of PyTorch"),),
+)
+
+WAYS: Final = (
+    NO_VALUES,
+    VECTORIZED,
+    TIMED_AS,
+    RETIMING,
+    SHORTCUTS,
+    SKIPPING,
+    FUSED_STEPS,
+    ARRIVALS_FIRST,
+    SIDE_BY_SIDE,
+)
+
+
+def names_of(used: Set[Way]) -> list[str]:
+    """Return the names of some ways, in the order of the table."""
+    return [way.name for way in WAYS if way in used]

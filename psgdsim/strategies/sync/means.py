@@ -1,0 +1,118 @@
+"""A rank's way to the mean gradient of all ranks, for `all_reduce`: the interface, and the plain way."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any, cast
+
+from psgdsim.base.types import Array, Params
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task, TrainState
+from psgdsim.strategies.common.averaging import Averager, Reducer
+from psgdsim.strategies.common.fusing import SUPPORTED, can_fuse
+from psgdsim.strategies.common.gradients import Contribution
+from psgdsim.strategies.common.state import Stateful, saved_as
+
+
+class MeanGradient(Stateful, ABC):
+    """Computes this rank's gradient in each step, and averages it with those of the others."""
+
+    def __init__(self, node: Node, task: Task) -> None:
+        self._node = node
+        self._task = task
+
+    async def init(self) -> TrainState:
+        """Return the initial model, or this rank's part of it."""
+        return cast(TrainState, await self._node.compute(self._task.init, 0, None))
+
+    @abstractmethod
+    async def start(self, params: Params) -> None:
+        """Initialize the codec states."""
+
+    @abstractmethod
+    async def __call__(self, params: Params, step: int) -> tuple[Array, Params]:
+        """Return this rank's loss, and the mean gradient in the form that `apply` takes."""
+
+    async def apply(self, state: TrainState, gradient: Params) -> TrainState:
+        """Return the state after the optimizer's step."""
+        return cast(TrainState, await self._node.compute(self._task.apply, state, gradient))
+
+    def staleness(self, _step: int, /) -> int:
+        """Return the age, in updates, of the gradient that a step applies."""
+        return 0
+
+    async def end(self) -> None:
+        """Wait for the sums that are in flight after the last step."""
+
+
+class InTurn(MeanGradient):
+    """Computes the gradient, then averages it, without overlap."""
+
+    kept = saved_as(average="_average")
+
+    def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:
+        super().__init__(node, task)
+        self._reducer = reducer
+        self._contribution = contribution
+        self._average: Averager
+        self._is_sum = False
+
+    async def start(self, params: Params) -> None:
+        """Initialize the codec state."""
+        node = self._node
+        rows = self._contribution.rows
+        # Dividing the sum within the optimizer's step saves a pass over the gradient.
+        total = None
+        if can_fuse(node, self._task, SUPPORTED | {"on_nonfinite"}):
+            total = await self._reducer.start_sum(node, self._task, params, rows)
+        self._is_sum = total is not None
+        self._average = total or await self._reducer.start(node, self._task, params, rows=rows)
+
+    async def __call__(self, params: Params, step: int) -> tuple[Array, Params]:
+        """Return this rank's loss, and the mean or the sum of all gradients."""
+        loss, own = await self._contribution(params, step)
+        return loss, await self._average(own, step)
+
+    async def apply(self, state: TrainState, gradient: Params) -> TrainState:
+        """Return the state after the optimizer's step."""
+        if not self._is_sum:
+            return await super().apply(state, gradient)
+        weight = 1 / self._node.world_size
+        return cast(TrainState, await self._node.compute(self._task.apply_sum, state, gradient, weight))
+
+
+class ByLayers(MeanGradient):
+    """Wraps a mean whose operations depend on the model's layers, as those of buckets and shards do.
+
+    A driver that runs one program with two models can then match each call as a whole (see `FastPaths.as_one`).
+    """
+
+    def __init__(self, node: Node, task: Task, make: Callable[[Node, Task], MeanGradient]) -> None:
+        super().__init__(node, task)
+        self._mean = make(node.unpaired, task)
+
+    @property
+    def snapshot(self) -> Any:
+        """The state of the wrapped mean."""
+        return self._mean.snapshot
+
+    @snapshot.setter
+    def snapshot(self, snapshot: Any) -> None:
+        self._mean.snapshot = snapshot
+
+    async def init(self) -> TrainState:
+        """Return the initial model, or this rank's part of it."""
+        return await self._node.as_one(self._mean.init())
+
+    async def start(self, params: Params) -> None:
+        """Initialize the codec states."""
+        await self._node.as_one(self._mean.start(params))
+
+    async def __call__(self, params: Params, step: int) -> tuple[Array, Params]:
+        """Return this rank's loss and the mean gradient."""
+        return await self._node.as_one(self._mean(params, step))
+
+    async def apply(self, state: TrainState, gradient: Params) -> TrainState:
+        """Return the state after the optimizer's step."""
+        return await self._node.as_one(self._mean.apply(state, gradient))
