@@ -42,15 +42,20 @@ MODEL_ARGUMENTS: Final = {
 """The same for `Model`."""
 
 
-class FormerTask:
-    """The base of `Task`, with the attribute that it has lost."""
+def with_last_ended(cls: type[T]) -> type[T]:
+    """Give `Task` the keyword and the attribute `last_ended`, which belong to its schedule."""
+    task_type: Any = cls
+    plain_init = task_type.__init__
 
-    schedule: Any
+    @functools.wraps(plain_init)
+    def init(self: Any, *positional: Any, last_ended: Callable[[], int] | None = None, **given: Any) -> None:
+        plain_init(self, *positional, **given)
+        if last_ended is not None:
+            object.__setattr__(self, "schedule", replace(self.schedule, last_ended=last_ended))
 
-    @property
-    def last_ended(self) -> Callable[[], int] | None:
-        """Returns the last step that the rank has ended or skipped, if it may skip any; see `Task.step_after`."""
-        return getattr(self.schedule, "last_ended", None)
+    task_type.__init__ = init
+    task_type.last_ended = property(operator.attrgetter("schedule.last_ended"))
+    return cls
 
 
 def with_flat_names(paths: Mapping[str, str]) -> Callable[[type[T]], type[T]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
@@ -42,6 +42,7 @@ class Schedule:
         former_ends: the steps at which a resumed simulation had ended before it was extended.
         evaluate_seconds: the time between evaluations [s], or None. An `EvaluationTimer` then chooses among the steps
             of `evaluate_every`.
+        last_ended: returns the last step that the rank has ended, if its driver may skip some.
     """
 
     steps_per_epoch: int
@@ -56,6 +57,7 @@ class Schedule:
     keep_best: Criterion | None = None
     former_ends: tuple[int, ...] = ()
     evaluate_seconds: float | None = None
+    last_ended: Callable[[], int] | None = None
 
     @property
     def _target(self) -> Target | None:
@@ -74,6 +76,8 @@ class Schedule:
 
     def step_after(self, step: int, /) -> int:
         """Return the step that a rank makes after one that it has ended."""
+        if self.last_ended is not None:
+            step = self.last_ended()
         return step + 1
 
     def is_checkpoint(self, step: int) -> bool:

@@ -20,7 +20,7 @@ from psgdsim.base.xla.jaxprs import equations
 from psgdsim.base.xla.jit import Held, jit_of, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.oriented import for_layout
-from psgdsim.compat.arguments import FormerTask
+from psgdsim.compat.arguments import with_last_ended
 from psgdsim.core.accumulation import accumulating
 from psgdsim.core.backward import FORWARD_SHARE, Backward
 from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
@@ -72,8 +72,9 @@ def _shared(make: Callable[[Task], T]) -> cached_property[T]:
     return cached_property(get)
 
 
+@with_last_ended
 @dataclass(frozen=True)
-class Task(FormerTask):
+class Task:
     """The model, data, optimizer and codec of a run, as functions that a strategy's program calls.
 
     Args:

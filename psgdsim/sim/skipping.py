@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, fields
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, Protocol
 
 from psgdsim.base.units import ROUNDING
 from psgdsim.core.columns import Step, row_of
-from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Counts
 from psgdsim.sim import ways
@@ -41,20 +40,9 @@ class _Run(Run, Protocol):
     saving: Saving
 
 
-@dataclass(frozen=True)
-class _SkippingSchedule(Schedule):
-    """A schedule whose next step follows the last that a rank has ended or skipped."""
-
-    last_ended: Callable[[], int] = field(kw_only=True, compare=False)
-
-    def step_after(self, _step: int) -> int:
-        return self.last_ended() + 1
-
-
 def with_skips(task: Task, node: Process) -> Task:
     """Return a task whose `steps` leave out those that a rank has skipped."""
-    settings = {each.name: getattr(task.schedule, each.name) for each in fields(Schedule)}
-    return task.derived(schedule=_SkippingSchedule(**settings, last_ended=lambda: node.step))
+    return task.derived(schedule=replace(task.schedule, last_ended=lambda: node.step))
 
 
 class _Start(NamedTuple):

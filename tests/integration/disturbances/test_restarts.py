@@ -71,6 +71,45 @@ def test_writing_reading_and_starting_take_their_times(tmp_path):
     assert parts["recovery from lost workers, and joins"] == pytest.approx(25)
 
 
+@pytest.mark.parametrize(("dtype", "per_parameter"), [("float32", 4 + 8), ("bfloat16", 2 + 4 + 8)])
+@pytest.mark.parametrize("shard", [None, {"stage": 3}], ids=["whole", "sharded"])
+def test_a_checkpoint_has_the_size_of_the_parameters_and_the_optimizer_in_memory(dtype, per_parameter, shard, tmp_path):
+    """ZeRO (arXiv 1910.02054, section 3.1) counts 12 bytes per parameter for Adam in mixed precision."""
+    large = {
+        "model": {"kind": "sized", "parameters": 8_000_000_000, "dtype": dtype, "layers": 4},
+        "optimizer": {"kind": "adamw", "learning_rate": 0.001},
+        "checkpoint": {"every": "4 steps", "write_rate": "1 GB/s"},
+    }
+    summary = run(tmp_path, FAIL | {"shard": shard}, **large, world_size=4, max_steps=6, faults=[]).summary
+    memory, pause = summary["device_memory"], summary["time_s"] - 6
+    assert pause == pytest.approx(8 * per_parameter / (4 if shard else 1))
+    assert pause == pytest.approx((memory["parameters"] + memory["optimizer"]) / 1e9)
+
+
+def test_a_lasting_cut_ends_a_pause_without_a_limit_and_is_named():
+    faults = [{"kind": "cut", "links": "host1.*", "at": "4.5 s"}, crash(0, 1.5, 1)]
+    slow = {"topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"}, "faults": faults}
+    with pytest.raises(RankFailed, match=r"cut of host1.*paused for 1800 s"):
+        run_scenario(scenario(FAIL | {"on_peer_loss": "wait"}, **CLOCK | SAVED | slow))
+
+
+def test_a_cut_after_the_final_model_does_not_fail_the_run():
+    slow = {
+        "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+        "compute": {"kind": "fixed_slow_set", "time": "1 s", "delay": "100 s", "ranks": [1]},
+    }
+    settings = scenario({"kind": "parameter_server", "sync": "async"}, **slow, faults=[])
+    calm = run_scenario(settings)
+    late = run_scenario(settings | {"faults": [{"kind": "cut", "links": "host1.*", "at": f"{calm.time + 1} s"}]})
+    assert (late.time, late.reports[-1].digest) == (calm.time, calm.reports[-1].digest)
+
+
+def test_the_summary_says_why_a_run_could_not_restart(tmp_path):
+    settings = scenario(FAIL, **CLOCK | SAVED, faults=[crash(1, 5.5)])
+    error = psgdsim.run(settings, out=tmp_path / "run", check=False).summary["error"]
+    assert error["notes"][0] == "the run cannot restart, because too few workers come back: not rank 1"
+
+
 def test_an_interval_in_seconds_counts_virtual_time():
     outcome = run_scenario(scenario(FAIL, faults=[crash(0, 11.5, 1)], checkpoint={"every": "4.5 s"}, **CLOCK))
     assert outcome.restarts[0].after_step == 10
