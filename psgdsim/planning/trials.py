@@ -19,6 +19,7 @@ from psgdsim.planning.axis import Axis
 from psgdsim.planning.methods import Knob, Variant, merged
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.report.metrics import metric_over
+from psgdsim.runs.head_start import HeadStart
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.retiming import is_time_free
 from psgdsim.runs.sweeps.plan import Job, Source, as_assignments, job_of, named
@@ -211,8 +212,9 @@ class Trials:
         if is_probe and own.timed_as is not None and is_time_free(own) and own.strategy.build().models.shard is None:
             setting, shown = merged(setting, _UNTIMED), shown | {"timed_as": "null"}
         job = job_of(self.source, setting, shown | self._labels, trial.seed)
-        # A step of a large model has thousands of messages.
-        return job._replace(source=None if before is None else before.folder, may_skip=own.timed_as is not None)
+        source = None if before is None else before.folder
+        may_skip = own.timed_as is not None  # a step of a large model has thousands of messages
+        return job._replace(head_start=HeadStart(source, may_skip))
 
     def _read(self, trial: Trial, folder: Path, length: int) -> Progress:
         try:

@@ -25,7 +25,6 @@ from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, identify, settings_of
 from psgdsim.runs.results.live import Live
 from psgdsim.runs.results.summary import summarize
-from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import has_noise_for_length
 from psgdsim.scenario.cluster import placement
@@ -97,7 +96,7 @@ def prepare(resolved: Scenario, mode: Mode, start: Start, stage: Callable[[str],
         notes += (NOT_SHARDED,)
     if mode == "real" and is_timed and (saved := resolved.checkpoint) and (saved.write_rate or saved.read_rate):
         notes += (NOT_EMULATED,)
-    reused = start.cache and start.cache.experiment(effective, start.source, time.perf_counter)
+    reused = start.cache and start.cache.experiment(effective, start.head_start.source, time.perf_counter)
     experiment = reused or build(effective, clock=time.perf_counter, is_timed=is_timed)
     identity = replace(identity, derived={**identity.derived, **_derived(resolved, experiment.scenario)})
     return Prepared(experiment, mode, identity, notes, started, compiled_before)
@@ -147,12 +146,13 @@ def execute_prepared(
 
 
 def continued(resolved: Scenario, folder: Path, start: Start) -> RunResult | None:
-    """Simulate a scenario from the last checkpoint of `start.source`, a shorter run of it; None if that fails."""
-    assert start.source is not None
+    """Simulate a scenario from the last checkpoint of its head start, a shorter run of it; None if that fails."""
+    source = start.head_start.source
+    assert source is not None
     if has_noise_for_length(resolved):
         return None
     try:
-        state = run_checkpoints.load(start.source, max(run_checkpoints.saved_steps(start.source), default=0))
+        state = run_checkpoints.load(source, max(run_checkpoints.saved_steps(source), default=0))
         return execute(resolved, "sim", folder, start._replace(state=state))
     except (CheckpointError, ScenarioError):
         return None
@@ -160,8 +160,9 @@ def continued(resolved: Scenario, folder: Path, start: Start) -> RunResult | Non
 
 def _origin(start: Start, outcome: Outcome) -> dict[str, str]:
     """Return the summary's entry for the other run that this one has taken values from."""
-    if start.source is not None and start.state is not None:
-        return {"continued_from": start.source.name}
+    source = start.head_start.source
+    if source is not None and start.state is not None:
+        return {"continued_from": source.name}
     return {"values_from": outcome.values_from} if outcome.values_from else {}
 
 
@@ -185,9 +186,11 @@ def _drive(
     before += [] if machines is None else placement.differences(experiment.scenario, machines)
     for line in [*experiment.lines(), *before]:
         logger.info(line)
-    source = start.source if start.state is None else None
-    retimed = source and retime(experiment, source, live, start.cache, may_skip=start.may_skip)
-    outcome = retimed or _run_in(mode, experiment, progress, live, machines, attempts)
+    outcome = None
+    if start.state is None:
+        outcome = start.head_start.outcome(experiment, live, start.cache)
+    if outcome is None:
+        outcome = _run_in(mode, experiment, progress, live, machines, attempts)
     check_divergence(experiment, outcome)
     outcome.warnings += warnings_after(experiment, outcome) if experiment.task.schedule.last_step else ()
     for line in outcome.warnings:

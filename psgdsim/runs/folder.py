@@ -16,11 +16,11 @@ from psgdsim.core.metrics.base import values_of
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Outcome
 from psgdsim.runs import results
+from psgdsim.runs.head_start import HeadStart, TaskCache
 from psgdsim.runs.results import backup, recovery
 from psgdsim.runs.results.identity import AS_WRITTEN, Identity, device_kinds
 from psgdsim.runs.results.live import Live
 from psgdsim.runs.results.summary import facts
-from psgdsim.runs.retiming import TaskCache
 from psgdsim.scenario.experiment import Experiment
 
 
@@ -33,11 +33,10 @@ class Start(NamedTuple):
         identity: the identity of a resumed run.
         spared: steps whose checkpoints must be kept.
         warnings: warnings about resuming it.
-        source: the folder of another run that `state` is from, or else one that differs only in its clock.
+        head_start: the other run that `state` is from; without a state, one that may have computed the same values.
         losses: the work that a real run has lost to each interruption.
         cache: the task that an earlier run of the same sweep worker has left.
         rows: the step rows that a real elastic run had before it was resumed.
-        may_skip: as in `retime`.
     """
 
     written: str
@@ -45,11 +44,10 @@ class Start(NamedTuple):
     identity: Identity | None = None
     spared: frozenset[int] = frozenset()
     warnings: tuple[str, ...] = ()
-    source: Path | None = None
+    head_start: HeadStart = HeadStart()
     losses: tuple[Any, ...] = ()
     cache: TaskCache | None = None
     rows: Sequence[dict[str, Any]] = ()
-    may_skip: bool = False
 
 
 def create(

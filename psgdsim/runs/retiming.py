@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import checkpoint
@@ -15,52 +15,14 @@ from psgdsim.core.metrics.base import WORKERS, Best
 from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results import RunResult, best, load_run, named_params, personal
-from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.results.summary import WORKER_COLUMNS
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.building.calibration import Clock
-from psgdsim.scenario.experiment import Experiment, with_clock
-from psgdsim.scenario.schema import TIME_KEYS
+from psgdsim.scenario.experiment import Experiment
 
 if TYPE_CHECKING:
     from psgdsim.sim.values.shapes import Shapes
 
 _WORDS: Final = {"": None, "True": True, "False": False}
-
-
-class TaskCache:
-    """The task of a sweep worker's previous run, if that was retimed; loading and tracing take longer than a clock."""
-
-    def __init__(self) -> None:
-        self._kept: _Retimed | None = None
-
-    def experiment(self, scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:
-        """Return an experiment with the kept task, if that has the same values; otherwise free that task."""
-        kept = self._kept
-        if kept and kept.source == source and untimed_settings(kept.experiment.scenario) == untimed_settings(scenario):
-            return with_clock(kept.experiment, scenario, clock)
-        self._kept = None
-        return None
-
-    def take_shapes(self) -> Shapes | None:
-        """Return the traces of the kept task and forget it: if retiming fails, it trains and may then have a state."""
-        kept, self._kept = self._kept, None
-        return kept and kept.shapes
-
-    def keep(self, source: Path, experiment: Experiment, shapes: Shapes) -> None:
-        """Keep the task of a run that has taken its values from `source`."""
-        self._kept = _Retimed(source, experiment, shapes)
-
-
-class _Retimed(NamedTuple):
-    source: Path
-    experiment: Experiment
-    shapes: Shapes
-
-
-def untimed_settings(scenario: Scenario) -> dict[str, Any]:
-    """Return the keys of a scenario that are neither at their defaults nor `TIME_KEYS`."""
-    return {name: value for name, value in settings_of(scenario).items() if name not in TIME_KEYS}
 
 
 def is_time_free(scenario: Scenario) -> bool:
@@ -71,11 +33,12 @@ def is_time_free(scenario: Scenario) -> bool:
 
 
 def retime(
-    experiment: Experiment, source: Path, journal: Journal, cache: TaskCache | None = None, *, may_skip: bool = False
+    experiment: Experiment, source: Path, journal: Journal, shapes: Shapes | None = None, *, may_skip: bool = False
 ) -> Outcome | None:
     """Return the outcome of a simulation with the values in a run folder; None if the clock needs the values.
 
     That is so where message sizes depend on the values, or the source has replaced non-finite updates.
+    `shapes` has the traces of earlier runs of the same task.
     With `may_skip`, rounds that repeat are skipped, which can change the seventh digit of a time.
     """
     from psgdsim.sim import ways
@@ -83,8 +46,7 @@ def retime(
     from psgdsim.sim.simulation import Simulation
     from psgdsim.sim.values.shapes import Shapes
 
-    cache = cache or TaskCache()
-    shapes = cache.take_shapes() or Shapes()
+    shapes = shapes or Shapes()
     try:
         run = load_run(source)
         evals = _evals(run)
@@ -107,7 +69,6 @@ def retime(
         _fill(outcome, experiment, run, journal)
     except (PsgdsimError, OSError, LookupError, ValueError):  # the source is damaged
         return None
-    cache.keep(source, experiment, shapes)
     return outcome
 
 

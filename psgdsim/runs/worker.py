@@ -15,7 +15,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -26,8 +26,8 @@ from psgdsim.base.log import messages_to
 from psgdsim.base.processes import PARENT_VARIABLE, reserve_stdout
 
 if TYPE_CHECKING:
+    from psgdsim.runs.head_start import TaskCache
     from psgdsim.runs.results import RunResult
-    from psgdsim.runs.retiming import TaskCache
     from psgdsim.scenario import Scenario
 
 MODULE: Final = "psgdsim.runs.worker"
@@ -48,9 +48,8 @@ class Request(NamedTuple):
     mode: str
     out: str
     hosts: Any = None
-    source: str | None = None
+    head_start: Mapping[str, Any] | None = None
     warnings: Sequence[str] = ()
-    may_skip: bool = False
     modules: Sequence[str] = ()
 
     def line(self) -> str:
@@ -95,7 +94,7 @@ def main(arguments: list[str]) -> None:
         return
     lines: SimpleQueue[str] = SimpleQueue()
     Thread(target=_listen, args=(lines,), daemon=True).start()
-    from psgdsim.runs.retiming import TaskCache
+    from psgdsim.runs.head_start import TaskCache
 
     cache = TaskCache()
     while True:
@@ -150,17 +149,16 @@ def carry_out(
     from psgdsim.runs import preflight
     from psgdsim.runs.execute import continued, execute
     from psgdsim.runs.folder import Start
+    from psgdsim.runs.head_start import HeadStart
     from psgdsim.scenario.cluster.hosts import Hosts
 
     mode = cast(preflight.Mode, request.mode)
     hosts = Hosts.from_document(request.hosts) if request.hosts else None
     folder, machines = preflight.check(resolved, mode, request.out, hosts)
-    source = None if request.source is None else Path(request.source)
-    start = Start(
-        request.written, warnings=tuple(request.warnings), source=source, cache=cache, may_skip=request.may_skip
-    )
+    head_start = HeadStart.from_document(request.head_start)
+    start = Start(request.written, warnings=tuple(request.warnings), head_start=head_start, cache=cache)
     result = None
-    if start.source and resolved.checkpoint:
+    if head_start.source and resolved.checkpoint:
         result, start = continued(resolved, folder, start), Start(request.written)
     return result or execute(resolved, mode, folder, start, machines, progress, stage)
 

@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.runs.results.identity import CODE, Identity, identify, settings_of
-from psgdsim.runs.retiming import is_time_free, untimed_settings
+from psgdsim.runs.head_start import HeadStart, can_share_values, values_key
+from psgdsim.runs.results.identity import identify, settings_of
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.cluster.placement import place
@@ -41,8 +41,7 @@ class Job(NamedTuple):
         written: the scenario as the user wrote it, with all settings applied except the seed.
         hosts: the machines assigned to it, if any.
         values_key: the same for jobs that differ only in their clock, and so have the same values; else empty.
-        source: the folder of a finished run with its values; or, if it has checkpoints, with the first of its steps.
-        may_skip: as in `retime`.
+        head_start: the work that it takes over from a finished run.
         is_added: whether a later call has added it to a sweep (see `additions`).
     """
 
@@ -56,9 +55,12 @@ class Job(NamedTuple):
     written: str
     hosts: Hosts | None = None
     values_key: str = ""
-    source: Path | None = None
-    may_skip: bool = False
+    head_start: HeadStart = HeadStart()
     is_added: bool = False
+
+    def with_source(self, folder: Path | None) -> Job:
+        """Return the job with its head start from the run in another folder, or from none."""
+        return self._replace(head_start=self.head_start._replace(source=folder))
 
     def change(self) -> str | None:
         """Return which file has changed since the sweep was planned, None if none has."""
@@ -158,24 +160,14 @@ def _none_is_valid(reasons: Iterable[str]) -> ScenarioError:
 
 def _jobs(found: Scenario, written: str, setting: Setting, seeds: Iterable[int], mode: str) -> Iterator[Job]:
     data, identity = found.model_dump(mode="json"), identify(found, mode)
-    shares_values = (
-        mode == "sim" and found.checkpoint is None and found.model.build().has_values and is_time_free(found)
-    )
+    shares_values = mode == "sim" and can_share_values(found)
     for number in seeds:
         seed = found.seed + number
         text = json.dumps({**data, "seed": seed}, ensure_ascii=False)
         seeded = found.model_copy(update={"seed": seed})
         key = replace(identity, settings=settings_of(seeded)).key
         job = Job("", {**setting, "seed": str(seed)}, text, key, identity.inputs, found.num_ranks, seeded, written)
-        yield job._replace(values_key=_values_key(identity, untimed_settings(seeded))) if shares_values else job
-
-
-def _values_key(identity: Identity, untimed: Mapping[str, Any]) -> str:
-    """Return the key of a run without its clock, and without the files that only the clock reads."""
-    text = json.dumps(untimed)
-    is_read = {name: name.startswith(CODE) or json.dumps(name) in text for name in identity.inputs}
-    inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}
-    return replace(identity, settings=untimed, inputs=inputs).key
+        yield job._replace(values_key=values_key(seeded, identity)) if shares_values else job
 
 
 def job_of(source: Source, setting: Setting, shown: Setting, seed: int) -> Job:

@@ -288,7 +288,9 @@ def _run_missing(
     say = logger.debug if is_quiet else logger.info
     show = logger.debug if is_quiet else log_progress
     # A new run takes neither values nor first steps from an outdated one, or it would pass them off as new.
-    missing = grouped(job._replace(source=None) if job.source in old else job for job in jobs if job.name not in kept)
+    missing = grouped(
+        job.with_source(None) if job.head_start.source in old else job for job in jobs if job.name not in kept
+    )
     if kept:
         say(f"{len(kept)} of {len(jobs)} runs are there already")
     if num_others := sum(each.error is None and each.folder.name not in kept for each in read_records(folder)):

@@ -32,4 +32,4 @@ class Sharing:
         """Return the first job whose values no running job is about to compute."""
         busy = {job.values_key for job in running} - self._sources.keys()
         job = next((job for job in waiting if job.values_key not in busy), None)
-        return job and job._replace(source=job.source or self._sources.get(job.values_key))
+        return job and job.with_source(job.head_start.source or self._sources.get(job.values_key))

@@ -16,7 +16,7 @@ from typing import IO, Final, Protocol
 
 from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.processes import start_module
-from psgdsim.runs.retiming import TaskCache
+from psgdsim.runs.head_start import TaskCache
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.worker import MODULE, Reply, Request, carry_out
 from psgdsim.scenario.parts.local_code import context_with_code
@@ -120,9 +120,8 @@ def request(job: Job, mode: str, out: Path) -> str:
 def _request(job: Job, mode: str, out: Path) -> Request:
     hosts = None if job.hosts is None else job.hosts.document()
     written = write({**parse(job.written, "").data, "seed": job.resolved.seed})
-    source = None if job.source is None else str(job.source.resolve())
     modules = unlisted_modules(job.resolved)
-    return Request(job.text, written, mode, str(out.resolve()), hosts, source, may_skip=job.may_skip, modules=modules)
+    return Request(job.text, written, mode, str(out.resolve()), hosts, job.head_start.document(), modules=modules)
 
 
 def run_all(

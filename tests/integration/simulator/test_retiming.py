@@ -11,7 +11,7 @@ from run_folders import assert_same_results, retimed
 
 import psgdsim
 from psgdsim.runs import execute
-from psgdsim.runs.retiming import TaskCache
+from psgdsim.runs.head_start import TaskCache
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.sharing import grouped
 

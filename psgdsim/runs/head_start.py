@@ -1,0 +1,114 @@
+"""The work that a run of a sweep takes over from a finished one: its first steps, or all its values by retiming.
+
+Sweeps, their workers and `execute` pass a `HeadStart` and a `TaskCache` along, and need not know how they are used.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from psgdsim.core.trace import Journal, Outcome
+from psgdsim.runs.results.identity import CODE, Identity, settings_of
+from psgdsim.runs.retiming import is_time_free, retime
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.calibration import Clock
+from psgdsim.scenario.experiment import Experiment, with_clock
+from psgdsim.scenario.schema import TIME_KEYS
+
+if TYPE_CHECKING:
+    from psgdsim.sim.values.shapes import Shapes
+
+
+class HeadStart(NamedTuple):
+    """The finished run that another one takes work from, if any.
+
+    Attributes:
+        source: the folder of a run with the same values; or, for a run with checkpoints, with the first of its steps.
+        may_skip: as in `retime`.
+    """
+
+    source: Path | None = None
+    may_skip: bool = False
+
+    def document(self) -> dict[str, Any]:
+        """Return it as JSON data, for a process that may have another working directory."""
+        source = None if self.source is None else str(self.source.resolve())
+        return {"source": source, "may_skip": self.may_skip}
+
+    @classmethod
+    def from_document(cls, document: Mapping[str, Any] | None) -> HeadStart:
+        """Return the head start that a `document` describes; an empty one for None."""
+        if document is None or document["source"] is None:
+            return cls()
+        return cls(Path(document["source"]), document["may_skip"])
+
+    def outcome(self, experiment: Experiment, journal: Journal, cache: TaskCache | None) -> Outcome | None:
+        """Return an experiment's outcome with the values of `source`; None if it must compute its own."""
+        if self.source is None:
+            return None
+        cache = cache or TaskCache()
+        shapes = cache.take_shapes()
+        outcome = retime(experiment, self.source, journal, shapes, may_skip=self.may_skip)
+        if outcome is not None:
+            cache.keep(self.source, experiment, shapes)
+        return outcome
+
+
+class TaskCache:
+    """The task of a sweep worker's previous run, if that was retimed; loading and tracing take longer than a clock."""
+
+    def __init__(self) -> None:
+        self._kept: _Retimed | None = None
+
+    def experiment(self, scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:
+        """Return an experiment with the kept task, if that has the same values; otherwise free that task."""
+        kept = self._kept
+        if (
+            kept
+            and kept.source == source
+            and _untimed_settings(kept.experiment.scenario) == _untimed_settings(scenario)
+        ):
+            return with_clock(kept.experiment, scenario, clock)
+        self._kept = None
+        return None
+
+    def take_shapes(self) -> Shapes:
+        """Return the traces of the kept task and forget it: if retiming fails, it trains and may then have a state."""
+        from psgdsim.sim.values.shapes import Shapes
+
+        kept = self._kept
+        self._kept = None
+        return Shapes() if kept is None else kept.shapes
+
+    def keep(self, source: Path, experiment: Experiment, shapes: Shapes) -> None:
+        """Keep the task of a run that has taken its values from `source`."""
+        self._kept = _Retimed(source, experiment, shapes)
+
+
+class _Retimed(NamedTuple):
+    source: Path
+    experiment: Experiment
+    shapes: Shapes
+
+
+def _untimed_settings(scenario: Scenario) -> dict[str, Any]:
+    """Return the keys of a scenario that are neither at their defaults nor `TIME_KEYS`."""
+    return {name: value for name, value in settings_of(scenario).items() if name not in TIME_KEYS}
+
+
+def can_share_values(scenario: Scenario) -> bool:
+    """Whether a scenario's simulation has values that also serve the scenarios that differ only in their clock."""
+    return scenario.checkpoint is None and scenario.model.build().has_values and is_time_free(scenario)
+
+
+def values_key(scenario: Scenario, identity: Identity) -> str:
+    """Return the key of a run without its clock, and without the files that only the clock reads."""
+    untimed = _untimed_settings(scenario)
+    text = json.dumps(untimed)
+    is_read = {name: name.startswith(CODE) or json.dumps(name) in text for name in identity.inputs}
+    inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}
+    return replace(identity, settings=untimed, inputs=inputs).key
