@@ -122,9 +122,8 @@ class Views:
                 self._supervisor.evict(member, effect.peer)
             elif not member.is_lost:
                 view, verdict = (effect.value, None) if isinstance(effect.value, View) else (None, effect.value)
-                if (
-                    verdict in (COMMITTED, CHANGING) and effect.request.step > before.step
-                ):  # a step, not only its copies
+                # A step, not only its copies.
+                if verdict in (COMMITTED, CHANGING) and effect.request.step > before.step:
                     self._fresh.clear()
                     verdict = CHANGING if self._leaving else verdict
                 reply = messages.Reply(effect.request.kind, effect.request.view, now, view, verdict)

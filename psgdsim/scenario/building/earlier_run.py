@@ -78,9 +78,8 @@ def _spec_of(keys: dict[str, Any], present: PartSpec, hashes: dict[str, str]) ->
     kind = keys["kind"]
     part = models[kind] if kind != present.kind and kind in models else present.part
     parameters = {key: value for key, value in keys.items() if key != "kind"}
-    if kind == present.kind and is_pretrained(
-        present
-    ):  # the same checkpoint may be elsewhere now, and the device another
+    if kind == present.kind and is_pretrained(present):
+        # The same checkpoint may be elsewhere now, and the device another.
         name = present.parameters["name"]
         is_moved = name != keys["name"] and hashes.get(keys["name"]) == _hash(present.build(), name)
         taken = ("device", "name", "revision") if is_moved else ("device",)

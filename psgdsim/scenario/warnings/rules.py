@@ -338,8 +338,8 @@ def _is_finite(value: Any) -> bool:
 def _unused_codec(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn if the codec was never used, as can happen with a user-defined strategy."""
     scenario = experiment.scenario
-    has_coded = experiment.task.has_coded or any(report.seconds["encode"] for report in outcome.reports)
-    if has_coded:
+    tasks = (experiment.task, experiment.clock_task)  # a retimed run only plays the second
+    if any(task.has_coded for task in tasks) or any(report.seconds["encode"] for report in outcome.reports):
         return None
     kind = scenario.strategy.kind
     if experiment.strategy.updates.is_postprocessed:

@@ -42,6 +42,15 @@ def test_a_retimed_run_equals_a_full_one(changes, tiny, tmp_path, monkeypatch):
     assert_same_results(found, psgdsim.run(scenario | SLOW, out=tmp_path / "full"))
 
 
+def test_a_codec_that_only_the_large_model_plays_counts_as_used(tiny, tmp_path):
+    large = {"parameters": 64 * 64, "layers": 1, "width": 64, "scale_rank": True}
+    scenario = tiny | {"timed_as": large, "codec": {"kind": "power_sgd", "rank": 2}, "max_steps": 1}
+    source = psgdsim.run(scenario, out=tmp_path / "source")
+    found = retimed(scenario | SLOW, source.folder, tmp_path / "retimed")
+    assert found.summary["values_from"] == "source"
+    assert found.summary["remarks"] == source.summary["remarks"]
+
+
 def test_a_retimed_run_does_not_keep_its_data_alive(tiny, tmp_path, monkeypatch):
     source, built, build = psgdsim.run(tiny, out=tmp_path / "source"), [], execute.build
     monkeypatch.setattr(execute, "build", lambda *args, **keys: built.append(build(*args, **keys)) or built[0])
