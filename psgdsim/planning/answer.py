@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from psgdsim.base.display import Block, Displayed
 from psgdsim.planning import figure, text
+from psgdsim.planning.large_models import compression_of
 from psgdsim.planning.search import Search
 from psgdsim.planning.standings import Point, Standings
 from psgdsim.planning.trials import Arm, Trial
@@ -84,7 +85,6 @@ def first_of_each(pairs: Iterable[tuple[str, _Value]]) -> dict[str, _Value]:
 def _point(search: Search, arm: Arm, index: int) -> Point:
     seeds = search.measured(arm, index)
     runs = [(*each.cost, each.steps, each.run.folder) for each in seeds if each.run]
-    large = (seeds[0].run and seeds[0].run.summary.get("timed_as")) or {}
     times, nbytes, steps, folders = zip(*runs, strict=True)
-    setting, ratios = search.trials.setting(Trial(arm, index), seeds[0].length), large.get("compression", {})
-    return Point(arm.name, setting, times, nbytes, steps, folders, compression=tuple(ratios.values()))
+    setting = search.trials.setting(Trial(arm, index), seeds[0].length)
+    return Point(arm.name, setting, times, nbytes, steps, folders, compression=compression_of(seeds[0].run))

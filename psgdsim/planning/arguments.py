@@ -9,10 +9,11 @@ from typing import Any, Final, SupportsFloat
 from psgdsim import scenario
 from psgdsim.base import units
 from psgdsim.base.errors import ScenarioError, nearest
-from psgdsim.base.wording import for_caller
 from psgdsim.core.metrics.base import GOALS, Criterion, metrics
 from psgdsim.planning.axis import Axis, read_axis
+from psgdsim.planning.large_models import check_learns
 from psgdsim.planning.methods import merged
+from psgdsim.planning.trials import needless_keys
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.runs.sweeps.plan import Source, as_assignments, check_seeds
 from psgdsim.scenario import Scenario
@@ -20,7 +21,6 @@ from psgdsim.scenario.building.privacy import ends_at_epsilon
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.schema import PLANNED, STOP_RULES
-from psgdsim.scenario.sweep import read_assignments
 from psgdsim.scenario.yaml.writer import as_yaml
 
 NUM_EVALUATIONS: Final = 50
@@ -96,13 +96,9 @@ def common_changes(
     source: Source, base: Scenario, given: dict[str, str], metric: str | None, notes: list[str]
 ) -> tuple[dict[str, str], Criterion, Experiment]:
     """Return the changes to the scenario that all runs have, the criterion, and the scenario's experiment."""
-    if not base.model.build().has_values:
-        raise ScenarioError(
-            f"model: expected one that learns, with timed_as for the large one; got {base.model.kind!r}"
-        )
+    check_learns(base)
     early_stops = sorted(STOP_RULES - {"epochs", "max_steps"})
-    is_idle = base.checkpoint is None or not (base.faults or base.checkpoint.write_rate)  # it would prevent retiming
-    common = merged(given, dict.fromkeys(("sweep", *early_stops, *["checkpoint"] * is_idle), "null"))
+    common = merged(given, dict.fromkeys(("sweep", *early_stops, *needless_keys(base)), "null"))
     if base.max_time is not None:
         notes.append("max_time is ignored: a run ends at the target or after its steps")
     if base.target is not None and base.target.patience is not None:
@@ -131,21 +127,3 @@ def common_changes(
         notes.append(f"evaluated every {interval} on up to {rows:,} samples; evaluate.every changes that")
     common |= {"evaluate.every": f"{every} steps", "epochs": "null", "max_steps": str(steps)}
     return common, Criterion(metric, goals[metric]), experiment
-
-
-def read_wider(source: Source, base: Scenario, common: Mapping[str, str], wider: Sequence[str]) -> dict[str, str]:
-    """Return the changes that give the second small model of `timed_as`; empty if there is none."""
-    if base.timed_as is None and wider:
-        raise ScenarioError(f"wider: expected a scenario with timed_as; got {wider[0]} without it")
-    if base.timed_as is None:
-        return {}
-    changes, model = read_assignments(wider, for_caller("--wider", "wider")), base.model.document()
-    if not changes and isinstance(model.get("width"), int):
-        changes = {"model.width": str(2 * model["width"])}
-    elif not changes and isinstance(model.get("hidden"), list) and model["hidden"]:
-        changes = {"model.hidden": as_yaml([2 * each for each in model["hidden"]])}
-    try:
-        scenario.read(source, as_assignments(merged(common, changes)))
-    except ScenarioError as error:
-        raise ScenarioError(str(error).partition("\n")[0].replace(override_label(""), "wider ")) from None
-    return changes

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base import units
 from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.scenario.schema import TIME_KEYS
 from psgdsim.scenario.sweep import split_values
 from psgdsim.scenario.yaml.writer import as_yaml
 
@@ -32,6 +33,11 @@ class Axis(NamedTuple):
     values: tuple[str, ...] = ("",)
     numbers: tuple[float, ...] = ()
     dimension: units.Dimension | None = None
+
+    @property
+    def is_timing(self) -> bool:
+        """Whether its key only sets the clock."""
+        return self.key.partition(".")[0] in TIME_KEYS
 
     def setting(self, index: int) -> dict[str, str]:
         """Return the override for one value."""

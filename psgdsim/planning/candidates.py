@@ -8,12 +8,12 @@ from typing import Any, Final
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.planning.large_models import compressed_alike
 from psgdsim.planning.methods import Variant, merged, of_sweep
 from psgdsim.planning.shortlist import Entry, entries, is_federated
 from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.codec_facts import has_rank
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.sweep import Setting
@@ -69,7 +69,7 @@ class Candidates:
             if overlap and found[0] is baseline:
                 keys = " and ".join(f"strategy.{key}: {value}" for key, value in overlap.items())
                 self.notes.append(f"{baseline.method} was given {keys}; the sweep's settings run as written")
-        self.variants = list(map(self._compressed_alike, found))
+        self.variants = [compressed_alike(variant, base, self._read) for variant in found]
         self.own = self._own()
 
     def scenarios(self) -> list[Scenario]:
@@ -96,8 +96,7 @@ class Candidates:
         """Return the keys with which a large model's gradients are sent during the backward pass."""
         from psgdsim.sim.refusals import check_simulated
 
-        large, task = self._experiment.large, self._experiment.task
-        if sum((task if large is None else large.task(task)).backward.leaf_nbytes) <= BUCKET:
+        if sum(self._experiment.clock_task.backward.leaf_nbytes) <= BUCKET:
             return {}
         for keys in _OVERLAP:
             try:
@@ -130,13 +129,6 @@ class Candidates:
                 entry = more
         return Variant(entry.method, entry.detail, _setting(entry), is_reserve=entry.is_reserve)
 
-    def _compressed_alike(self, variant: Variant) -> Variant:
-        """Let a rank grow with the width of `timed_as`, unless the user has decided."""
-        found = self._read(variant.setting) if self._base.timed_as else None
-        if not (found and found.timed_as and has_rank(found.codec)) or "scale_rank" in found.timed_as.model_fields_set:
-            return variant
-        return replace(variant, setting={**variant.setting, "timed_as.scale_rank": "true"})
-
     def _own(self) -> Variant:
         """Return the variant that equals the scenario's method; if there is none, add one."""
         base, baseline = self._base, self.variants[0]
@@ -150,7 +142,7 @@ class Candidates:
             if kinds == ["all_reduce"]
             else Variant(f"your {' with '.join(kinds)}")
         )
-        self.variants.append(self._compressed_alike(own))
+        self.variants.append(compressed_alike(own, base, self._read))
         return self.variants[-1]
 
 

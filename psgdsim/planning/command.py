@@ -23,7 +23,7 @@ from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.methods import Variant, merged, value_at
 from psgdsim.planning.search import Objective, Search
 from psgdsim.planning.trials import Arm, Runs, Trial, Trials
-from psgdsim.planning.widths import wider_steps
+from psgdsim.planning.widths import read_wider, wider_steps
 from psgdsim.report.compare.plans import ANSWER, LISTING, Listing, PlanRuns, is_plan
 from psgdsim.report.units import time_text
 from psgdsim.runs.console import console
@@ -122,7 +122,7 @@ def plan(
     )
     candidates, steps = Candidates(source, common, base, experiment, axis.key), int(experiment.task.schedule.last_step)
     arguments.check_axis(source, merged(common, candidates.variants[0].setting), axis)
-    second = arguments.read_wider(source, base, common, wider)
+    second = read_wider(source, base, common, wider)
     folder = Path("runs") / f"{base.name}-plan" if out is None else Path(out)
     with (
         console(quiet=quiet, announce=announce, progress=progress) as shown,

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from statistics import fmean
 from typing import Any, Final
 
+from psgdsim.planning.large_models import scales_rank
 from psgdsim.planning.standings import Standings
 from psgdsim.report.units import bytes_text, time_text
 
@@ -72,7 +73,7 @@ def sentences(plan: Standings) -> Iterator[str]:
     every = [point for points in (*plan.points, *plan.missed) for point in points.values()]
     named = {point.name.partition(", rate ")[0]: point.compression for point in every}
     if ratios := [f"{name}: {each[0]:.3g} and {each[1]:.3g}" for name, each in named.items() if each]:
-        how = " (ranks grow with the width)" * any("timed_as.scale_rank" in point.setting for point in every)
+        how = " (ranks grow with the width)" if any(scales_rank(point.setting) for point in every) else ""
         yield f"compression of the small and the large model{how}: {'; '.join(ratios)}"
 
 

@@ -10,9 +10,10 @@ from typing import Final
 from psgdsim.base.wording import for_caller
 from psgdsim.planning.answer import Plan
 from psgdsim.planning.candidates import Candidates
+from psgdsim.planning.large_models import MIN_ROUNDS
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.search import Search
-from psgdsim.planning.shortlist import MIN_ROUNDS, is_federated, longest_period
+from psgdsim.planning.shortlist import is_federated, longest_period
 from psgdsim.planning.trials import Trial
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.warnings.rules import UNUSED

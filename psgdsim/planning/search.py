@@ -12,8 +12,6 @@ from psgdsim.base.log import log_progress
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.trials import Arm, Progress, Trial, Trials
 from psgdsim.planning.tuning import Tuning
-from psgdsim.runs.retiming import is_time_free
-from psgdsim.scenario.schema import TIME_KEYS
 
 Objective = Literal["time", "bytes"]
 
@@ -52,7 +50,7 @@ class Search:
         self.left_out: dict[Variant, str] = {}
         self.indices = range(len(trials.axis.values))
         self.was_late, self._is_over_budget = False, is_late
-        self._is_timing = trials.axis.key.partition(".")[0] in TIME_KEYS
+        self._is_timing = trials.axis.is_timing
 
     def is_late(self) -> bool:
         """Whether the budget is used up; the caller leaves something undone if so."""
@@ -63,8 +61,7 @@ class Search:
 
     def home(self, variant: Variant, index: int) -> int:
         """Return the value of the axis at which a variant learns as it does at another."""
-        is_shared = self._is_timing and is_time_free(self.trials.scenario(variant, index))
-        return len(self.indices) // 2 if is_shared else index
+        return len(self.indices) // 2 if self.trials.learns_alike(variant, index) else index
 
     def alike(self, trial: Trial) -> list[Trial]:
         """Return a trial at all values of the axis at which it has the same values, so that it trains once."""

@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from psgdsim.planning.large_models import MIN_ROUNDS, limits_of
 from psgdsim.scenario import Scenario
 from psgdsim.strategies.base import Strategy
-
-MIN_ROUNDS: Final = 24
-"""With `timed_as`, periods are shortened until a run has this many rounds, because a large run has hundreds."""
 
 FRAGMENTS: Final = 4
 """The fragments of streaming DiLoCo; all of its periods are multiples of it."""
@@ -44,19 +42,21 @@ def is_federated(base: Scenario) -> bool:
 
 
 def longest_period(steps: int) -> int:
-    """Return the longest period under `timed_as`."""
+    """Return the longest period that leaves a run `MIN_ROUNDS` rounds."""
     return FRAGMENTS * max(1, steps // (MIN_ROUNDS * FRAGMENTS))
 
 
 def _usual(base: Scenario, steps: int) -> Iterator[Entry]:
+    limits = limits_of(base)
+
     def periods(*values: int, first: tuple[int, ...] = (8, 32)) -> Iterator[tuple[int, str, bool]]:
-        most = max(values) if base.timed_as is None else longest_period(steps)
+        most = longest_period(steps) if limits.has_short_periods else max(values)
         firsts = {each if 2 * each <= most else most for each in first}
         for period in sorted({each if 2 * each <= most else most for each in values}):
             yield period, f"period {period}", period not in firsts
 
     yield Entry("all-reduce")
-    if base.timed_as is None or base.timed_as.dtype == "float32":
+    if limits.gains_from_float16:
         yield Entry("float16", codec={"kind": "cast", "dtype": "float16"})
     yield Entry("8-bit all-reduce", _ALL_REDUCE | {"algorithm": "direct"}, _quantised(8))
     for rank in (16, 4, 1):
@@ -73,7 +73,7 @@ def _usual(base: Scenario, steps: int) -> Iterator[Entry]:
         )
     for period, detail, is_reserve in periods(2, 8, 32, 128, first=(8,)):
         yield Entry("SparseLoCo", {"kind": "sparse_loco", "period": period}, _IDENTITY, detail, is_reserve)
-    yield from _demo(base)
+    yield from _demo(base, limits.chunk)
     yield Entry("asynchronous server", {"kind": "parameter_server", "sync": "async"})
     yield Entry("gossip", {"kind": "sgp"})
 
@@ -95,7 +95,7 @@ def _streaming(period: int) -> dict[str, Any]:
     return {"kind": "streaming_diloco", "period": period, "fragments": FRAGMENTS, "delay": period // FRAGMENTS}
 
 
-def _demo(base: Scenario) -> Iterator[Entry]:
+def _demo(base: Scenario, chunk: int) -> Iterator[Entry]:
     """DeMo steps by signs, so it takes plain SGD at a learning rate that suits Adam."""
     own = base.optimizer.document()
     built = base.optimizer.build()
@@ -104,7 +104,6 @@ def _demo(base: Scenario) -> Iterator[Entry]:
         optimizer["schedule"] = own["schedule"]
     if built.is_like_adam:
         optimizer |= {"learning_rate": built.learning_rate, "groups": own["groups"]}
-    chunk = 64 if base.timed_as is None else 32  # a small model's matrices must fill it, like the large one's
     for share in (32, 128, 512):
         strategy = {"kind": "demo", "k": chunk**2 // share, "chunk": chunk}
         yield Entry("DeMo", strategy, _IDENTITY, f"k {strategy['k']}", share != 128, {"optimizer": optimizer})

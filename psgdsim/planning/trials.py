@@ -157,6 +157,10 @@ class Trials:
             self._scenarios[variant, index] = scenario.read(self.source, as_assignments(setting))
         return self._scenarios[variant, index]
 
+    def learns_alike(self, variant: Variant, index: int) -> bool:
+        """Whether a variant learns at all values of the axis as it does at one, so that it trains only once."""
+        return self.axis.is_timing and is_time_free(self.scenario(variant, index))
+
     def has_decay(self, variant: Variant) -> bool:
         """Whether a variant's learning rate decays over a number of steps, which longer runs stretch."""
         return "total_steps" in self._schedule(variant)
@@ -236,6 +240,13 @@ class Trials:
         """Return the best merit of a run's evaluations up to a step."""
         steps, values = metric_over(run, self.criterion.metric, "step")
         return max(map(self.criterion.merit, values[steps <= until].tolist()), default=-math.inf)
+
+
+def needless_keys(base: Scenario) -> list[str]:
+    """Return the keys of a scenario that change no answer, but would keep its measurements from being retimed."""
+    if base.checkpoint is not None and (base.faults or base.checkpoint.write_rate):
+        return []
+    return ["checkpoint"]
 
 
 def _error_in(folder: Path) -> str:

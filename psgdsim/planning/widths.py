@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from psgdsim import scenario
+from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import log_progress
+from psgdsim.base.wording import for_caller
 from psgdsim.planning.methods import Variant, merged, neighbour
 from psgdsim.planning.search import MAX_LEADERS, Search
 from psgdsim.planning.trials import Arm, Trial, Trials
+from psgdsim.runs.sweeps.plan import Source, as_assignments
+from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.timed_as import width_of
 from psgdsim.scenario.codec_facts import has_rank, with_rank_times
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.reading.diagnostics import override_label
+from psgdsim.scenario.sweep import read_assignments
 from psgdsim.scenario.yaml.writer import as_yaml
 
 NEAR: Final = 2
@@ -21,6 +28,24 @@ NEAR: Final = 2
 
 MAX_LONGER: Final = 2
 """With the wider model, a leader is given up once a run of this many times its steps with the other one has missed."""
+
+
+def read_wider(source: Source, base: Scenario, common: Mapping[str, str], wider: Sequence[str]) -> dict[str, str]:
+    """Return the changes that give the second small model of `timed_as`; empty if there is none."""
+    if base.timed_as is None and wider:
+        raise ScenarioError(f"wider: expected a scenario with timed_as; got {wider[0]} without it")
+    if base.timed_as is None:
+        return {}
+    changes, model = read_assignments(wider, for_caller("--wider", "wider")), base.model.document()
+    if not changes and isinstance(model.get("width"), int):
+        changes = {"model.width": str(2 * model["width"])}
+    elif not changes and isinstance(model.get("hidden"), list) and model["hidden"]:
+        changes = {"model.hidden": as_yaml([2 * each for each in model["hidden"]])}
+    try:
+        scenario.read(source, as_assignments(merged(common, changes)))
+    except ScenarioError as error:
+        raise ScenarioError(str(error).partition("\n")[0].replace(override_label(""), "wider ")) from None
+    return changes
 
 
 def wider_steps(search: Search, baseline: str, wider: Mapping[str, str]) -> dict[tuple[Arm, int], float]:
