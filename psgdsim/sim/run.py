@@ -204,6 +204,20 @@ def run_clock(experiment: Experiment) -> Outcome:
     return outcome
 
 
+def run_timed(experiment: Experiment) -> Outcome:
+    """Simulate only the timing of an experiment, which must not depend on array values; it has no models or losses.
+
+    Raises:
+        PsgdsimError: the run fails.
+    """
+    simulation = Simulation(experiment, values=Shapes())
+    simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
+    outcome = simulation.run()
+    if outcome.error is not None:
+        raise outcome.error
+    return outcome
+
+
 def _named(engine: Engine, outcome: Outcome) -> Outcome:
     """Return an outcome that names its engine and its devices."""
     outcome.engine = engine

@@ -13,11 +13,9 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from psgdsim.cli.verify.checks import Check, compare
-from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values.shapes import Shapes
+from psgdsim.scenario.experiment import build
+from psgdsim.sim.run import run_timed
 from psgdsim.testing.schedules import tiny_scenario
 
 COMPUTE: Final[dict[str, dict[str, Any]]] = {
@@ -83,20 +81,6 @@ def run_server(num_workers: int, num_gradients: int, compute: str = "exponential
     outcome = run_timed(build(from_dict(scenario)))
     counts = sum((Counter(report.staleness) for report in outcome.reports[:num_workers]), Counter[int | float]())
     return ServerRun(outcome.time / outcome.reports[num_workers].rows[-1]["version"], counts)
-
-
-def run_timed(experiment: Experiment) -> Outcome:
-    """Simulate only the timing of an experiment, which must not depend on array values; it has no models or losses.
-
-    Raises:
-        PsgdsimError: the run fails.
-    """
-    simulation = Simulation(experiment, values=Shapes())
-    simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
-    outcome = simulation.run()
-    if outcome.error is not None:
-        raise outcome.error
-    return outcome
 
 
 class OrderStatistic(NamedTuple):

@@ -10,12 +10,13 @@ from typing import Any, Final
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.cli.verify.checks import Check, compare
-from psgdsim.cli.verify.servers import OrderStatistic, four_errors, run_timed
+from psgdsim.cli.verify.servers import OrderStatistic, four_errors
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.data.base import Partition
 from psgdsim.models.base import Model
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.sim.run import run_timed
 from psgdsim.strategies.coded.codes import CodeName
 from psgdsim.strategies.delay_compensation import constant
 from psgdsim.testing.schedules import Spec, tiny_scenario

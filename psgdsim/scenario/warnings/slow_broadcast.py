@@ -74,7 +74,7 @@ def _seconds(experiment: Experiment) -> tuple[float, float]:
 
 def _frames(experiment: Experiment, num: int) -> tuple[int, int]:
     """Return the sizes of an encoded update and of an encoded part, before any entropy coding [byte]."""
-    task = experiment.task if experiment.large is None else experiment.large.task(experiment.task)
+    task = experiment.clock_task
     codec, like = for_layout(task.codec, task.model.layout), task.backward.shapes
     cut = parts_of(task.codec, num).cut
     part = jax.eval_shape(lambda update: jax.tree.map(lambda leaf: leaf[0], cut(update)), like)
