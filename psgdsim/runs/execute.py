@@ -31,11 +31,11 @@ from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.own_parts import with_all_plugins
+from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 
 NOT_EMULATED: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
 NOT_SHARDED: Final = "strategy.shard is only simulated: real ranks keep whole models, and compute the same values"
-NOT_TIMED: Final = "timed_as has no effect in real mode: times and bytes are those of the model that is trained"
 
 
 class Prepared(NamedTuple):
@@ -89,9 +89,9 @@ def prepare(resolved: Scenario, mode: Mode, start: Start, stage: Callable[[str],
     compiled_before = compile_clock().seconds
     is_timed = mode == "sim" or resolved.real.emulate != "none"
     identity = start.identity or identify(resolved, mode)  # hash first, so later edits do not count as read
-    effective, notes = resolved, tuple[str, ...]()
-    if mode == "real" and resolved.timed_as is not None:
-        effective, notes = resolved.model_copy(update={"timed_as": None}), (NOT_TIMED,)
+    ignored = [key for key in NULL_IN_REAL_MODE if mode == "real" and getattr(resolved, key) is not None]
+    notes = tuple(f"{key} has no effect in real mode: {NULL_IN_REAL_MODE[key]}" for key in ignored)
+    effective = resolved.model_copy(update=dict.fromkeys(ignored)) if ignored else resolved
     if mode == "real" and resolved.strategy.build().models.shard is not None:
         notes += (NOT_SHARDED,)
     if mode == "real" and is_timed and (saved := resolved.checkpoint) and (saved.write_rate or saved.read_rate):

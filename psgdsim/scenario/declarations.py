@@ -24,6 +24,8 @@ class Key:
             rank settings within each of its values, because a faster network that wins is no finding.
         sets_batch_time: whether a measured compute time depends on it.
         is_planned: whether `plan` chooses its value, so that it cannot be the key of `--over`.
+        in_real_mode: if real mode sets the key to null, what holds there instead, for a warning. Simulations that are
+            compared with real runs then set it to null too.
     """
 
     affects: Affects
@@ -31,6 +33,7 @@ class Key:
     is_condition: bool = False
     sets_batch_time: bool = False
     is_planned: bool = False
+    in_real_mode: str | None = None
 
 
 def key(affects: Affects, description: str, default: Any = PydanticUndefined, **traits: Any) -> Any:
@@ -41,16 +44,20 @@ def key(affects: Affects, description: str, default: Any = PydanticUndefined, **
 
 
 def declared(model: type[BaseModel], holds: Callable[[Key], bool]) -> frozenset[str]:
-    """Return the keys whose declaration meets a condition.
+    """Return the keys whose declaration meets a condition."""
+    return frozenset(name for name, declaration in declarations_of(model).items() if holds(declaration))
+
+
+def declarations_of(model: type[BaseModel]) -> dict[str, Key]:
+    """Return the declaration of each key.
 
     Raises:
         TypeError: a key has no declaration.
     """
-    found = set()
+    found = {}
     for name, field in model.model_fields.items():
         declaration = next((each for each in field.metadata if isinstance(each, Key)), None)
         if declaration is None:
             raise TypeError(f"the scenario key {name!r} has no declaration; define it with key(), not Field()")
-        if holds(declaration):
-            found.add(name)
-    return frozenset(found)
+        found[name] = declaration
+    return found

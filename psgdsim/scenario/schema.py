@@ -30,7 +30,7 @@ from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import Level
 from psgdsim.models.sized import Dtype, Layers, Parameters
 from psgdsim.scenario.checks import broken_rules, misfits
-from psgdsim.scenario.declarations import declared, key
+from psgdsim.scenario.declarations import declarations_of, declared, key
 from psgdsim.scenario.disturbances.changes import Change
 from psgdsim.scenario.disturbances.faults import Fault
 from psgdsim.scenario.parts.families import FAMILIES
@@ -345,6 +345,7 @@ class Scenario(Section):
         default=None,
         is_condition=True,
         sets_batch_time=True,
+        in_real_mode="times and bytes are those of the model that is trained",
     )
     on_nonfinite: Literal["fail", "skip"] | None = key(
         "values",
@@ -489,3 +490,7 @@ CHANGEABLE: Final = declared(Scenario, lambda each: each.on_resume != "fixed")
 STOP_RULES: Final = declared(Scenario, lambda each: each.on_resume == "stop rule")
 BATCH_TIME_KEYS: Final = declared(Scenario, lambda each: each.sets_batch_time)
 PLANNED: Final = declared(Scenario, lambda each: each.is_planned)
+NULL_IN_REAL_MODE: Final = {
+    name: each.in_real_mode for name, each in declarations_of(Scenario).items() if each.in_real_mode
+}
+"""The keys that real mode sets to null, each with what holds there instead."""

@@ -23,7 +23,7 @@ from psgdsim.scenario.experiment import MAX_FULL, build, network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import Objects, WithObjects
-from psgdsim.scenario.schema import BATCH_TIME_KEYS
+from psgdsim.scenario.schema import BATCH_TIME_KEYS, NULL_IN_REAL_MODE
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.yaml.reader import parse
@@ -133,8 +133,7 @@ def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:
         return {"name": stored.name, **settings_of(stored)}
     identity.import_plugins()
     data = dict(parse(read_text(file), str(file)).data)
-    if "timed_as" in identity.derived:  # a real run has ignored it
-        data["timed_as"] = None
+    data |= {key: None for key in NULL_IN_REAL_MODE if key in identity.derived}  # a real run has ignored them
     keys = {re.split(r"[.=]", change)[0].strip() for change in changes}
     if "compute" in identity.derived and not keys & {*BATCH_TIME_KEYS, "include"}:
         data["compute"] = identity.derived["compute"]  # a new measurement would only add noise

@@ -27,6 +27,7 @@ from psgdsim.runs.results import RunResult
 from psgdsim.runs.run import run
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 from psgdsim.sim.run import run_clock
 
 SECONDS: Final = 2.0
@@ -162,7 +163,8 @@ def calibrate(
     Raises:
         PsgdsimError: the scenario is not valid, or cannot be run for real.
     """
-    resolved = scenario.read(scenario.read(source, overrides), [*UNDISTURBED, "timed_as=null", "real.processes=local"])
+    ignored = [f"{key}=null" for key in NULL_IN_REAL_MODE]
+    resolved = scenario.read(scenario.read(source, overrides), [*UNDISTURBED, *ignored, "real.processes=local"])
     if not resolved.model.build().has_values:
         raise ScenarioError(f"model: {resolved.model.kind!r} computes nothing that could be timed")
     with some_template(), folder_for(None) as folder:

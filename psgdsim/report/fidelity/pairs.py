@@ -23,6 +23,7 @@ from psgdsim.report.compare.statistics import rate, until
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.run import run
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 
 Emulation = Literal["none", "user", "kernel"]
 Source = Scenario | Mapping[str, Any] | str | os.PathLike[str]
@@ -115,7 +116,9 @@ def compare(
         raise PsgdsimError(f"repeat: expected at least 1; got {repeat}")
     given = scenario.read(source, overrides)
     how = emulate or ("user" if given.real.emulate == "none" and hosts is None else given.real.emulate)
-    changes = [f"real.emulate={how}", "timed_as=null", *["trace=steps"] * (given.trace == "off")]
+    changes = [f"real.emulate={how}", *(f"{key}=null" for key in NULL_IN_REAL_MODE)]
+    if given.trace == "off":
+        changes.append("trace=steps")
     with folder_for(out) as folder, some_template():
         simulated = run(given, quiet=True, out=folder / "sim", overrides=changes)
         resolved = scenario.load(simulated.folder / "scenario.yaml")  # a measured compute time is measured once
