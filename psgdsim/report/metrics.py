@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Literal, SupportsFloat
+from typing import Literal, SupportsFloat
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
 from psgdsim.compat.summaries import is_of_early_release
 from psgdsim.core.privacy import EPSILON
+from psgdsim.report.large_models import whose
 from psgdsim.runs.results import RunResult, progress
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.stored import scenario_data
@@ -79,11 +80,6 @@ def speedups(
 def label_of(metric: str, results: Iterable[RunResult] = ()) -> str:
     """Return the label of a metric of some runs in plots and tables."""
     return METRICS.get(metric, metric) + whose(result.summary for result in results)
-
-
-def whose(summaries: Iterable[Mapping[str, Any]]) -> str:
-    """Return the end of a metric's label: runs with `timed_as` have the times of another model than their metrics."""
-    return next((f" of {summary['metrics_of']}" for summary in summaries if "metrics_of" in summary), "")
 
 
 def added_metrics(results: Iterable[RunResult]) -> list[str]:

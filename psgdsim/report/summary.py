@@ -8,6 +8,8 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from psgdsim.report.large_models import model_rows
+
 MAX_SPANS: Final = 4
 """With more ranges of ranks, the summary only counts the devices."""
 
@@ -15,7 +17,7 @@ MAX_SPANS: Final = 4
 def summary_rows(summary: Mapping[str, Any], folder: object) -> dict[str, str]:
     """Return the key numbers that a run has, by their names."""
     final = summary.get("final") or {}
-    sent, large = summary.get("bytes") or {}, summary.get("timed_as")
+    sent = summary.get("bytes") or {}
     rows = {
         "status": summary.get("status"),
         "mode": summary.get("mode"),
@@ -30,8 +32,7 @@ def summary_rows(summary: Mapping[str, Any], folder: object) -> dict[str, str]:
         "restarts": _restarts(summary.get("restarts")),
         **_membership(summary.get("membership")),
         **_efficiency(summary),
-        "timed as": large and f"{large['parameters']:,} parameters of {large['dtype']}",
-        "results of": large and f"the small model, of {large['small_parameters']:,} parameters",
+        **model_rows(summary),
         "per device": _memory(summary.get("device_memory")),
         "test accuracy": _number(final.get("test_accuracy"), ".4f"),
         "test loss": _number(final.get("test_loss"), ".6g"),

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from psgdsim.report.compare.differences import swept_settings
+from psgdsim.report.large_models import probe_warnings
 from psgdsim.runs.results import write_text
 from psgdsim.runs.sweeps import SweepResult
 
@@ -100,5 +101,4 @@ def plan_warnings(plan: SweepResult, runs: Iterable[Path]) -> Iterator[str]:
         f"{folder} is a plan: only the last stage of each candidate counts, poor ones were stopped early, and most "
         f"have runs at one value only; {folder / 'plan.csv'} has its answer"
     )
-    if any((swept_settings(run) or {}).get("timed_as") == "null" for run in runs):
-        yield f"runs without timed_as have no meaningful times or bytes; {folder / 'plan.csv'} has the large model's"
+    yield from probe_warnings((swept_settings(run) or {} for run in runs), folder / "plan.csv")

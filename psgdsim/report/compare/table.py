@@ -19,6 +19,7 @@ from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varyin
 from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
 from psgdsim.report.compare.speedup import baseline_warnings, baselines, of_mode, speedup
 from psgdsim.report.compare.statistics import MEASURES, Interval, interval, summary_number, until
+from psgdsim.report.large_models import model_warnings, whose
 from psgdsim.report.metrics import (
     LOSSES,
     added_metrics,
@@ -30,7 +31,6 @@ from psgdsim.report.metrics import (
     own_target,
     require_metric,
     value_of,
-    whose,
 )
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.progress import is_emulated, num_models
@@ -274,8 +274,7 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
         )
     if len({run.result.summary[SIZE] for run in runs}) > 1:
         yield from baseline_warnings(runs)
-    if owner := whose(run.result.summary for run in runs):
-        yield f"with timed_as, losses and accuracies are those{owner}; times and bytes are the large model's"
+    yield from model_warnings(run.result.summary for run in runs)
     if ranking.target is None and len(ranking.ranked) > 1 and (own := own_target(run.result for run in runs)):
         flags = f"--metric {own[0]} " * (own[0] != "test_accuracy") + f"--target {own[1]:g}"
         arguments = f"metric={own[0]!r}, " * (own[0] != "test_accuracy") + f"target={own[1]:g}"

@@ -11,7 +11,8 @@ from psgdsim.report.compare.formats import extent, mean_text
 from psgdsim.report.compare.ranking import some_settings
 from psgdsim.report.compare.statistics import Interval, is_significant
 from psgdsim.report.compare.table import CLOSEST, Comparison
-from psgdsim.report.metrics import METRICS, label_of, whose
+from psgdsim.report.large_models import whose
+from psgdsim.report.metrics import METRICS, label_of
 from psgdsim.report.units import bytes_text, time_text
 
 

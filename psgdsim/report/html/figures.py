@@ -19,6 +19,7 @@ from psgdsim.report.compare.speedup import models_text
 from psgdsim.report.compare.statistics import Interval, interval
 from psgdsim.report.html.plot_style import MAX_CURVES, as_text, curve, faint, mark, new_figure
 from psgdsim.report.html.question import is_condition, swept_keys
+from psgdsim.report.large_models import whose
 from psgdsim.report.metrics import (
     METRICS,
     Quantity,
@@ -29,7 +30,6 @@ from psgdsim.report.metrics import (
     metric_over,
     middle_run,
     recorded_metrics,
-    whose,
 )
 from psgdsim.report.plots.colours import Style, curve_style, styles_of
 from psgdsim.report.plots.curves import SHADES

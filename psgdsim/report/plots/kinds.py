@@ -13,7 +13,8 @@ from psgdsim.base.io.csv_files import table_text
 from psgdsim.report import series
 from psgdsim.report.compare.formats import without_nan
 from psgdsim.report.compare.groups import SIZE, Group, Run, groups, runs_of, without
-from psgdsim.report.metrics import Quantity, middle_run, whose
+from psgdsim.report.large_models import whose
+from psgdsim.report.metrics import Quantity, middle_run
 from psgdsim.report.plots.bands import plot_bands
 from psgdsim.report.plots.breakdown import plot_breakdown, plot_staleness
 from psgdsim.report.plots.colours import styles_of

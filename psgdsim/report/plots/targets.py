@@ -10,7 +10,8 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.groups import SIZE, Run, groups
 from psgdsim.report.compare.statistics import interval, until
-from psgdsim.report.metrics import label_of, require_metric, whose
+from psgdsim.report.large_models import whose
+from psgdsim.report.metrics import label_of, require_metric
 from psgdsim.report.plots.colours import Style, styles_of
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.legends import legend_below, mark_cuts

@@ -1,0 +1,35 @@
+"""The words of reports for runs with `timed_as`: their metrics are a small model's, and their times a large one's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+
+def whose(summaries: Iterable[Mapping[str, Any]]) -> str:
+    """Return the end of a metric's label: runs with `timed_as` have the times of another model than their metrics."""
+    return next((f" of {summary['metrics_of']}" for summary in summaries if "metrics_of" in summary), "")
+
+
+def model_rows(summary: Mapping[str, Any]) -> dict[str, str]:
+    """Return the rows of a run's key numbers that name its two models; none if it has only one."""
+    large = summary.get("timed_as")
+    if not large:
+        return {}
+    return {
+        "timed as": f"{large['parameters']:,} parameters of {large['dtype']}",
+        "results of": f"the small model, of {large['small_parameters']:,} parameters",
+    }
+
+
+def model_warnings(summaries: Iterable[Mapping[str, Any]]) -> Iterator[str]:
+    """Yield a warning if some runs have their metrics and their times from different models."""
+    if owner := whose(summaries):
+        yield f"with timed_as, losses and accuracies are those{owner}; times and bytes are the large model's"
+
+
+def probe_warnings(settings: Iterable[Mapping[str, str]], table: Path) -> Iterator[str]:
+    """Yield a warning if the settings of some runs of a plan leave out the large model; `table` has its answer."""
+    if any(setting.get("timed_as") == "null" for setting in settings):
+        yield f"runs without timed_as have no meaningful times or bytes; {table} has the large model's"
