@@ -272,7 +272,8 @@ class Draw:
         self.scenario["max_steps"] = choice([5, 7])
         self.scenario["trace"] = choice([None, "off", "steps", "full"])
         self._add_part("strategy", "strategy")
-        self._grow(self._problems())
+        if self._world_size < MANY_WORKERS:  # so many copies of a drawn model would take minutes
+            self._grow(self._problems())
         self._vary_strategy()
 
     def _add_global_batch(self) -> None:

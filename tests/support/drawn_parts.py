@@ -32,6 +32,7 @@ FIXED = {
     ("text", "context"): 8,
     ("chat", "path"): str(ROOT / "scenarios" / "pretrained" / "help_desks.jsonl"),
     ("chat", "length"): 96,
+    ("transformer", "depth"): 2,
     ("none", "num_samples"): 600,
     ("pareto", "shape"): 2.0,  # below 1 the mean is infinite, and a periodic change would go on for ages
     ("availability", "path"): str(ROOT / "tests" / "support" / "short_outages.csv"),
