@@ -33,6 +33,8 @@ FIXED = {
     ("chat", "path"): str(ROOT / "scenarios" / "pretrained" / "help_desks.jsonl"),
     ("chat", "length"): 96,
     ("transformer", "depth"): 2,
+    ("async_diloco", "period"): 3,  # `dynamic_period` cannot shorten a period of one step
+    ("halos", "period"): 3,
     ("none", "num_samples"): 600,
     ("pareto", "shape"): 2.0,  # below 1 the mean is infinite, and a periodic change would go on for ages
     ("availability", "path"): str(ROOT / "tests" / "support" / "short_outages.csv"),

@@ -18,6 +18,7 @@ from drawn_parts import schema_of
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import FAMILY_KEY
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 from psgdsim.sim.run import run_sim
@@ -99,12 +100,16 @@ def _run(text: str) -> tuple[str, list[str]]:
 
 def _runs(scenario: dict[str, Any], key: str, values: list[Any]) -> Iterator[tuple[str, list[str]]]:
     """Yield the runs without a key and with each value that is accepted, and is not its default."""
-    known = []
+    variants: dict[str, Scenario] = {}
     for changed in (with_value(scenario, key, value) for value in [None, *values]):
         with contextlib.suppress(PsgdsimError):
-            if (resolved := from_dict(changed)) not in known:
-                known.append(resolved)
-                yield _run(json.dumps(changed, sort_keys=True))
+            if (resolved := from_dict(changed)) not in variants.values():
+                variants[json.dumps(changed, sort_keys=True)] = resolved
+    if len(variants) < 2:
+        return  # there is nothing to compare, and some situations take minutes with some strategies
+    for text in variants:
+        with contextlib.suppress(PsgdsimError):
+            yield _run(text)
 
 
 def is_ignored(settings: dict[str, Any], key: str, values: list[Any]) -> bool:
