@@ -134,7 +134,7 @@ class SimulatedCluster(Simulation):
         idle = replace(experiment, scenario=scenario, strategy=strategy, resumed=None)
         super().__init__(idle, make_node=lambda _, rank: StandIn(self, rank))
         self._listener: OnNotice = lambda _rank, _notice, _due: None
-        self.restarts.waits_at_start = False  # only the real coordinator restarts a run
+        self.restarts.start_known_at = None  # only the real coordinator restarts a run
         self.finished: set[int] = set()
 
     def notify(self, rank: int, notice: emulation.Notice) -> None:

@@ -175,6 +175,11 @@ class Fault:
         return None
 
     @property
+    def lacks_workers_at_start(self) -> bool:
+        """Whether it is a trace that has a worker down at time 0."""
+        return any(own and own[0].start <= 0 for own in (self.outages or {}).values())
+
+    @property
     def is_temporary(self) -> bool:
         """Whether it may end."""
         return self.when.length < math.inf or self.when.mttr is not None or self.outages is not None

@@ -33,7 +33,8 @@ def _first_quorum(experiment: Experiment) -> Quorum:
     assert elasticity is not None
     quorum = start_quorum(experiment.scenario, elasticity, experiment.faults)
     has_default_timeout = experiment.scenario.real.join_timeout == RealMode().join_timeout
-    if experiment.may_restart and has_default_timeout:
+    waits_for_machines = experiment.may_restart or any(fault.lacks_workers_at_start for fault in experiment.faults)
+    if waits_for_machines and has_default_timeout:
         quorum.state.timeout = math.inf  # as in the wait for a restart
     return quorum
 

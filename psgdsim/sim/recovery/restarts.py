@@ -12,6 +12,7 @@ from psgdsim.base.errors import PeerLost, RankFailed
 from psgdsim.base.types import PyTree
 from psgdsim.core.trace import READING, Restart
 from psgdsim.core.views.rules import named
+from psgdsim.scenario.disturbances.faults import Suspend
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.process import Process
@@ -40,10 +41,13 @@ class _Run(Rewound, Protocol):
     saving: Saving
 
 
-def _begins_in_an_outage(experiment: Experiment) -> bool:
-    """Return whether a trace of availability lacks a worker at time 0."""
-    traces = [fault.outages for fault in experiment.faults if fault.outages is not None]
-    return any(outages and outages[0].start <= 0 for trace in traces for outages in trace.values())
+def _start_known_at(experiment: Experiment) -> float | None:
+    """Return the time by which the ranks know of the workers that traces lack at time 0; None if none is lacking."""
+    traces = [fault for fault in experiment.faults if fault.lacks_workers_at_start]
+    if not traces:
+        return None
+    is_silent = any(fault.effect(Suspend) for fault in traces)
+    return experiment.scenario.real.heartbeat_timeout if is_silent else 0.0
 
 
 class Restarts:
@@ -52,7 +56,7 @@ class Restarts:
     Attributes:
         done: those so far.
         has_run_out: whether `max_time` has ended the run during a wait for workers.
-        waits_at_start: whether the run waits for workers that a trace lacks at time 0, even without `checkpoint`.
+        start_known_at: up to this time a restart needs no `checkpoint`, because it waits for workers that never began.
     """
 
     def __init__(self, run: _Run) -> None:
@@ -62,7 +66,7 @@ class Restarts:
         self._env = run.env
         self._max_time = run.experiment.task.schedule.max_time
         self._cause: _Cause | None = None  # from a fatal loss until the programs begin again
-        self.waits_at_start = _begins_in_an_outage(run.experiment)
+        self.start_known_at = _start_known_at(run.experiment)
         self._is_waiting = False
         self._has_loss = False
         self._num_left = 0  # the ranks that were up when training stopped
@@ -78,10 +82,9 @@ class Restarts:
         experiment = self._run.experiment
         if experiment.may_restart:
             return self._run.saving.has_states
-        # Before anything is trained, a restart needs no checkpoint.
-        if not self.waits_at_start:
+        if self.start_known_at is None:
             return False
-        return self.is_pending or self._env.now == 0
+        return self.is_pending or self._env.now <= self.start_known_at
 
     def on_crash(self, node: Process) -> None:
         """Restart at once if the strategy needs all ranks; otherwise its programs decide whether to continue."""

@@ -130,6 +130,15 @@ def test_a_run_may_begin_without_workers_and_wait_for_hours(tmp_path):
     assert (summary["time_s"], summary["lost_steps"], summary["efficiency"]) == (9016, 0, pytest.approx(8 / 9016))
 
 
+@pytest.mark.parametrize("down", ["crash", "freeze"])
+@pytest.mark.parametrize("strategy", [FAIL, spec("all_reduce", min_workers=4)], ids=["fail", "drop"])
+def test_a_trace_that_begins_with_some_workers_needs_no_checkpoint(strategy, down, tmp_path):
+    (tmp_path / "counts.csv").write_text("time,count\n0,1\n7200,4\n")
+    faults = [{"kind": "availability", "path": str(tmp_path / "counts.csv"), "down": down}]
+    summary = run(tmp_path, strategy, faults=faults, checkpoint=None).summary
+    assert (summary["time_s"], summary["steps"]) == (7216, 16)
+
+
 def test_the_time_limit_ends_a_wait_with_the_last_checkpoint(tmp_path):
     late = run(tmp_path, FAIL, faults=[crash(1, 6.5, 99)], max_time="20 s").summary
     short = run(tmp_path, FAIL, "short", faults=[], max_steps=4).summary
