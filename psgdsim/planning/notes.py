@@ -21,6 +21,10 @@ from psgdsim.scenario.warnings.rules import UNUSED
 STORIES: Final = (
     "warning: the synthetic stories are much easier than real text, and hide what compression costs; set data.path"
 )
+UNSTEADY: Final = (
+    "warning: times per step and break-evens include the faults and changes that each run has met; "
+    "a longer run meets others"
+)
 
 
 def own_method(plan: Plan, search: Search, own: Variant) -> Iterator[str]:
@@ -67,6 +71,8 @@ def cautions(plan: Plan, base: Scenario, steps: int, wider: Mapping[str, str]) -
     if baseline and fmean(baseline.steps) < steps / 2:
         when = f"after {fmean(baseline.steps):.0f} of {steps} steps"
         yield f"warning: {plan.baseline} arrives {when}, and early steps say little about a large run"
+    if base.faults or base.changes:
+        yield UNSTEADY
     yield _about_bands(plan, wider)
     if base.sweep is None and not is_federated(base) and longest_period(steps) < 128:
         yield f"periods end at {longest_period(steps)}; longer ones need more max_steps, for {MIN_ROUNDS} rounds"

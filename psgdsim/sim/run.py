@@ -122,9 +122,8 @@ def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:
     if has_former_calls(saved.ranks[0]):
         return _from_start(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
     if is_timed_otherwise(saved, experiment):
-        return _from_start(
-            experiment, journal, "the checkpoint does not fit the times of this run's votes and restarts"
-        )
+        reason = "with these keys of checkpoint and real, or in this release, the earlier steps take another course"
+        return _from_start(experiment, journal, reason)
     if not experiment.strategy.models.is_personal:
         return experiment
     schedule = replace(experiment.task.schedule, former_ends=tuple(former_ends(saved)))

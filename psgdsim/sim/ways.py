@@ -112,6 +112,10 @@ def is_time_free(scenario: Scenario) -> bool:
     return not (scenario.strategy.build().steps.depends_on_time or scenario.faults or follows_clock)
 
 
+def _has_no_timeline(experiment: Experiment) -> bool:
+    return experiment.trace != "full"
+
+
 def _repeats(experiment: Experiment) -> bool:
     strategy = experiment.strategy
     return strategy.is_lock_step and strategy.steps.repeats_from is not None
@@ -121,7 +125,6 @@ def _repeats(experiment: Experiment) -> bool:
 
 _OWN_CLOCK: Final = Condition("no `timed_as`", lambda run: run.large is None)
 _MAY_ROUND: Final = Condition("no `Models.is_bitwise`", lambda run: not run.strategy.models.is_bitwise)
-_NO_TIMELINE: Final = Condition("`trace` is not `full`", lambda run: run.trace != "full")
 _STEADY_LINKS: Final = Condition("no `changes`, and no fault that cuts links", has_steady_links)
 _PAYS_OFF: Final = Condition("enough ranks, gradients or parameters to repay the compilation")
 
@@ -165,6 +168,7 @@ RETIMING: Final = Way(
             "no `Steps.depends_on_time`, `faults`, `max_time` or evaluation by time",
             lambda run: is_time_free(run.scenario),
         ),
+        Condition("no `checkpoint`", lambda run: run.scenario.checkpoint is None),
         Condition("the clock needs no values"),
     ),
 )
@@ -172,7 +176,7 @@ SHORTCUTS: Final = Way(
     "shortcuts",
     "computes a ring or an all-to-all as a whole, without its messages",
     (
-        _NO_TIMELINE,
+        Condition("unless `vectorized`, `trace` is not `full`", _has_no_timeline),
         _STEADY_LINKS,
         Condition("no `network.model: fifo`, and no CPU time per message", has_fluid_messages),
         Condition("three or more members, whose messages share no link with each other or with other traffic"),
@@ -183,7 +187,7 @@ SKIPPING: Final = Way(
     "lets steps of a run without values pass whose outcome is known",
     (
         Condition("`Steps.repeats_from`, in lock step", _repeats),
-        _NO_TIMELINE,
+        Condition("`trace` is not `full`", _has_no_timeline),
         _STEADY_LINKS,
         Condition("for whole rounds, compute times without chance"),
     ),

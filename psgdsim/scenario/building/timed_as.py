@@ -121,8 +121,12 @@ def describe_compression(scenario: Scenario, task: Task, large: LargeModel) -> s
         return f"{line}; its rank is {large.width / width_of(task):.3g} times as high there"
     if max(ratios) < UNLIKE * min(ratios):
         return None
-    advice = "; set timed_as.scale_rank: true" * has_rank(scenario.codec)
-    return f"{line}, so the losses say little about the messages that are timed{advice}"
+    line += ", so the losses say little about the messages that are timed"
+    if has_rank(scenario.codec):
+        return f"{line}; set timed_as.scale_rank: true"
+    if scenario.timed_as is not None and scenario.timed_as.scale_rank:
+        return f"{line}; timed_as.scale_rank has no effect, because the codec has no parameter that its rank_key names"
+    return line
 
 
 def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) -> tuple[Scenario, str | None]:

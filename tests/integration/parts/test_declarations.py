@@ -154,6 +154,13 @@ def test_a_users_rank_grows_with_the_width(tiny):
     assert own.parameters["columns"] == built_in.parameters["rank"] == 20
 
 
+def test_a_run_says_if_scale_rank_finds_no_rank(tiny, tmp_path):
+    timed_as = {"parameters": 10**6, "layers": 1, "width": 1000, "scale_rank": True}
+    scenario = {**tiny, "timed_as": timed_as, "codec": {"kind": "declared_fixed_rank"}, "max_steps": 1}
+    psgdsim.run(scenario, out=tmp_path / "run")
+    assert "timed_as.scale_rank has no effect" in (tmp_path / "run/log.txt").read_text(encoding="utf-8")
+
+
 def test_a_rank_that_is_no_parameter_stays():
     spec = read_spec(codecs.codecs, {"kind": "declared_fixed_rank"})
     assert with_rank_times(spec, 10) == spec

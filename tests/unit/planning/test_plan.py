@@ -16,6 +16,7 @@ from psgdsim.planning.answer import Plan
 from psgdsim.planning.axis import Axis, read_axis
 from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.methods import Variant, neighbour, of_sweep
+from psgdsim.planning.notes import UNSTEADY, cautions
 from psgdsim.planning.search import Search
 from psgdsim.planning.standings import Point
 from psgdsim.planning.trials import Arm, Cost, Progress, Runs, Trial, Trials
@@ -398,6 +399,13 @@ def test_a_large_models_answer_has_both_factors_and_the_break_even():
         in str(plan)
     )
     assert "PowerSGD, rank 4: 5.7 and 7.3" in str(plan)
+
+
+def test_a_plan_warns_that_faults_are_in_its_times_per_step(tiny):
+    plan = timed_plan(1.0, 190)
+    faults = [{"kind": "freeze", "rank": 0, "at": "1 s", "for": "1 s"}]
+    assert UNSTEADY in cautions(plan, scenario.from_dict(tiny | {"faults": faults}), 100, {})
+    assert UNSTEADY not in cautions(plan, scenario.from_dict(tiny), 100, {})
 
 
 def test_a_candidate_has_one_row_although_the_baselines_steps_differ():
