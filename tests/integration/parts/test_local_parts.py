@@ -31,7 +31,7 @@ def root():
 
 @psgdsim.register_metric("own_f1")
 def f1():
-    return scenario.families.FAMILIES["metrics"]["f1"].build()
+    return scenario.parts.families.FAMILIES["metrics"]["f1"].build()
 
 psgdsim.register_strategy("own_mean")(lambda: strategies.all_reduce())
 """

@@ -82,7 +82,10 @@ def test_what_is_not_contiguous_comes_back(file):
         np.testing.assert_array_equal(got, expected)
 
 
-@pytest.mark.parametrize("part", list(optimizers), ids=lambda part: part.name)
+BUILT_IN_OPTIMIZERS = [part for part in optimizers if part.module.startswith("psgdsim.")]
+
+
+@pytest.mark.parametrize("part", BUILT_IN_OPTIMIZERS, ids=lambda part: part.name)
 def test_an_optimizer_goes_on_as_if_nothing_had_been(file, part):
     transform = part.factory(learning_rate=0.1).transform()
     params = {"weight": jnp.ones((3, 2)), "bias": jnp.zeros(2)}
