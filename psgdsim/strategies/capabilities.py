@@ -148,6 +148,8 @@ class Recovery:
         invariant: `(states)` -> a description of the flaw, or None. It gets the states that all members passed to
             `Node.checkpoint` after one step, by `node.rank` and with numpy arrays. Only the search for faults calls it,
             for strategies in lock step without servers.
+        group: the number of neighbouring ranks that can only train together, if that exceeds the group of
+            `Models.shard`. With `elastic`, they leave and join as one, and may exchange messages in local steps.
     """
 
     survives_loss: bool = False
@@ -155,6 +157,7 @@ class Recovery:
     needs_all: str = "the others wait for what each of them sends"
     elasticity: Elasticity | None = None
     invariant: Callable[[Sequence[Any]], str | None] | None = None
+    group: int = 1
 
     @property
     def tolerates_loss(self) -> bool:

@@ -135,7 +135,7 @@ def test_timed_as_has_the_clock_of_sized_and_the_values_of_no_shards(strategy, p
         ({"strategy": all_reduce(1)}, "strategy.shard.stage"),
         ({"strategy": all_reduce(3, 3)}, r"shard.group: expected a divisor of world_size \(8\); got 3"),
         ({"strategy": all_reduce(3, bucket_size="1 MiB")}, "bucket_size: expected none beside shard"),
-        ({"strategy": all_reduce(3, 4, on_peer_loss="drop")}, "on_peer_loss: expected fail with shard"),
+        ({"strategy": all_reduce(3, on_peer_loss="drop")}, "on_peer_loss: expected fail, or a shard.group"),
         ({"strategy": all_reduce(3), "codec": {"kind": "cast"}}, "which apply between groups"),
         ({"strategy": {"kind": "diloco", "shard": {"stage": 3}}}, "shard.group: required"),
         ({"strategy": {"kind": "diloco", "replicas": 2, "shard": {"group": 4}}}, "expected a divisor of replicas"),

@@ -4,6 +4,9 @@ The members of a view train together. Each step in which they exchange data ends
 members have voted. A loss revokes the view. Its members then go back to the end of their last step and ask for a new
 view, which may admit workers that have no state; these copy it from a member.
 
+Where ranks form groups, a view holds only whole ones. A loss strands the rest of its group: these ranks leave the view,
+and wait outside until the group is whole. Each of them then copies from the rank with the same place in another group.
+
 There is no consensus protocol: one coordinator decides, by the pure function `rules.decide`. Two sides of a network
 partition can therefore never both continue. `quorum.Quorum` keeps the facts, in the simulator and in a real run.
 """

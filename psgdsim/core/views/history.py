@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from statistics import median
 from typing import Any
 
@@ -136,5 +136,5 @@ class History:
             "recover_s": sum(change.recover_s for change in self.changes),
             "efficiency": self.efficiency(rows or ones),
             "baseline": "simulated" if self.step_seconds else "estimated",
-            "views": [asdict(change) for change in self.changes],
+            "views": [dict(vars(change)) for change in self.changes],
         }

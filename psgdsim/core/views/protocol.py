@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from typing import Any, Final, Literal, NamedTuple
 
-Kind = Literal["regroup", "commit", "watch"]
+Kind = Literal["regroup", "commit", "watch", "watch_group"]
 
 FAILED: Final = "failed"
 COMMITTED: Final = "committed"
@@ -33,6 +33,8 @@ class View(NamedTuple):
     @classmethod
     def of(cls, plain: Any) -> View:
         """Return the view that was sent or recorded as plain data."""
+        if isinstance(plain, cls):
+            return plain
         number, members, step, copies = plain
         return cls(number, tuple(members), step, tuple((donor, receiver) for donor, receiver in copies))
 
@@ -43,7 +45,7 @@ class Request(NamedTuple):
     Attributes:
         kind: `regroup` leaves the current view, and is answered with the next `View`, or None if the run is over.
             `commit` votes for a step, and is answered with `FAILED`, `COMMITTED` or `CHANGING`. `watch` is answered
-            with None once the view is revoked.
+            with None once the view is revoked, and `watch_group` once the worker must leave it or has left it.
         view: the number of the worker's view.
         step: the step to commit, or the last step whose state the worker has.
         wasted: the time spent on a step that must be repeated [s], or None.
@@ -55,6 +57,11 @@ class Request(NamedTuple):
     step: int = 0
     wasted: float | None = None
     lost: tuple[int, ...] = ()
+
+    @property
+    def is_watch(self) -> bool:
+        """Whether it runs beside the program, so that its time is no wait of the rank."""
+        return self.kind in ("watch", "watch_group")
 
 
 def tag_in(view: int, tag: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from psgdsim.base.errors import RankFailed
@@ -21,6 +22,8 @@ class Answer(NamedTuple):
 class Quorum:
     """The membership of one run. A driver reports each event, and then acts on the result of `settle`.
 
+    Only a loss, and the last request before a commit or a view, take a look at all members.
+
     Attributes:
         state: the facts.
         history: the views so far.
@@ -33,6 +36,9 @@ class Quorum:
         self.paused_until: float | None = None
         self.is_over = False
         self._watching: dict[int, Request] = {}
+        self._watching_group: dict[int, Request] = {}
+        self._just_asked: list[int] = []  # the members that have asked for the next view since the last `settle`
+        self._num_lacking = 0  # the fewest further requests that can end the pause
         self._answers: list[Answer] = []
         self._asked_at: dict[int, float] = {}  # when members asked for the next view [s]
         self._last_loss = "the workers", "too few are there"
@@ -41,13 +47,33 @@ class Quorum:
         """Record a worker's request."""
         state = self.state
         if request.kind == "regroup":
-            state.waiting[rank] = request
-            if rank in state.members:
-                self._revoke()
+            self._on_regroup(rank, request)
+        elif request.kind == "watch_group":
+            self._watching_group[rank] = request
+            if rank not in state.members:
+                self._end_group_watch(rank)
         elif state.is_revoked or request.view != state.view.number:
             self._answers.append(Answer(rank, request, FAILED if request.kind == "commit" else None))
         else:
             (state.votes if request.kind == "commit" else self._watching)[rank] = request
+
+    def _on_regroup(self, rank: int, request: Request) -> None:
+        state = self.state
+        state.waiting[rank] = request
+        state.stranded.discard(rank)
+        state.down.discard(rank)
+        self._num_lacking -= 1
+        self._end_group_watch(rank)
+        if rank not in state.members:
+            return
+        self._just_asked.append(rank)
+        self._revoke()
+        # A cut within a group cannot wait for the next vote, which the group's local steps would never reach.
+        group = state.groups.of(rank)
+        peer = next(filter(group.__contains__, request.lost), None)
+        if peer is not None and not self.is_over:
+            self._last_loss = f"rank {peer}", f"rank {rank} of its group cannot reach it"
+            self._take_out(group)
 
     def lose(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
         """Record that a worker has lost its memory.
@@ -68,6 +94,11 @@ class Quorum:
             state.from_step[rank] = at_step
             state.awaited.add(rank)
 
+    def set_timeout(self, timeout: float) -> None:
+        """Change the longest pause [s], also for the current one."""
+        self.state.timeout = timeout
+        self._num_lacking = 0
+
     def end(self) -> None:
         """Record that the last step has ended."""
         self.is_over, self.paused_until = True, None
@@ -78,15 +109,24 @@ class Quorum:
         Raises:
             RankFailed: the run cannot continue.
         """
-        for rank in self.state.members.intersection(self.state.waiting):
+        for rank in self.state.members.intersection(self._just_asked):
             self._asked_at.setdefault(rank, now)
+        self._just_asked = []
         evictions: list[Evict] = []
-        while not self.is_over and isinstance(decision := self._apply(now), Evict):
+        while self._may_decide(now) and isinstance(decision := self._apply(now), Evict):
             evictions.append(decision)
         if self.is_over:
             self._answer(self.state.waiting, None)
         answers, self._answers = self._answers, []
         return [*answers, *evictions]
+
+    def _may_decide(self, now: float) -> bool:
+        """Return False if counts alone show that `decide` has nothing new to say."""
+        if self.is_over:
+            return False
+        if self.paused_until is not None:
+            return self._num_lacking <= 0 or now >= self.paused_until
+        return not self.state.is_revoked or len(self._asked_at) >= len(self.state.members)
 
     def _apply(self, now: float) -> object:
         state, decision = self.state, decide(self.state, now)
@@ -101,7 +141,8 @@ class Quorum:
             case Evict(rank, peer):
                 self._last_loss = f"rank {rank}", f"it cannot reach rank {peer}"
                 self._remove(rank)
-            case Pause():
+            case Pause(_, num_lacking):
+                self._num_lacking = num_lacking
                 state.paused_since = now if state.paused_since is None else state.paused_since
                 self.history.stop(now)
             case Fail(cause):
@@ -120,12 +161,30 @@ class Quorum:
 
     def _remove(self, rank: int) -> None:
         state = self.state
-        for requests in (state.votes, state.waiting, self._watching):
+        for requests in (state.votes, state.waiting, self._watching, self._watching_group):
             requests.pop(rank, None)
         if rank in state.members:
-            state.members.remove(rank)
-            self.history.members = tuple(sorted(state.members))
-            self._revoke()
+            # After the last step, the rest of its group has the final model like any member.
+            self._take_out([rank] if self.is_over else state.groups.of(rank))
+        state.stranded.discard(rank)
+        state.down.add(rank)
+        self._num_lacking = 0
+
+    def _take_out(self, ranks: Sequence[int]) -> None:
+        """End the membership of some ranks, and with it the view."""
+        state = self.state
+        state.members.difference_update(ranks)
+        self.history.members = tuple(sorted(state.members))
+        self._revoke()
+        for rank in ranks:
+            self._asked_at.pop(rank, None)
+            self._end_group_watch(rank)
+        if state.view.members:  # otherwise no rank trains yet
+            state.stranded.update(rank for rank in ranks if rank not in state.waiting)
+
+    def _end_group_watch(self, rank: int) -> None:
+        if (request := self._watching_group.pop(rank, None)) is not None:
+            self._answers.append(Answer(rank, request, None))
 
     def _revoke(self) -> None:
         self.state.is_revoked = True
@@ -134,4 +193,5 @@ class Quorum:
 
     def _answer(self, requests: dict[int, Request], value: Any) -> None:
         """Answer requests in the order of the ranks, and forget them."""
-        self._answers += [Answer(rank, requests.pop(rank), value) for rank in sorted(requests)]
+        self._answers += [Answer(rank, requests[rank], value) for rank in sorted(requests)]
+        requests.clear()

@@ -5,9 +5,14 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from psgdsim.core.views.groups import Groups
 from psgdsim.core.views.protocol import Request, View
+
+MAX_LISTED: Final = 16
+MAX_SPANS: Final = 6
+"""A message lists up to `MAX_LISTED` ranks one by one; of more, it has the first spans of neighbours."""
 
 
 class Elasticity(NamedTuple):
@@ -16,10 +21,12 @@ class Elasticity(NamedTuple):
     Attributes:
         min_workers: training pauses with fewer members.
         waits: whether training also pauses until every former member is back.
+        groups: the ranks that leave and join together.
     """
 
     min_workers: int = 1
     waits: bool = False
+    groups: Groups = Groups()
 
 
 @dataclass
@@ -31,7 +38,7 @@ class QuorumState:
         elasticity: the strategy's conditions.
         timeout: the longest pause [s].
         view: the latest view.
-        members: those of its members that are not lost.
+        members: those of its members whose group has lost no rank.
         is_revoked: whether the view has ended, so that no further step counts in it.
         committed: the last step that all members voted for.
         votes: the members' votes for the current step.
@@ -42,6 +49,8 @@ class QuorumState:
         from_time: for some workers, the time from which they may take part [s].
         awaited: the workers that the others wait for once their first step is due.
         paused_since: when the current pause began [s], or None.
+        stranded: the view's ranks whose group is broken, until they ask for a new view; they may still end a step.
+        down: the lost workers that have not asked for a view since.
     """
 
     size: int
@@ -59,6 +68,17 @@ class QuorumState:
     from_time: dict[int, float] = field(default_factory=dict)
     awaited: set[int] = field(default_factory=set)
     paused_since: float | None = None
+    stranded: set[int] = field(default_factory=set)
+    down: set[int] = field(default_factory=set)
+
+    @property
+    def groups(self) -> Groups:
+        """The ranks that leave and join together."""
+        return self.elasticity.groups
+
+    def may_join(self, rank: int, step: int, now: float) -> bool:
+        """Return whether the scenario lets a worker take part after a step, at time `now` [s]."""
+        return self.from_step.get(rank, 0) <= step + 1 and self.from_time.get(rank, 0) <= now
 
 
 class Commit(NamedTuple):
@@ -76,9 +96,10 @@ class Evict(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Too few workers are there. Without further events, the decision changes at `until` [s]."""
+    """Too few workers are there. Without a loss, that holds up to `until` [s], or until `num_lacking` more ask."""
 
     until: float
+    num_lacking: int = 0
 
 
 class Fail(NamedTuple):
@@ -102,54 +123,70 @@ def decide(state: QuorumState, now: float) -> Decision:
     if not state.members:
         return Fail(_no_state(state))
     if state.is_revoked:
-        return _regroup(state, now) if state.members <= state.waiting.keys() else None
+        have_all_asked = not state.stranded and state.members <= state.waiting.keys()
+        return _regroup(state, now) if have_all_asked else None
     if len(state.votes) < len(state.members):
         return None
     step = min(vote.step for vote in state.votes.values())
-    return Commit(step, is_changing=bool(_ready(state, step, now) or _due(state, step)))
+    return Commit(step, is_changing=bool(_ready(state, step, now) or _due(state, step, now)))
 
 
 def _no_state(state: QuorumState) -> str:
-    return f"no worker is left that has the model of step {max(state.committed, state.view.step)}"
+    holder = "worker" if state.groups.size == 1 else f"whole group of {state.groups.size} ranks"
+    return f"no {holder} is left that has the model of step {max(state.committed, state.view.step)}"
 
 
 def _regroup(state: QuorumState, now: float) -> Decision:
     steps = {rank: request.step for rank, request in state.waiting.items()}
     step = max(steps[rank] for rank in state.members)
-    if step < max(state.committed, state.view.step):  # the last donor was lost during a copy
+    holders = state.groups.whole([rank for rank in state.members if steps[rank] == step])
+    if not holders or step < max(state.committed, state.view.step):  # the last donor was lost during a copy
         return Fail(_no_state(state))
-    holders = sorted(rank for rank in state.members if steps[rank] == step)
     if (eviction := _eviction(state, holders)) is not None:
         return eviction
     # Between two votes the members' models differ, so newcomers wait for the next one unless they are needed now.
     is_open = step == state.committed or not _is_enough(state, state.members)
     members = state.members | (_ready(state, step, now) if is_open else set())
-    if not _is_enough(state, members) or (is_open and not _due(state, step) <= members):
+    if not _is_enough(state, members) or (is_open and not _due(state, step, now) <= members):
         return _pause(state, members, step, now)
-    receivers = sorted(rank for rank in members if steps[rank] != step)
-    return View(state.view.number + 1, tuple(sorted(members)), step, tuple(zip(itertools.cycle(holders), receivers)))
+    return View(state.view.number + 1, tuple(sorted(members)), step, _copies(state, holders, members - holders, step))
+
+
+def _copies(state: QuorumState, holders: set[int], others: set[int], step: int) -> tuple[tuple[int, int], ...]:
+    """Return a donor for each of the other members that needs the state after a step."""
+    # A group takes all its state from one other group. What its survivors have kept would not match that.
+    is_replaced = state.groups.size > 1 and step > 0
+    receivers = [rank for rank in others if is_replaced or state.waiting[rank].step != step]
+    # Both sides are whole groups, so the ranks of each pair have the same place in theirs.
+    return tuple(zip(itertools.cycle(sorted(holders)), sorted(receivers)))
+
+
+def _applicants(state: QuorumState, step: int, now: float) -> set[int]:
+    """Return the workers that wait to be admitted after a step, and may be once their group is whole."""
+    return {rank for rank in state.waiting if rank not in state.members and state.may_join(rank, step, now)}
 
 
 def _ready(state: QuorumState, step: int, now: float) -> set[int]:
-    """Return the workers that wait to be admitted after a step, and may be."""
-    outside = state.waiting.keys() - state.members
-    return {
-        rank for rank in outside if state.from_step.get(rank, 0) <= step + 1 and state.from_time.get(rank, 0) <= now
-    }
+    """Return the workers that can be admitted after a step."""
+    return state.groups.whole(_applicants(state, step, now))
 
 
-def _due(state: QuorumState, step: int) -> set[int]:
-    """Return the workers that must be admitted after a step."""
-    return {rank for rank in state.awaited if state.from_step[rank] <= step + 1}
+def _due(state: QuorumState, step: int, now: float) -> set[int]:
+    """Return the workers that must be admitted after a step; no rank is awaited whose group would lack another."""
+    due = {rank for rank in state.awaited if state.from_step[rank] <= step + 1}
+    alive = state.groups.around(due) - state.down
+    return state.groups.whole(due.union(rank for rank in alive if state.may_join(rank, step, now)))
 
 
 def _is_enough(state: QuorumState, members: set[int]) -> bool:
     return len(members) >= state.elasticity.min_workers and (not state.elasticity.waits or state.former <= members)
 
 
-def _eviction(state: QuorumState, holders: list[int]) -> Evict | None:
+def _eviction(state: QuorumState, holders: set[int]) -> Evict | None:
     """Choose a member to evict while some cannot reach each other; repeated, this leaves the larger side of a cut."""
-    accused = {(rank, peer) for rank in state.members for peer in state.waiting[rank].lost if peer in state.members}
+    # The ranks of broken groups count too, or they would return with their lost connections.
+    ranks = state.members.union(rank for rank in state.view.members if _has_left_view(state, rank))
+    accused = {(rank, peer) for rank in ranks for peer in ranks.intersection(state.waiting[rank].lost)}
     apart: dict[int, set[int]] = {}
     for rank, peer in accused:
         apart.setdefault(rank, set()).add(peer)
@@ -162,11 +199,16 @@ def _eviction(state: QuorumState, holders: list[int]) -> Evict | None:
     return None if worst is None else Evict(worst, min(apart[worst]))
 
 
+def _has_left_view(state: QuorumState, rank: int) -> bool:
+    """Return whether a worker waits, and its present process was a member of the latest view."""
+    return rank in state.waiting and state.waiting[rank].view == state.view.number
+
+
 def _pause(state: QuorumState, members: set[int], step: int, now: float) -> Pause | Fail:
     everyone, least = set(range(state.size)), state.elasticity.min_workers
-    absent = named(everyone - members)
+    absent = named(everyone - members - _applicants(state, step, now))
     later = {rank for rank, first in state.from_step.items() if first > step + 1}
-    if not _is_enough(state, everyone - state.gone - later):
+    if not _is_enough(state, state.groups.whole(everyone - state.gone - later)):
         needs = "on_peer_loss: wait needs all workers" if state.elasticity.waits else f"min_workers is {least}"
         why = (
             f"{named(state.gone)} will not come back" if state.gone else f"{named(later)} may only join at a later step"
@@ -175,9 +217,35 @@ def _pause(state: QuorumState, members: set[int], step: int, now: float) -> Paus
     deadline = (now if state.paused_since is None else state.paused_since) + state.timeout
     if now >= deadline:
         return Fail(f"training has paused for {state.timeout:g} s (real.join_timeout) without {absent}")
-    return Pause(min([deadline, *(time for time in state.from_time.values() if time > now)]))
+    until = min([deadline, *(time for time in state.from_time.values() if time > now)])
+    return Pause(until, _num_lacking(state, step, now))
+
+
+def _num_lacking(state: QuorumState, step: int, now: float) -> int:
+    """Return the fewest further requests that can end a pause."""
+    there = state.members | _applicants(state, step, now)
+    needed = _due(state, step, now)
+    if state.elasticity.waits:
+        needed |= state.former
+    return max(len(needed - there), state.groups.num_lacking(there, state.elasticity.min_workers))
 
 
 def named(ranks: Collection[int]) -> str:
     """Return ranks as they are named in messages."""
-    return f"rank{'s' * (len(ranks) > 1)} {', '.join(map(str, sorted(ranks)))}"
+    return f"rank{'s' * (len(ranks) > 1)} {listed(ranks)}"
+
+
+def listed(ranks: Collection[int]) -> str:
+    """Return the numbers of some ranks, in a text that stays short.
+
+    Example:
+        >>> listed({3, 1, 2}), listed([*range(8, 4096), 5000]), listed(range(0, 100, 2))
+        ('1, 2, 3', '8 to 4095, 5000', '0, 2, 4, 6, 8, 10 and 44 more')
+    """
+    if len(ranks) <= MAX_LISTED:
+        return ", ".join(map(str, sorted(ranks)))
+    neighbours = itertools.groupby(enumerate(sorted(ranks)), key=lambda pair: pair[1] - pair[0])
+    spans = [[rank for _, rank in pairs] for _, pairs in itertools.islice(neighbours, MAX_SPANS)]
+    text = ", ".join(f"{span[0]} to {span[-1]}" if len(span) > 1 else str(span[0]) for span in spans)
+    num_left = len(ranks) - sum(map(len, spans))
+    return f"{text} and {num_left} more" if num_left else text

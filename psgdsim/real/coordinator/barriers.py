@@ -162,12 +162,13 @@ class Training:
             begin: the training time at which to start [s]; by default that of the checkpoint.
             down: the ranks that the scenario's faults keep away at that time.
         """
-        membership, heir = self._membership, None
+        membership = self._membership
+        heirs: Sequence[int] = ()
         first = [member for member in membership.members if not member.is_returning]
         for member in first:
             member.stage = "training"
         if self.views is not None:
-            heir = self.views.begin(down)
+            heirs = self.views.begin(down)
         elif self._strategy.recovery.survives_loss or (
             self._strategy.recovery.awaits_lost and self._supervisor.can_replace
         ):
@@ -175,7 +176,7 @@ class Training:
                 self._counting_ranks if self._experiment.is_server_driven else [0]
             )
         first = [member for member in first if member is not membership.relay]
-        saved_at = self._hand_out(first, heir)
+        saved_at = self._hand_out(first, heirs)
         begin = saved_at if begin is None else begin
         membership.send_all(first, messages.Start(begin, self._is_mixed, self._since_best))
         self._clock.start(begin)
@@ -208,21 +209,23 @@ class Training:
     def _is_awaited(self, member: Member) -> bool:
         """Whether the run must wait for this rank; a restarted rank may rejoin after the servers have finished."""
         if self.views is not None:
-            return member.rank in self.views.quorum.state.members and member.rank not in self._finished
+            return self.views.is_training(member.rank) and member.rank not in self._finished
         is_late = member.incarnation > 1 and not member.progress.messages_received
         return member.rank not in self._finished and not (
             is_late and self._finished.keys() >= set(self._counting_ranks)
         )
 
-    def _hand_out(self, members: Sequence[Member], heir: int | None) -> float:
-        """Send each rank of a resumed run its saved state, and `heir` any; return the time of the checkpoint [s]."""
+    def _hand_out(self, members: Sequence[Member], heirs: Sequence[int]) -> float:
+        """Send each rank of a resumed run its saved state, and `heirs` any; return the time of the checkpoint [s]."""
         saved = self._experiment.resumed
         if saved is None:
             return 0.0
         personal = saved.ranks.get(self._counting_ranks[0], {}).get("personal", {})
         states = {rank: {"personal": {rank: local}} for rank, local in personal.items()} | saved.ranks
-        if heir is not None:
-            states.setdefault(heir, {"state": saved.ranks[min(saved.ranks)]["state"]})
+        # Real ranks keep whole models, so one state serves a group; it must match those that the group has already.
+        source = min(saved.ranks.keys() & heirs or saved.ranks)
+        for heir in heirs:
+            states.setdefault(heir, {"state": saved.ranks[source]["state"]})
         for member in members:
             if member.rank in states:
                 for part in messages.parts("rank", run_checkpoints.dumps(states[member.rank])):

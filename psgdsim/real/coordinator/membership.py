@@ -6,9 +6,10 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from psgdsim.core import process_group
+from psgdsim.core.views.groups import Groups
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.coordinator.members import Event, Left, Member, absent, name_of
@@ -30,6 +31,7 @@ class Layout:
         min_workers: the workers that an elastic run needs to start; None if the run is not elastic.
         first_ranks: the ranks that workers get first, because the checkpoint has their states.
         takes_spares: whether a worker that finds all ranks taken may be needed later.
+        groups: the ranks of an elastic run that leave and join together.
     """
 
     world_size: int
@@ -41,6 +43,11 @@ class Layout:
     min_workers: int | None = None
     first_ranks: Collection[int] = ()
     takes_spares: bool = False
+    groups: Groups = field(default_factory=Groups)
+
+    def num_lacking(self, ranks: Collection[int]) -> int:
+        """Return the fewest ranks that must join these before the run can train."""
+        return self.groups.num_lacking(ranks, self.min_workers or self.num_ranks)
 
     @property
     def num_ranks(self) -> int:

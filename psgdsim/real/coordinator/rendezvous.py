@@ -74,7 +74,7 @@ class Rendezvous:
     @property
     def _num_needed(self) -> int:
         """The number of ranks that must still join."""
-        return max(0, (self._layout.min_workers or self._layout.num_ranks) - len(self._membership.present))
+        return self._layout.num_lacking([member.rank for member in self._membership.present])
 
     @property
     def _lacks_relay(self) -> bool:
@@ -162,7 +162,10 @@ class Rendezvous:
         """The free ranks, in the order in which they are given out."""
         vacant = [rank for rank in self._membership.status().vacant if rank < self._layout.num_ranks]
         is_elastic = self._layout.min_workers is not None
-        return sorted(vacant, key=lambda rank: is_elastic and rank not in self._layout.first_ranks)
+        groups = self._layout.groups
+        gaps = groups.counts(vacant)  # the group with the fewest can train soonest
+        saved = self._layout.first_ranks
+        return sorted(vacant, key=lambda rank: (gaps[groups.of(rank)], is_elastic and rank not in saved))
 
     def _add(self, claim: Claim, hello: messages.Hello, channel: Channel) -> Member:
         membership, layout = self._membership, self._layout

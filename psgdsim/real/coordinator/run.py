@@ -18,6 +18,7 @@ from psgdsim.base.log import logger
 from psgdsim.base.processes import module_command
 from psgdsim.base.signals import signals_to
 from psgdsim.core.trace import Journal, Outcome, Progress
+from psgdsim.core.views.groups import Groups
 from psgdsim.core.views.rules import named
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.barriers import Training
@@ -132,6 +133,7 @@ def _layout(experiment: Experiment, placement: Sequence[Host], port: int | None)
         min_workers=needed,
         first_ranks=() if experiment.resumed is None else tuple(experiment.resumed.ranks),
         takes_spares=is_manual and (elasticity is not None or is_replaced or experiment.task.schedule.is_saved),
+        groups=Groups() if elasticity is None else elasticity.groups,
     )
 
 
@@ -236,7 +238,7 @@ class Coordinator:
 
     async def _train(self, commands: Commands) -> None:
         membership, restarts = self._membership, self._restarts
-        self._note_wait(membership.layout.min_workers or self._experiment.num_ranks)
+        self._note_wait(membership.layout.num_lacking(()))
         await self._group.start(commands, self._note_wait)
         self._enter("compiling")
         for member in sorted(membership.members, key=lambda member: member.rank):
@@ -267,8 +269,9 @@ class Coordinator:
 
     def _note_pause(self) -> bool:
         """Report whether training is paused, and for whom it waits; return whether it is."""
-        awaited, least = self._training.awaited, self._membership.layout.min_workers or 0
-        stage = _paused(least - len(self._training.counting), awaited)
+        awaited, views = self._training.awaited, self._training.views
+        num_needed = self._membership.layout.num_lacking(views.idle) if awaited and views is not None else 0
+        stage = _paused(num_needed, awaited)
         if awaited and stage != self._stage:
             logger.info(stage)
         if awaited or self._stage.startswith(PAUSED):

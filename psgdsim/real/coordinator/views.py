@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 
 from psgdsim.base.errors import RankFailed
 from psgdsim.base.log import logger
 from psgdsim.core.views.protocol import CHANGING, COMMITTED, View
 from psgdsim.core.views.quorum import Answer, Quorum
-from psgdsim.core.views.rules import named
+from psgdsim.core.views.rules import listed, named
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.members import Left, Member
 from psgdsim.real.coordinator.supervisor import Comeback, Supervisor
@@ -34,14 +34,31 @@ class Views:
     def active(self) -> list[int]:
         """The members that still end steps, ascending; all members if there are none."""
         state = self.quorum.state
-        resting = {member.rank for member in self._leaving if not member.is_lost and member.rank in state.waiting}
-        return sorted(state.members - resting or state.members)
+        training = state.members | state.stranded
+        return sorted(training - self._resting or training)
+
+    @property
+    def _resting(self) -> set[int]:
+        """The ranks whose group has stopped training, because one of them has a notice."""
+        state = self.quorum.state
+        leavers = {member.rank for member in self._leaving if not member.is_lost and member.rank in state.waiting}
+        return state.groups.around(leavers & state.members)
+
+    @property
+    def idle(self) -> set[int]:
+        """The workers that are there during a pause: the members, and those that wait for the rest of their group."""
+        state = self.quorum.state
+        return state.members | (state.waiting.keys() - state.groups.whole(state.waiting))
 
     @property
     def awaited(self) -> list[int]:
         """The missing workers if training is paused, and otherwise none."""
         state = self.quorum.state
-        return [] if self.quorum.paused_until is None else sorted(set(range(state.size)) - state.members - state.gone)
+        return [] if self.quorum.paused_until is None else sorted(set(range(state.size)) - self.idle - state.gone)
+
+    def is_training(self, rank: int) -> bool:
+        """Return whether a rank may still end a step in this view."""
+        return rank in self.quorum.state.members or rank in self.quorum.state.stranded
 
     def note_loss(self, rank: int, cause: str, comeback: Comeback) -> None:
         """Record that a worker is missing before the first view."""
@@ -49,21 +66,27 @@ class Views:
             self.quorum.state.former.add(rank)
         self.quorum.lose(rank, cause, returns=comeback.returns)
 
-    def begin(self, down: Collection[int]) -> int | None:
+    def begin(self, down: Collection[int]) -> Sequence[int]:
         """Make sure that the first view has a member, though the scenario's faults keep some ranks `down`.
 
         Returns:
-            The rank that must be given another one's saved state, because none of the checkpoint's ranks is there.
+            The group that must be given other ranks' saved state, if none of the checkpoint's groups is there.
         """
         state = self.quorum.state
-        state.members.difference_update(down)
+        state.members -= state.groups.around(down)
+        state.down.update(down)
         state.awaited.difference_update(down)
         ready = [each.rank for each in self._membership.present if not each.is_returning and each.rank not in down]
-        if state.members or not ready:
-            return None
-        heir = min(ready, key=lambda rank: (rank in state.gone, state.from_time.get(rank, 0.0), rank))
-        state.members.add(heir)
-        return heir
+        groups = set(map(state.groups.of, state.groups.whole(ready)))
+        if state.members or not groups:
+            return ()
+
+        def lateness(rank: int) -> tuple[bool, float, int]:
+            return rank in state.gone, state.from_time.get(rank, 0.0), rank
+
+        heirs = min(groups, key=lambda group: max(map(lateness, group)))
+        state.members.update(heirs)
+        return heirs
 
     def on_notice(self, member: Member) -> None:
         """Let a worker leave as soon as the others lose nothing by that."""
@@ -79,16 +102,16 @@ class Views:
         state, workers = self.quorum.state, self._membership.workers
         self._leaving = {member for member in self._leaving if not member.is_lost}
         self._fresh = {rank for rank in self._fresh if workers[rank].progress.step <= state.view.step}
-        holders = state.members - self._fresh or state.members
-        has_heir = any(workers[rank] not in self._leaving for rank in holders)
+        holders = state.groups.whole(state.members - self._fresh) or state.members
+        has_heir = bool(holders - state.groups.around(member.rank for member in self._leaving))
         for member in sorted(self._leaving, key=lambda member: member.rank):
             rank = member.rank
-            if rank not in state.members or (rank in state.waiting and (has_heir or rank not in holders)):
+            if not self.is_training(rank) or (rank in state.waiting and (has_heir or rank not in holders)):
                 self.quorum.lose(rank, NOTICE, returns=True)
                 self._membership.events.put_nowait(Left(member, NOTICE, is_orderly=True))
-        if holders and not has_heir and holders <= state.waiting.keys():
+        if holders and not has_heir and holders <= self._resting:
             self.is_deserted = True
-            step = max(state.waiting[rank].step for rank in holders)
+            step = max(state.waiting[rank].step for rank in holders & state.waiting.keys())
             cause = "the last workers have left after a notice (SIGTERM)"
             raise RankFailed(named(holders), f"after step {step}", cause)
 
@@ -132,4 +155,4 @@ class Views:
             return
         self._fresh = self._fresh.intersection(view.members).union(receiver for _, receiver in view.copies)
         if before.number:
-            logger.info(f"step {view.step + 1} begins with ranks {', '.join(map(str, view.members))}")
+            logger.info(f"step {view.step + 1} begins with ranks {listed(view.members)}")

@@ -104,6 +104,8 @@ class RankEvaluations:
                 question = await self._aside.recv(tag=_QUESTION)
                 node = self._node
                 answer = [node.local] if node.local else list(node.models)
+                if node.is_between_views:  # its group is broken, and its models are those of an earlier step
+                    answer = []
                 await self._aside.send(question.src, answer, tag=_ANSWER)
             except PeerLost:
                 await asyncio.sleep(_RETRY_SECONDS)  # while all others are lost, a receive fails at once

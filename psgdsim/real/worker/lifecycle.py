@@ -364,12 +364,13 @@ class Participant:
         if experiment.strategy.is_lock_step and not is_alone:
             ends = SyncBarrier(schedule, self._meet)
         rank = self._mesh.rank
-        if experiment.strategy.recovery.elasticity is None:
+        elasticity = experiment.strategy.recovery.elasticity
+        if elasticity is None:
             consult = None
-        elif is_alone:
+        elif is_alone or rank not in elasticity.groups.whole(self._present):
             consult = warm_up_coordinator(rank, [rank], asyncio.Event())
         else:
-            consult = warm_up_coordinator(rank, self._present, self._has_lost)
+            consult = warm_up_coordinator(rank, sorted(elasticity.groups.whole(self._present)), self._has_lost)
         return RealNode(
             self._mesh,
             self._executor,

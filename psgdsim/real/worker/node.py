@@ -115,6 +115,7 @@ class RealNode(Node):
         self.after_step: Callable[[View, int], Awaitable[None]] | None = None
         self._num_busy = 0  # the calls that will end without a peer's help, such as sleeps and receives with a timeout
         self._consult = consult
+        self.is_between_views = False
         self._view = View(0, tuple(range(self.world_size)))
         self._keeps_states = schedule.is_saved or consult is not None
         self._arrivals: dict[int, float] = {}  # when each incoming frame began [s], by the id of its header
@@ -406,13 +407,15 @@ class RealNode(Node):
             default: Decision = await super().consult(request)
             return default
         request = request._replace(lost=tuple(self._mesh.lost))
-        if request.kind == "watch":  # it is answered only when the view is revoked, so it is no wait at a barrier
+        self.is_between_views |= request.kind == "regroup"
+        if request.is_watch:
             answer = await self._consult(request)
         else:
             with self.meeting():
                 answer = await self._consult(request)
         if isinstance(answer, View):
             self._view = answer
+            self.is_between_views = False
             self.log.step = answer.step + 1
         self.mailbox.drop(partial(is_older, self._view.number))
         return answer

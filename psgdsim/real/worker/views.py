@@ -95,7 +95,7 @@ def warm_up_coordinator(rank: int, members: Sequence[int], has_lost: asyncio.Eve
     async def consult(request: Request) -> Decision:
         if request.kind == "commit":
             return COMMITTED
-        if request.kind == "watch":
+        if request.is_watch:
             # Only the first view has other members, so only it can be revoked.
             is_revoked = has_lost if request.view == 1 else asyncio.Event()
             await is_revoked.wait()

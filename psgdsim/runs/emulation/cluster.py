@@ -13,6 +13,7 @@ import numpy as np
 from psgdsim.base.errors import PeerLost
 from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.task import Task
+from psgdsim.core.views.groups import Groups
 from psgdsim.real.control import emulation
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.node.programs import Programs
@@ -125,6 +126,8 @@ class SimulatedCluster(Simulation):
 
     def __init__(self, experiment: Experiment, begun: list[tuple[float, int, int]] | None = None) -> None:
         self._begun = [] if begun is None else begun
+        elasticity = experiment.strategy.recovery.elasticity
+        self._groups = Groups() if elasticity is None else elasticity.groups
         num_servers = experiment.strategy.num_servers
         strategy = Strategy(_idle, server=_idle if num_servers else None, num_servers=num_servers)
         # Only the real ranks have the kernels; they report a codec's time as the bytes that the memory moves in it.
@@ -174,7 +177,7 @@ class SimulatedCluster(Simulation):
         self._listener, end = lambda _rank, _notice, _due: None, now + limit
         while now <= end:
             then = self.advance(now)
-            if len(set(among) - self.down) >= num:
+            if len(self._groups.whole(set(among) - self.down)) >= num:
                 return now
             now = then
         return math.inf

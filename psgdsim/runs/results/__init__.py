@@ -29,6 +29,7 @@ from psgdsim.base.io.csv_files import plain_text, table_text
 from psgdsim.base.lazy import np
 from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.trace import Event, LinkBin, LinkReport, Outcome
+from psgdsim.core.views.rules import listed
 from psgdsim.runs.chrome_trace import chrome_trace
 from psgdsim.runs.results import personal
 from psgdsim.runs.results.read import RunResult as RunResult
@@ -93,7 +94,7 @@ def _writers(summary: dict[str, Any], outcome: Outcome, log: Sequence[str]) -> d
 
     def write_timeline(path: Path) -> None:
         absences = () if outcome.membership is None else outcome.membership.absences(outcome.time)
-        views = [Event("change", f"without {str(ranks)[1:-1]}", start, end, 0) for start, end, ranks in absences]
+        views = [Event("change", f"without {listed(ranks)}", start, end, 0) for start, end, ranks in absences]
         trace = chrome_trace(outcome.reports, [*outcome.network_events, *views], summary["world_size"])
         write_text(path, json.dumps(trace))
 

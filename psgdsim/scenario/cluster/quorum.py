@@ -32,7 +32,7 @@ def start_quorum(
     for fault in faults:
         for rank in fault.ranks or ():
             _keep_out(state, fault, rank, () if saved is None else saved.ranks)
-    state.members = everyone.difference(state.from_step, state.from_time)
+    state.members = state.groups.whole(everyone.difference(state.from_step, state.from_time))
     state.awaited = state.from_step.keys() - state.gone
     return Quorum(state)
 

@@ -246,13 +246,20 @@ def with_faults(strategy: Strategy, among: Iterable[Fault]) -> Strategy:
 
 
 def _check_admission(key: str, scenario: Scenario) -> None:
-    if scenario.strategy.build().elasticity is None:
+    elasticity = scenario.strategy.build().recovery.elasticity
+    if elasticity is None:
         raise ValueError(
             f"{key}: expected a strategy without a server that has on_peer_loss drop or wait; "
             f"got {scenario.strategy.kind!r} without that"
         )
-    if len({rank for spec in scenario.faults for rank in spec.build().latecomers}) >= scenario.world_size:
+    late = {rank for spec in scenario.faults for rank in spec.build().latecomers}
+    if len(late) >= scenario.world_size:
         raise ValueError("rank: expected a worker that is there from the start; all of them join later")
+    if len(elasticity.groups.around(late)) >= scenario.world_size:
+        raise ValueError(
+            f"rank: expected a whole group of {elasticity.groups.size} ranks that is there from the start; "
+            "each has a rank that joins later"
+        )
 
 
 def _check_sides(key: str, inside: set[int], topology: Topology, num_ranks: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
@@ -40,7 +41,11 @@ def _first_quorum(experiment: Experiment) -> Quorum:
 
 
 class ElasticMembers(Membership):
-    """Connects the simulated workers to a `Quorum`; `fail(rank, error)` ends the run."""
+    """Connects the simulated workers to a `Quorum`; `fail(rank, error)` ends the run.
+
+    Attributes:
+        on_leave: called with a rank of a broken group when it stops training, so that no barrier waits for it.
+    """
 
     is_elastic = True
 
@@ -55,6 +60,8 @@ class ElasticMembers(Membership):
         self._quorum = _first_quorum(cluster.experiment)
         self._latencies = vote_latencies(cluster.experiment.scenario, cluster.bare)
         self._join_timeout = cluster.experiment.scenario.real.join_timeout
+        self._steps = cluster.experiment.strategy.steps
+        self.on_leave: Callable[[Process], None] = lambda _node: None
         self._front = 0
         self._answers: dict[tuple[int, str, int], simpy.Event] = {}  # by rank, kind of request, and view
         self._alarm: float | None = None
@@ -65,7 +72,7 @@ class ElasticMembers(Membership):
 
     @property
     def workers(self) -> set[int]:
-        """The members of the view that are not lost."""
+        """The members of the view whose group has lost no rank."""
         return self._state.members
 
     @property
@@ -75,8 +82,8 @@ class ElasticMembers(Membership):
 
     @property
     def num_expected(self) -> int:
-        """The number of members."""
-        return len(self._state.members)
+        """The number of ranks that may still end a step in this view."""
+        return len(self._state.members) + len(self._state.stranded)
 
     @property
     def first(self) -> Process:
@@ -129,10 +136,15 @@ class ElasticMembers(Membership):
     async def _ask(self, node: Process, request: Request) -> Any:
         answer = self._env.event()
         self._answers[node.rank, request.kind, request.view] = answer
-        lost = tuple(self._transport.lost_by(node.rank))
-        self._quorum.on_request(node.rank, request._replace(lost=lost))
+        if request.kind == "regroup":
+            request = request._replace(lost=tuple(self._transport.lost_by(node.rank)))
+        num_before = self.num_expected
+        self._quorum.on_request(node.rank, request)
+        if self.num_expected < num_before:
+            self._replace_first()
+            self.on_leave(node)
         self._settle()
-        if request.kind == "watch":  # it runs beside the program, so its time is no wait of the rank
+        if request.is_watch:
             return await wait(answer)
         with node.log.during("wait"):
             value = await wait(answer)
@@ -156,10 +168,14 @@ class ElasticMembers(Membership):
     def lose(self, node: Process, at_step: int | None) -> None:
         """Report a crash; `at_step` is the step at which the worker is expected back."""
         self._quorum.lose(node.rank, node.fate, returns=node.is_returning, at_step=at_step)
-        if node is self.first:
-            members = [self._nodes[rank] for rank in sorted(self._state.members)]
-            self._front = max(members, key=lambda each: each.step, default=node).rank
+        self._replace_first()
         self._settle()
+
+    def _replace_first(self) -> None:
+        """Choose another first member if the present one is none any more."""
+        if self._front not in self._state.members:
+            members = [self._nodes[rank] for rank in sorted(self._state.members)]
+            self._front = max(members, key=lambda each: each.step, default=self.first).rank
 
     def end_step(self, node: Rank) -> None:
         """Record that a member has ended a step."""
@@ -175,7 +191,7 @@ class ElasticMembers(Membership):
         """Let a pause without a timeout end after `real.join_timeout`; return whether there is one."""
         if self._quorum.paused_until != math.inf:
             return False
-        self._state.timeout = self._join_timeout
+        self._quorum.set_timeout(self._join_timeout)
         self._settle()
         return True
 
@@ -210,12 +226,16 @@ class ElasticMembers(Membership):
         if state.is_revoked:
             return 0, 0.0
         later = {rank: step - 1 for rank, step in state.from_step.items() if step > state.committed + 1}
-        outside = {*state.waiting, *state.awaited}
-        times = [state.from_time.get(rank, 0.0) for rank in outside if rank not in later]
+        outside = state.groups.whole({*state.waiting, *state.awaited}.difference(later))
+        groups = set(map(state.groups.of, outside))
+        times = [max(state.from_time.get(rank, 0.0) for rank in group) for group in groups]
         return min(later.values(), default=math.inf), min(times, default=math.inf)
 
     def commit_until(self, step: int, time: float) -> None:
         """Record that all members vote for the rounds up to a step, the last of them at `time` [s]."""
+        before_rounds = (self._steps.repeats_from or 1) - 1
+        if (step - before_rounds) % self._steps.period:  # the local steps of islands have no votes
+            return
         self._state.committed = step
         self.history.commit(step, time)
 
@@ -232,6 +252,7 @@ class ElasticMembers(Membership):
             state,
             view=View(state.view.number, (), step),
             members=set(),
+            stranded=set(),
             committed=step,
             votes={},
             waiting={},
@@ -251,8 +272,7 @@ class ElasticMembers(Membership):
     def eligible(self, ranks: set[int], now: float = math.inf) -> set[int]:
         """Return those of some workers that may take part in the next step, at a time [s]."""
         state = self._state
-        due = {rank for rank in ranks if state.from_step.get(rank, 0) <= state.committed + 1}
-        return {rank for rank in due if state.from_time.get(rank, 0.0) <= now}
+        return state.groups.whole([rank for rank in ranks if state.may_join(rank, state.committed, now)])
 
     def are_enough(self, ranks: set[int], _num_left: int) -> bool:
         """Return whether these workers may train without the others."""
@@ -265,4 +285,12 @@ class ElasticMembers(Membership):
         """Make the workers that read a checkpoint the members."""
         self._state.members = set(ranks)
         self._state.gone = {node.rank for node in self._nodes if not (node.is_up or node.is_returning)}
+        self._state.down = {node.rank for node in self._nodes if not node.is_up}
         self._front = min(ranks)
+
+    def source(self, rank: int, saved: Collection[int]) -> int:
+        """Return whose part of a checkpoint a worker reads: its own, or that of its place in the first whole group."""
+        groups = self._state.groups
+        candidates = map(groups.of, itertools.chain([rank], range(0, self._state.size, groups.size)))
+        group = next(group for group in candidates if all(each in saved for each in group))
+        return group[rank % groups.size]

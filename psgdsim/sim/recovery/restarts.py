@@ -15,6 +15,7 @@ from psgdsim.core.views.rules import named
 from psgdsim.scenario.disturbances.faults import Suspend
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
+from psgdsim.sim.ranks.elastic import ElasticMembers
 from psgdsim.sim.ranks.process import Process
 from psgdsim.sim.recovery.rewinding import Rewound, end_with, reconnect, rewind
 from psgdsim.sim.recovery.saving import Saving
@@ -71,6 +72,8 @@ class Restarts:
         self._has_loss = False
         self._num_left = 0  # the ranks that were up when training stopped
         self._ready = run.env.event()
+        if isinstance(run.members, ElasticMembers):
+            run.members.on_leave = run.barrier.crash
 
     @property
     def is_pending(self) -> bool:
@@ -204,8 +207,8 @@ class Restarts:
         if node.rank not in ranks or not checkpoint.ranks:
             return Beginning()
         await node.pause(seconds, READING)
-        if node.rank in checkpoint.ranks:
-            return Beginning(checkpoint.step, checkpoint.ranks[node.rank].state)
-        if self._run.members.is_elastic:  # it was no member then, and takes a member's state
-            return Beginning(checkpoint.step, checkpoint.first.state)
+        members = self._run.members
+        source = members.source(node.rank, checkpoint.ranks) if isinstance(members, ElasticMembers) else node.rank
+        if source in checkpoint.ranks:
+            return Beginning(checkpoint.step, checkpoint.ranks[source].state)
         return Beginning(checkpoint.step)

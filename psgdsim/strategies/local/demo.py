@@ -18,9 +18,11 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Needs, Shard, Steps, Updates
+from psgdsim.strategies.common.elastic import MinWorkers
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.ops import factor_kernel
 from psgdsim.strategies.common.parameters import Period
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.uncoded_means import without_codec
 from psgdsim.strategies.local.chunked_top_k import TopOfChunks
@@ -103,6 +105,8 @@ def sparse_loco(
     decay: Decay = 0.95,
     outer_learning_rate: Positive = 1.0,
     shard: Shard | None = None,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
 ) -> Strategy:
     """Train locally, and exchange a few per cent of the change with error feedback: SparseLoCo.
 
@@ -128,6 +132,8 @@ def sparse_loco(
         decay: beta.
         outer_learning_rate: lr.
         shard: as in `diloco`.
+        on_peer_loss: as in `all_reduce`. Workers that stay keep e_i; a new member starts with none.
+        min_workers: as in `all_reduce`.
     """
 
     async def step(node: Node, task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
@@ -135,15 +141,20 @@ def sparse_loco(
         return Synced(params, params, None)
 
     averaging = _Sparse(TopOfChunks(chunk, density=density, bits=bits), decay)
+    rounds = Rounds(period, "maintain", averaging)
     strategy = Strategy(
-        Rounds(period, "maintain", averaging).program(step),
+        rounds.program(step),
         _CHECK,
         check_task=_check_sizes,
         steps=Steps(period=period, depends_on_time=False),
         needs=Needs(matrices=True),
         updates=Updates(is_encoded=False),
     )
-    return on_islands(strategy, shard)
+    return rounds.elastic(on_islands(strategy, shard), on_peer_loss, min_workers, _with_own_residual)
+
+
+def _with_own_residual(initial: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
+    return initial | {"average": own["average"]}
 
 
 @dataclass(frozen=True)

@@ -11,8 +11,10 @@ from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Shard, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.elastic import MinWorkers
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.uncoded_means import world_mean
 from psgdsim.strategies.local.islands import on_islands
 from psgdsim.strategies.local.local_sgd import Rounds, take_mean
@@ -34,6 +36,8 @@ def des_loc(
     channels: Channels | None = None,
     chunk: RingChunk | None = None,
     shard: Shard | None = None,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
 ) -> Strategy:
     """Average the parameters often, and the optimizer's slower moments less often: DES-LOC.
 
@@ -61,6 +65,8 @@ def des_loc(
         channels: as in `all_reduce`.
         chunk: as in `all_reduce`.
         shard: as in `diloco`.
+        on_peer_loss: as in `all_reduce`. A step that averages a moment has a vote too.
+        min_workers: as in `all_reduce`.
     """
     reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
     periods = {FIRST: first_moment_period or 3 * period, SECOND: second_moment_period or 6 * period}
@@ -75,11 +81,12 @@ def des_loc(
         by_path = dict(zip(due, means, strict=True))
         return loss, state._replace(opt_state=jax.tree_util.tree_map_with_path(by_path.get, state.opt_state))
 
-    program = Rounds(period, "maintain", reducer, inner=inner).program(take_mean)
+    rounds = Rounds(period, "maintain", reducer, inner=inner, inner_periods=tuple(periods.values()))
+    program = rounds.program(take_mean)
     strategy = reducer.strategy(
         program, steps=Steps(period=period), models=Models(averages_state=True), updates=Updates(is_encoded=False)
     )
-    return on_islands(strategy, shard, reducer.chunk)
+    return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
 
 def _fields(opt_state: Any, names: set[str]) -> dict[Any, Any]:

@@ -11,9 +11,9 @@ from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Models, Shard, Steps
+from psgdsim.strategies.capabilities import Models, Recovery, Shard, Steps
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
-from psgdsim.strategies.common.elastic import MinWorkers, refuse_beside
+from psgdsim.strategies.common.elastic import MinWorkers
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
@@ -71,10 +71,9 @@ def diloco(
         chunk: as in `all_reduce`.
         shard: such as `{stage: 3, group: 8}`: a worker is an island of ranks that divide its model, as in `all_reduce`,
             or several such groups with `replicas`. In a round, each rank exchanges only its shard.
-        on_peer_loss: as in `all_reduce`.
+        on_peer_loss: as in `all_reduce`. With `replicas` or `shard`, a lost rank takes its whole island out.
         min_workers: as in `all_reduce`.
     """
-    refuse_beside(on_peer_loss, replicas=replicas > 1)
     reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
     momentum = momentum_rule(outer_learning_rate, outer_momentum, is_nesterov=nesterov)
     outer = outer_rule(outer_optimizer, momentum, default_rate=0.7)
@@ -87,7 +86,11 @@ def diloco(
     inner = local_step if replicas == 1 or shard else _step_of_replicas(replicas)
     rounds = Rounds(period, "maintain", reducer, inner=inner)
     strategy = reducer.strategy(
-        rounds.program(outer.step), steps=Steps(period=period), check=check, models=Models(averages_state=True)
+        rounds.program(outer.step),
+        steps=Steps(period=period),
+        check=check,
+        models=Models(averages_state=True),
+        recovery=Recovery(group=replicas),
     )
     return rounds.elastic(on_islands(strategy, shard, reducer.chunk, replicas), on_peer_loss, min_workers)
 
@@ -98,7 +101,8 @@ def _step_of_replicas(replicas: int) -> InnerStep:
     async def inner(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:
         loss, gradient = await own_gradient(node, task, state.params, ids, step)
         first = node.rank - node.rank % replicas
-        mean = await group_mean(node, task, gradient, range(first, first + replicas), tag=f"gradient {step}")
+        ranks = range(first, min(first + replicas, node.world_size))  # a returning rank warms up alone
+        mean = await group_mean(node, task, gradient, ranks, tag=f"gradient {step}")
         return loss, await node.compute(task.apply, state, mean)
 
     return inner

@@ -69,7 +69,7 @@ class _Island(Members):
         self.fuses_steps = False
         self._task, self._sharding, self._steps = task, sharding, itertools.count(task.first_step)
         first = node.rank - node.rank % size
-        self._island = range(first, first + size)
+        self._island = range(first, min(first + size, node.world_size))  # a returning rank warms up alone
         self._sharded: ShardedGradient | None = None
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:

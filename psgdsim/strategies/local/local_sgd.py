@@ -72,6 +72,7 @@ class Rounds:
         reducer: averages the workers' changes.
         post_local: steps of synchronous SGD before the first round.
         inner: the local step.
+        inner_periods: the numbers of steps after which `inner` itself averages over all workers.
     """
 
     period: int
@@ -79,6 +80,7 @@ class Rounds:
     reducer: Averaging
     post_local: int = 0
     inner: InnerStep = local_step
+    inner_periods: tuple[int, ...] = ()
 
     def is_end(self, step: int, last_step: float) -> bool:
         """Whether a round ends with this step; the last one may be shorter."""
@@ -92,10 +94,18 @@ class Rounds:
 
         return worker
 
-    def elastic(self, strategy: Strategy, on_peer_loss: OnPeerLoss, min_workers: int) -> Strategy:
+    def elastic(
+        self,
+        strategy: Strategy,
+        on_peer_loss: OnPeerLoss,
+        min_workers: int,
+        private: Callable[[Any, Any], Any] | None = None,
+    ) -> Strategy:
         """Return a strategy with these rounds whose workers may leave and join; they vote when they average."""
 
         def is_local(task: Task, step: int) -> bool:
+            if any(step % period == 0 for period in self.inner_periods):
+                return False
             return step > self.post_local and not self.is_end(step, task.schedule.last_step)
 
         def shared(state: Any) -> Any:
@@ -105,11 +115,13 @@ class Rounds:
             return unequal("outer states or starts of the round", ((each["synced"], each["base"]) for each in states))
 
         strategy = replace(strategy, recovery=replace(strategy.recovery, invariant=invariant))
-        if self.inner is local_step:
+        if self.inner is local_step and isinstance(self.reducer, Reducer):
             strategy = replace(strategy, steps=replace(strategy.steps, repeats_from=self.post_local + 1))
         if self.buffers == "average":
             strategy = replace(strategy, updates=replace(strategy.updates, sends_state=True))
-        return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=shared, keeps_feedback=True)
+        return elastic(
+            strategy, on_peer_loss, min_workers, is_local=is_local, shared=shared, keeps_feedback=True, private=private
+        )
 
 
 async def take_mean(node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:

@@ -14,9 +14,11 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Shard, Steps, Updates
+from psgdsim.strategies.common.elastic import MinWorkers, elastic
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import ZEROS, add_change
 from psgdsim.strategies.common.parameters import Period
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.uncoded_means import group_mean, without_codec
 from psgdsim.strategies.local.islands import on_islands
 
@@ -29,6 +31,8 @@ def no_loco(
     outer_learning_rate: Positive = 0.7,
     outer_momentum: Decay = 0.5,
     shard: Shard | None = None,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
 ) -> Strategy:
     """Train locally, and take the outer step with a random partner instead of all workers: NoLoCo.
 
@@ -54,6 +58,8 @@ def no_loco(
         outer_learning_rate: lr.
         outer_momentum: mu.
         shard: as in `diloco`.
+        on_peer_loss: as in `all_reduce`. With `drop` or `wait`, the vote of each round is a global barrier.
+        min_workers: as in `all_reduce`.
     """
     outer = outer_learning_rate, outer_momentum
 
@@ -79,7 +85,7 @@ def no_loco(
         updates=Updates(is_encoded=False),
         steps=Steps(depends_on_time=False, period=period),
     )
-    return on_islands(strategy, shard)
+    return elastic(on_islands(strategy, shard), on_peer_loss, min_workers, is_local=lambda _, step: step % period > 0)
 
 
 def groups(seed: int, step: int, world_size: int, size: int) -> list[list[int]]:

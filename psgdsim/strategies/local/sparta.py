@@ -18,8 +18,10 @@ from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Shard, Steps, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.elastic import MinWorkers, elastic
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
+from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.uncoded_means import without_codec, world_mean
 from psgdsim.strategies.local.demo import MAX_VALUES
 from psgdsim.strategies.local.islands import on_islands
@@ -40,6 +42,8 @@ def sparta(
     channels: Channels | None = None,
     chunk: RingChunk | None = None,
     shard: Shard | None = None,
+    on_peer_loss: OnPeerLoss = "fail",
+    min_workers: MinWorkers = 1,
 ) -> Strategy:
     """Average a small random part of the parameters after every local step: SPARTA.
 
@@ -65,6 +69,8 @@ def sparta(
         channels: as in `all_reduce`.
         chunk: as in `all_reduce`.
         shard: as in `diloco`.
+        on_peer_loss: as in `all_reduce`. Every step has a vote.
+        min_workers: as in `all_reduce`.
     """
     reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
     outer = outer_learning_rate, outer_momentum
@@ -76,11 +82,11 @@ def sparta(
         return loss, state._replace(params=await node.compute(PUT, state.params, places, means))
 
     if period is not None:
-        rounds = Rounds(period, "maintain", reducer, inner=inner)
+        rounds = Rounds(period, "maintain", reducer, inner=inner, inner_periods=(1,))
         strategy = reducer.strategy(
             rounds.program(momentum_rule(*outer).step), steps=Steps(period=period), updates=Updates(is_encoded=False)
         )
-        return on_islands(strategy, shard, reducer.chunk)
+        return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
     if outer != (0.7, 0.9):
         raise ValueError("expected a period beside outer_learning_rate or outer_momentum: local steps per outer step")
 
@@ -99,7 +105,7 @@ def sparta(
     strategy = reducer.strategy(
         worker, check=check, models=Models(is_replicated=False), updates=Updates(is_encoded=False)
     )
-    return on_islands(strategy, shard, reducer.chunk)
+    return elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
 
 @functools.lru_cache(maxsize=16)

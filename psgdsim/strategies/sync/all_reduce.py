@@ -103,7 +103,9 @@ def all_reduce(
             but no codec, consists of zeros, and affects only time and bytes.
         on_peer_loss: `fail`, losing a worker ends the run; `drop`, the others repeat the step without it, and it may
             rejoin; `wait`, they pause until it is back. Groups that no longer fit the workers fall back to a ring.
-        min_workers: with `drop` or `wait`, training pauses while there are fewer workers.
+            With `shard`, a lost rank takes its whole `shard.group` out.
+        min_workers: with `drop` or `wait`, training pauses while there are fewer workers. It counts ranks, like
+            world_size; with `shard`, those of whole groups.
     """
     refuse_beside(on_peer_loss, redundancy=redundancy > 1)
     if algorithm == "auto" and extra_bytes:

@@ -224,7 +224,7 @@ def test_a_bad_trace_is_refused_with_its_line(row, message, tmp_path):
         ({"strategy": {"kind": "sgp", "min_workers": 2}}, "min_workers: expected on_peer_loss drop or wait"),
         ({"strategy": spec("sgp", min_workers=5)}, r"min_workers: expected at most world_size \(4\); got 5"),
         ({"strategy": spec("all_reduce", redundancy=2)}, "on_peer_loss: expected fail with redundancy"),
-        ({"strategy": spec("diloco", replicas=2)}, "on_peer_loss: expected fail with replicas"),
+        ({"strategy": spec("diloco", replicas=4)}, "expected a whole group of 4 ranks that is there from the start"),
         ({"faults": [{"kind": "join", "rank": 1}]}, "faults.0: expected either at or at_step; got neither"),
         ({"faults": [{"kind": "join", "rank": i, "at_step": 2} for i in range(4)]}, "all of them join later"),
         ({"faults": [{"kind": "crash", "rank": 1, "at_step": 3, "restart_at_step": 3}]}, "a step after at_step"),

@@ -15,9 +15,11 @@ from pydantic import Field
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
+from psgdsim.core.views.groups import Groups
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines
+from psgdsim.strategies.common.elastic.grouped import GroupedWorker
 from psgdsim.strategies.common.elastic.state import RESET as RESET
 from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
@@ -33,21 +35,25 @@ def elastic(
     is_local: Callable[[Task, int], bool] = lambda _task, _step: False,
     shared: Callable[[Any], Any] = lambda state: state,
     keeps_feedback: bool = False,
+    private: Callable[[Any, Any], Any] | None = None,
 ) -> Strategy:
     """Return a strategy whose workers may leave and join.
 
     Args:
         strategy: a strategy in lock step without servers. Its program must work with any number of workers up to
-            `world_size`, use one block of samples per worker, and support `Node.restore`.
+            `world_size`, use one block of samples per worker, and support `Node.restore`. With `Recovery.group`, it
+            gets whole groups, or a single rank in the warm-up of a real run.
         on_peer_loss: `fail` leaves the programs as they are; `drop` continues without a lost worker; `wait` pauses
             until it is back.
-        min_workers: training pauses while there are fewer workers.
+        min_workers: training pauses while there are fewer workers; each rank of a whole group counts.
         is_local: `(task, step)` -> whether the program waits for no message in that step. Such a step needs no vote,
             so it is no barrier, and no worker joins after it.
         shared: `(state)` -> the state with `RESET` for each part that depends on the members, such as a codec's.
             Those parts start afresh when the members change, and are not copied. It must accept its own result.
         keeps_feedback: whether workers that stay keep their error feedback in those parts, and whatever else a codec
             declares with `carry_over`. The residuals of a codec's `Reduction` survive a join, but no loss.
+        private: `(initial, own)` -> the initial state with further values that a worker keeps in those parts if it
+            stays, given its own state before the change.
 
     Raises:
         ValueError: the strategy or `min_workers` does not fit.
@@ -57,29 +63,45 @@ def elastic(
             raise ValueError(f"min_workers: expected on_peer_loss drop or wait beside it; got {min_workers} with fail")
         reason = f"{strategy.recovery.needs_all}, unless on_peer_loss is 'drop' or 'wait'"
         return replace(strategy, recovery=replace(strategy.recovery, needs_all=reason))
-    refuse_beside(on_peer_loss, shard=strategy.models.shard is not None)
     if strategy.num_servers or not strategy.is_lock_step:
         raise ValueError("on_peer_loss: expected a strategy in lock step without servers")
     if strategy.updates.is_postprocessed:
         raise ValueError("on_peer_loss: expected postprocessed(elastic(...)), not the other way round")
-    plan = Plan(strategy, is_local, shared, keeps_feedback)
+    plan = Plan(strategy, is_local, shared, keeps_feedback, private)
+    groups = _groups_of(strategy)
+    worker_type = ElasticWorker if groups.size == 1 else GroupedWorker
 
     async def worker(node: Node, task: Task) -> None:
-        await ElasticWorker(node, task, plan).run()
+        await worker_type(node, task, plan).run()
 
     def check(world_size: int, codec: Codec) -> None:
         strategy.check(world_size, codec)
+        if world_size % groups.size:
+            raise ValueError(f"world_size: expected whole groups of {groups.size} ranks; got {world_size}")
         if min_workers > world_size:
             raise ValueError(f"min_workers: expected at most world_size ({world_size}); got {min_workers}")
         if (num_blocks := strategy.steps.num_blocks(world_size)) != world_size:
             raise ValueError(f"on_peer_loss: expected one block of samples per worker; got {num_blocks} blocks")
 
-    elasticity = Elasticity(min_workers, waits=on_peer_loss == "wait")
+    elasticity = Elasticity(min_workers, waits=on_peer_loss == "wait", groups=groups)
     recovery = replace(strategy.recovery, elasticity=elasticity, survives_loss=True)
     steps = replace(strategy.steps, depends_on_time=True)
     idle = {"min_workers": "with on_peer_loss: wait, which needs all workers"} if elasticity.waits else {}
     needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **idle})
     return replace(strategy, worker=worker, check=check, recovery=recovery, steps=steps, needs=needs, engines=Engines())
+
+
+def _groups_of(strategy: Strategy) -> Groups:
+    """Return the ranks that leave and join together, or raise `ValueError` if that is always all of them."""
+    shard = strategy.models.shard
+    if shard is None:
+        return Groups(strategy.recovery.group)
+    if shard.group is None:
+        raise ValueError(
+            "on_peer_loss: expected fail, or a shard.group: one model over all ranks has no second copy of a lost "
+            "shard; with checkpoint, the run restarts instead"
+        )
+    return Groups(max(shard.group, strategy.recovery.group))
 
 
 def refuse_beside(on_peer_loss: OnPeerLoss, **settings: bool) -> None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
+from weakref import WeakValueDictionary
 
 from psgdsim.base.errors import PeerLost, ProgramError
 from psgdsim.base.lazy import np
@@ -112,7 +113,7 @@ class ViewTask:
 
     def __init__(self, task: Task, view: View, world_size: int) -> None:
         self._task, self.first_step = task, view.step + 1
-        self._order = _ViewOrder(task.blocks(world_size), view.members)
+        self._order = _order_of(task.blocks(world_size), view.members)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._task, name)
@@ -147,3 +148,15 @@ class _ViewOrder:
 
     def span(self, step: int, num: int, block: int) -> np.ndarray:
         return self._order.span(step, num, self._members[block])
+
+
+_ORDERS: Final[WeakValueDictionary[tuple[int, int], _ViewOrder]] = WeakValueDictionary()
+
+
+def _order_of(order: SampleOrder, members: Sequence[int]) -> _ViewOrder:
+    """Return the blocks of some members; simulated ranks share them, or each would list all others."""
+    key = id(order), id(members)  # an entry keeps both alive
+    found = _ORDERS.get(key)
+    if found is None:
+        found = _ORDERS[key] = _ViewOrder(order, members)
+    return found

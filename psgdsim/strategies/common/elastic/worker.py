@@ -25,9 +25,10 @@ class Plan(NamedTuple):
     is_local: Callable[[Task, int], bool]
     shared: Callable[[Any], Any]
     keeps_feedback: bool = False
+    private: Callable[[Any, Any], Any] | None = None
 
 
-class _ViewEnded(Exception):
+class ViewEnded(Exception):
     """Leave the program, which continues in the next view."""
 
 
@@ -110,7 +111,7 @@ class ElasticWorker:
             await self._begin_step()
             task = cast(Task, ViewTask(self._task, view, self._node.world_size))
             await self._plan.strategy.program(inner.rank, inner.world_size)(inner, task)
-        except (PeerLost, _ViewEnded):
+        except (PeerLost, ViewEnded):
             return False
         return True
 
@@ -125,7 +126,7 @@ class ElasticWorker:
 
     def _allow_interruption(self) -> None:
         if self._is_revoked or self._inner.has_failed:
-            raise _ViewEnded
+            raise ViewEnded
         self._is_interruptible = True
 
     async def _begin_step(self) -> None:
@@ -155,7 +156,7 @@ class ElasticWorker:
         if not self._inner.has_failed:
             verdict = await self._node.consult(Request("commit", self._view.number, step))
         if verdict == FAILED:
-            raise _ViewEnded
+            raise ViewEnded
         self._tried_at = None
         return verdict == CHANGING
 
@@ -165,6 +166,8 @@ class ElasticWorker:
             return state
         if self._plan.keeps_feedback and not self._task.has_former_views:
             state = carried_over(state, renewed(self._own, state), self.step)
+        if self._plan.private is not None and self._own is not None:
+            state = self._plan.private(state, renewed(self._own, state))
         return renewed(self.state, state)
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: Any) -> bool:
@@ -180,6 +183,6 @@ class ElasticWorker:
             return False
         self.step = self._task.step_after(step) - 1
         if is_changing:
-            raise _ViewEnded
+            raise ViewEnded
         await self._begin_step()
         return True

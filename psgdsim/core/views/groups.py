@@ -1,0 +1,43 @@
+"""Groups of neighbouring ranks that can only train together, such as those that divide one model."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+
+class Groups(NamedTuple):
+    """The division of all ranks into groups of `size`; with 1, each rank leaves and joins by itself.
+
+    Example:
+        >>> pairs = Groups(2)
+        >>> pairs.whole({0, 2, 3}), pairs.around({0}), pairs.num_lacking({0, 2}, least=3)
+        ({2, 3}, {0, 1}, 2)
+    """
+
+    size: int = 1
+
+    def of(self, rank: int) -> range:
+        """Return the group of a rank."""
+        first = rank - rank % self.size
+        return range(first, first + self.size)
+
+    def around(self, ranks: Iterable[int]) -> set[int]:
+        """Return all ranks of the groups that have one of these."""
+        return {rank for group in set(map(self.of, ranks)) for rank in group}
+
+    def whole(self, ranks: Collection[int]) -> set[int]:
+        """Return those of some ranks whose whole group is among them."""
+        counts = self.counts(ranks)
+        return {rank for rank in ranks if counts[self.of(rank)] == self.size}
+
+    def counts(self, ranks: Iterable[int]) -> Counter[range]:
+        """Return how many of some ranks each group has."""
+        return Counter(map(self.of, ranks))
+
+    def num_lacking(self, ranks: Iterable[int], least: int) -> int:
+        """Return the fewest ranks that must join these, so that whole groups have at least `least` ranks."""
+        num_groups = -(-least // self.size)
+        fullest = self.counts(ranks).most_common(num_groups)
+        return num_groups * self.size - sum(num for _, num in fullest)

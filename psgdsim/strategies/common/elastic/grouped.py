@@ -1,0 +1,51 @@
+"""A worker whose group leaves and joins as a whole."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from psgdsim.base.types import Params
+from psgdsim.core.node import Job
+from psgdsim.core.views.protocol import Request, View
+from psgdsim.strategies.common.elastic.worker import ElasticWorker, ViewEnded
+
+
+class GroupedWorker(ElasticWorker):
+    """The program of one rank of a group.
+
+    Its local steps wait for messages of its group, so a loss within the group interrupts them too. The other groups
+    continue until their next vote.
+    """
+
+    _is_stranded = False
+    _is_between_steps = False
+
+    async def _train(self, view: View) -> bool:
+        self._is_stranded = False
+        self._is_between_steps = True
+        if any(receiver == self._node.rank for _, receiver in view.copies):
+            # If the copy is cut short, an earlier state must not pass for the one that the rest of the group has got.
+            self.step = 0
+            self.state = None
+        return await super()._train(view)
+
+    async def _watch(self, job: Job) -> None:
+        await super()._watch(job)
+        if self._is_interruptible:  # the job has been cancelled
+            return
+        await self._node.consult(Request("watch_group", self._view.number))
+        self._is_stranded = True
+        if not self._is_between_steps:
+            job.cancel()
+
+    async def _begin_step(self) -> None:
+        if self._is_stranded:
+            raise ViewEnded
+        self._is_between_steps = False
+        await super()._begin_step()
+
+    async def checkpoint(self, step: int, models: Sequence[Params], state: Any) -> bool:
+        """End a step without interruption, because a vote or a barrier may have counted this rank already."""
+        self._is_between_steps = True
+        return await super().checkpoint(step, models, state)
