@@ -67,7 +67,6 @@ def _draw(seed: int) -> dict[str, Any]:
     draws = random.Random(seed)
     policy, rates = draws.choice(["drop", "drop", "fail", "wait"]), {"write_rate": "1 MB/s", "read_rate": "2 MB/s"}
     strategy = STRATEGIES[seed % len(STRATEGIES)]
-    policy = "fail" if "shard" in strategy else policy
     return BASE | {
         "seed": seed,
         "strategy": strategy | {"on_peer_loss": policy},

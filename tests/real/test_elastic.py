@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from churn import scenario, spec, views
+from churn import PAIRS, scenario, spec, views
 
 import psgdsim
 from psgdsim.real.launchers import namespaces
@@ -56,3 +56,20 @@ def test_a_silent_worker_is_replaced_and_a_slow_copy_starves_no_heartbeat(fault,
     sim, real = (psgdsim.run(given, mode=mode, out=tmp_path / mode).summary for mode in ("sim", "real"))
     assert views(real["membership"]) == views(sim["membership"]) == [(0, [0, 1, 2]), (3, [0, 1, 2])]
     assert real["params_sha256"] == sim["params_sha256"]
+
+
+@pytest.mark.parametrize("kind", ["all_reduce", "diloco"])
+def test_groups_leave_and_return_with_the_same_bits_in_both_modes_and_a_replay(kind, tmp_path):
+    given = scenario(
+        spec(kind, **PAIRS),
+        faults=[
+            {"kind": "crash", "rank": 1, "at_step": 2, "restart_at_step": 9},
+            {"kind": "crash", "rank": 2, "at_step": 14},
+        ],
+        real={**EMULATED, "record": "order"},
+    )
+    sim = psgdsim.run(given | {"timed_as": {"parameters": 64, "layers": 1}}, out=tmp_path / "sim")
+    real = psgdsim.run(given, mode="real", out=tmp_path / "real")
+    assert real.summary["params_sha256"] == sim.summary["params_sha256"] == psgdsim.replay(real.folder).params_sha256
+    assert views(real.summary["membership"]) == views(sim.summary["membership"])
+    assert [len(members) for _, members in views(real.summary["membership"])] == [4, 2, 4, 2]

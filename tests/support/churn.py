@@ -14,6 +14,7 @@ STRATEGIES: dict[str, dict[str, Any]] = {
     "d_psgd": {},
     "sgp": {"tau": 1},
 }
+PAIRS = {"shard": {"group": 2}, "on_peer_loss": "drop"}
 SCRIPT = [
     {"kind": "crash", "rank": 0, "at_step": 3, "restart_at_step": 9},
     {"kind": "join", "rank": 3, "at_step": 5},

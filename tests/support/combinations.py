@@ -313,6 +313,13 @@ class Draw:
         waiting = {"strategy.on_peer_loss": "wait", "faults": faults}
         self._grow(self._shuffled([dropping | {"faults": [*faults, late]}, dropping, waiting]))
 
+    def _add_group_churn(self) -> None:
+        """Lose one of several groups, which the separate draws of `shard` and of churn would rarely give."""
+        size = self._random.choice([2, self._world_size // 2])
+        groups: list[Settings] = [{"strategy.shard": {"group": size}}, {"strategy.replicas": size}]
+        if self._world_size >= 4 and self._grow(self._shuffled(groups)):
+            self._add_churn()
+
     def _add_checkpoint(self) -> None:
         if self._grow([{"checkpoint.every": self._random.choice(["2 steps", "8 ms", "1 epoch"])}]):
             self._grow_half_of(CHECKPOINT)
@@ -350,6 +357,8 @@ class Draw:
         for share, choices in SECTIONS:
             if self._happens(share):
                 self._grow_half_of(choices)
+        if self._happens(0.4):
+            self._add_group_churn()
         return self.scenario
 
 

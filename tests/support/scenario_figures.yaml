@@ -75,6 +75,10 @@ easgd_8nodes:
   "": s=3.56 accuracy=0.87
   "compute.delay=0 s": s=3.41
   "strategy.sync=bsp": s=8.81 accuracy=0.89
+elastic_hsdp_32gpus:
+  "": efficiency=0.95
+  "strategy.on_peer_loss=wait": efficiency=0.80
+  "strategy.on_peer_loss=fail": efficiency=0.60
 f1_20clients:
   "": mean_f1~0.94 worst_f1~0.83
 faults_8nodes:

@@ -45,6 +45,11 @@ def _has_long_cut(scenario: dict[str, Any]) -> bool:
     return any(event["kind"] in ("cut", "link_down") and _can_outlast_timeout(scenario, event) for event in events)
 
 
+def _with_their_groups(ranks: set[int], strategy: dict[str, Any]) -> set[int]:
+    size = max(strategy.get("replicas", 1), (strategy.get("shard") or {}).get("group") or 1)
+    return {rank // size * size + place for rank in ranks for place in range(size)}
+
+
 def _strategy_survives(scenario: dict[str, Any], losses: list[Loss]) -> bool:
     """Return whether the programs must get over some losses without a restart."""
     parameters = from_dict(scenario).strategy.parameters
@@ -52,6 +57,7 @@ def _strategy_survives(scenario: dict[str, Any], losses: list[Loss]) -> bool:
     lost = set().union(*(loss.ranks for loss in losses))
     gone = set().union(*(loss.ranks for loss in losses if not loss.is_temporary))
     late = {fault["rank"] for fault in scenario["faults"] if fault["kind"] == "join"}
+    lost, gone, late = (_with_their_groups(ranks, scenario["strategy"]) for ranks in (lost, gone, late))
     if not lost <= workers or lost | late == workers:
         return False  # a server is lost, or no worker with the model is left
     if scenario["strategy"]["kind"] == "gradient_coding":

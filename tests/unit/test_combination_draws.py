@@ -75,6 +75,7 @@ BACK = {"restart_after": "1 ms"}
 SAVED = {"checkpoint": {"every": "2 steps"}}
 DROP = {"strategy": {"kind": "all_reduce", "on_peer_loss": "drop"}}
 WAIT = {"strategy": {"kind": "all_reduce", "on_peer_loss": "wait"}}
+PAIR = {"strategy": {"kind": "diloco", "replicas": 2, "on_peer_loss": "drop"}}
 SERVER = {"strategy": {"kind": "parameter_server", "on_peer_loss": "drop"}}
 
 
@@ -89,6 +90,8 @@ SERVER = {"strategy": {"kind": "parameter_server", "on_peer_loss": "drop"}}
         pytest.param(SAVED, [{"kind": "cut", "ranks": [0], "at": "1 ms"}], True, id="a lasting cut"),
         pytest.param(DROP, [crash(0)], False, id="drop"),
         pytest.param(DROP, [crash(0, **BACK), crash(1, **BACK)], True, id="drop, but all are lost"),
+        pytest.param(PAIR, [crash(0)], True, id="drop, but the only group is lost"),
+        pytest.param(PAIR | {"world_size": 4}, [crash(0)], False, id="drop a group"),
         pytest.param(WAIT, [crash(0, **BACK)], False, id="wait"),
         pytest.param(WAIT, [crash(0)], True, id="wait in vain"),
         pytest.param(SERVER, [crash(2, **BACK)], True, id="a lost server"),

@@ -55,6 +55,7 @@ class RealNode(Node):
         log: the trace of this rank.
         mailbox: the messages it has received.
         models: the models of the last checkpoint.
+        is_between_views: whether it has asked for a new view, and has none yet.
         local: the argument of `keep_local`.
         copies: on a server whose workers have local parameters, its copies of them.
         personal: the copies that belong to `models`; empty if they were not collected for that step.

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from psgdsim.base.errors import RankFailed
+from psgdsim.core.views.groups import Groups
 from psgdsim.core.views.protocol import CHANGING, COMMITTED, FAILED, Request, View, is_older, tag_in
 from psgdsim.core.views.quorum import Quorum
-from psgdsim.core.views.rules import Elasticity, Evict, QuorumState
+from psgdsim.core.views.rules import Elasticity, Evict, QuorumState, decide
 
 
 def started(size=3, **elasticity):
@@ -97,3 +100,51 @@ def test_tags_of_any_length_tell_their_view():
     tags = [tag_in(12, tag) for tag in ("share 3.1", "x" * 32, "x" * 31 + "y")]
     assert (len(set(tags)), max(map(len, tags)) <= 32) == (3, True)
     assert [(is_older(12, tag), is_older(13, tag)) for tag in tags] == [(False, True)] * 3
+
+
+def test_a_loss_strands_its_group_which_returns_whole_and_copies_place_by_place():
+    quorum = started(4, groups=Groups(2))
+    quorum.lose(0, "it crashed", returns=True)
+    assert ask(quorum, [1, 2], Request("watch_group", 1)) == {1: None}
+    ask(quorum, [2, 3], Request("regroup", 1, 1))
+    assert ask(quorum, [1], Request("regroup", 1, 1)) == dict.fromkeys([2, 3], View(2, (2, 3), 1))
+    assert ask(quorum, [2, 3], Request("commit", 2, 2))[2] == COMMITTED
+    ask(quorum, [0], Request("regroup", 0))
+    assert ask(quorum, [2, 3], Request("commit", 2, 3))[2] == CHANGING
+    assert ask(quorum, [2, 3], Request("regroup", 2, 3))[1] == View(3, (0, 1, 2, 3), 3, ((2, 0), (3, 1)))
+
+
+def test_min_workers_counts_the_ranks_of_whole_groups_and_a_survivor_copies_too():
+    quorum = started(4, groups=Groups(2), min_workers=3)
+    quorum.lose(3, "it crashed", returns=True)
+    assert ask(quorum, [0, 1, 2], Request("regroup", 1, 1)) == {}
+    assert ask(quorum, [3], Request("regroup", 0))[3].copies == ((0, 2), (1, 3))
+    quorum.lose(1, "it crashed", returns=True)
+    ask(quorum, [0, 2], Request("regroup", 2, 1))
+    with pytest.raises(RankFailed, match="no whole group of 2 ranks is left"):  # rank 3 has not got its shard
+        ask(quorum, [3], Request("regroup", 2, 0))
+
+
+def test_no_rank_is_awaited_whose_group_lacks_another():
+    quorum = started(4, groups=Groups(2))
+    quorum.lose(0, "it crashed", returns=True, at_step=2)
+    quorum.lose(1, "it crashed", returns=True)
+    assert ask(quorum, [2, 3], Request("regroup", 1, 1))[2] == View(2, (2, 3), 1)
+
+
+def test_all_ranks_of_a_group_beyond_a_cut_are_evicted_at_once():
+    quorum = started(6, groups=Groups(2))
+    ask(quorum, [0, 1], Request("regroup", 1, 1, lost=(2, 3, 4, 5)))
+    effects = ask(quorum, [2, 3, 4, 5], Request("regroup", 1, 1, lost=(0, 1)))
+    assert [effects[rank] for rank in range(3)] == [Evict(0, 2), Evict(1, 2), View(2, (2, 3, 4, 5), 1)]
+
+
+def test_only_the_last_request_before_a_pause_or_a_view_looks_at_the_members(monkeypatch):
+    quorum = started(512, groups=Groups(8), waits=True)
+    for rank in range(256):
+        quorum.lose(rank, "it crashed", returns=True)
+    decisions = Mock(wraps=decide)
+    monkeypatch.setattr("psgdsim.core.views.quorum.decide", decisions)
+    for rank in reversed(range(512)):
+        ask(quorum, [rank], Request("regroup", 1, 1) if rank >= 256 else Request("regroup", 0))
+    assert (len(quorum.state.view.copies), decisions.call_count) == (256, 2)

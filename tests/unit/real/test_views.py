@@ -6,6 +6,7 @@ import pytest
 from quiet_group import group
 
 from psgdsim.base.errors import RankFailed
+from psgdsim.core.views.groups import Groups
 from psgdsim.core.views.protocol import CHANGING, Request, View
 from psgdsim.core.views.quorum import Quorum
 from psgdsim.core.views.rules import Elasticity, QuorumState
@@ -14,14 +15,15 @@ from psgdsim.real.coordinator.views import Views
 
 
 class Run:
-    """Three workers in their first view."""
+    """Workers in their first view."""
 
-    def __init__(self, min_workers=1):
-        made = group(3)
+    def __init__(self, min_workers=1, size=3, group_size=1):
+        made = group(size)
         self.workers, self.events = made.membership.workers, made.membership.events
-        state = QuorumState(3, Elasticity(min_workers), 60.0, View(0, ()), {0, 1, 2})
+        elasticity = Elasticity(min_workers, groups=Groups(group_size))
+        state = QuorumState(size, elasticity, 60.0, View(0, ()), set(range(size)))
         self.views = Views(Quorum(state), made.supervisor, lambda: 0.0)
-        self.ask("regroup", 0, 0, 0, 1, 2)
+        self.ask("regroup", 0, 0, *range(size))
 
     def ask(self, kind, view, step, *ranks):
         for rank in ranks:
@@ -56,4 +58,20 @@ def test_a_pause_names_the_missing_workers():
     run = Run(min_workers=3)
     run.give_notice(2)
     run.ask("regroup", 1, 0, 0, 1, 2)
+    assert run.views.awaited == [2]
+
+
+def test_a_notice_in_each_group_leaves_no_heir():
+    run = Run(size=4, group_size=2)
+    run.give_notice(0, 3)
+    run.ask("regroup", 1, 7, 0)  # in mid-round, so that rank 1 can end no further step
+    assert (run.views.active, run.events.empty()) == ([2, 3], True)
+    with pytest.raises(RankFailed, match="after step 9: the last workers have left"):
+        run.ask("regroup", 1, 9, 3)
+
+
+def test_a_pause_does_not_name_the_rest_of_a_broken_group():
+    run = Run(min_workers=4, size=4, group_size=2)
+    run.give_notice(2)
+    run.ask("regroup", 1, 0, 0, 1, 2, 3)
     assert run.views.awaited == [2]
