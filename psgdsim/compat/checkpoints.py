@@ -1,6 +1,6 @@
 """Run checkpoints in format 1, which releases up to 0.2 wrote. They differ from format 2 only in their keys.
 
-Simulations of release `bba5c55` also made other calls, by whose numbers a checkpoint names its tensors.
+Simulations of releases up to 0.10 also made other calls, by whose numbers a checkpoint names its tensors.
 """
 
 from __future__ import annotations
@@ -43,6 +43,15 @@ FORMER_KEYS: Final = {
 
 PRESENT_CALLS: Final = "fuses_steps"
 """The key that is true in the first rank's state if a simulation's calls are numbered as they are now."""
+
+
+PRESENT_COLLECTIVES: Final = "has_meetings"
+"""The key that marks a simulation's checkpoint from release 0.11 on."""
+
+
+def has_former_collectives(first_rank: Mapping[str, Any]) -> bool:
+    """Return whether a checkpoint is from before 0.11, when other collectives were computed without their messages."""
+    return PRESENT_COLLECTIVES not in first_rank
 
 
 def has_former_calls(first_state: Mapping[str, Any]) -> bool:

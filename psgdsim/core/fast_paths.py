@@ -2,31 +2,53 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+import enum
+from collections.abc import Coroutine, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from psgdsim.base.types import Array
+from psgdsim.base.types import Payload
 
 T = TypeVar("T")
 
 
-class Pipeline(NamedTuple):
-    """A ring that forwards its parts in chunks.
+class Pattern(enum.Enum):
+    """The messages and the result of a collective; most are named after their function in `core.collectives`."""
+
+    RING_ALL_REDUCE = enum.auto()
+    RING_REDUCE_SCATTER = enum.auto()
+    RING_ALL_GATHER = enum.auto()
+    RING_PASS = enum.auto()
+    """The traffic of a sharded layer's all-gather or reduce-scatter, in chunks. The result is the given vector."""
+    DIRECT_ALL_REDUCE = enum.auto()
+    SWAP_STACKED = enum.auto()
+    GATHER_STACKED = enum.auto()
+    ALL_GATHER = enum.auto()
+    BROADCAST = enum.auto()
+
+    @property
+    def is_ring(self) -> bool:
+        """Whether each member sends only to its successor."""
+        return self.name.startswith("RING_")
+
+
+class Exchange(NamedTuple):
+    """One collective of a group.
 
     Attributes:
-        ranks: its members, in the order of the ring.
-        chunk: the amount that each of them forwards at once [byte].
-        passes: 2 for an all-reduce; 1 for the traffic of a reduce-scatter or an all-gather, without its values.
+        pattern: its messages.
+        ranks: its members in their order, a root first. It is a range where possible, and otherwise a tuple.
+        chunk: for a ring in chunks, the amount that each member forwards at once [byte].
     """
 
-    ranks: tuple[int, ...]
-    chunk: float
-    passes: int = 2
+    pattern: Pattern
+    ranks: Sequence[int]
+    chunk: float | None = None
 
     @property
     def num_phases(self) -> int:
-        """The number of parts that each member sends."""
-        return self.passes * (len(self.ranks) - 1)
+        """The number of parts that each member of a ring sends."""
+        num_passes = 2 if self.pattern is Pattern.RING_ALL_REDUCE else 1
+        return num_passes * (len(self.ranks) - 1)
 
 
 class FastPaths:
@@ -38,14 +60,11 @@ class FastPaths:
 
     fuses_steps: bool = True
 
-    def shortcut(
-        self, _operation: Callable[..., Any], _member: Any, _vector: Array, _tag: str, /
-    ) -> Coroutine[Any, Any, Array] | None:
-        """Return a collective without messages for a node, this one or one that wraps it; None if there is none."""
-        return None
+    def shortcut(self, _exchange: Exchange, _value: Payload, _tag: str, /) -> Coroutine[Any, Any, Any] | None:
+        """Return a collective as one event of its group; None if the caller must send its messages.
 
-    def pipeline(self, _ring: Pipeline, _vector: Array, _tag: str, /) -> Coroutine[Any, Any, Array] | None:
-        """Return the driver's model of a ring in chunks, which yields the sum; None if it sends whole parts."""
+        All members get the same kind of answer, and must await it at once.
+        """
         return None
 
     @property

@@ -19,7 +19,6 @@ from typing import Any, Final, Literal, Protocol
 from psgdsim.base.errors import StrategyError
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core.fast_paths import FastPaths
-from psgdsim.core.fast_paths import Pipeline as Pipeline  # noqa: PLC0414 - its released place
 from psgdsim.core.views.protocol import Request, View
 
 ANY: Final = None
@@ -267,10 +266,7 @@ class Node(FastPaths, ABC):
             vector: a value of shape `(d,)`.
             tag: names the operation and the step.
         """
-        running = self.shortcut(operation, self, vector, tag)
-        if running is None:
-            running = operation(self, vector, tag=tag)
-        return await running
+        return await operation(self, vector, tag=tag)
 
     @abstractmethod
     async def sleep(self, seconds: float) -> None:

@@ -6,6 +6,7 @@ its clock.
 
 from __future__ import annotations
 
+import math
 import operator
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -127,12 +128,14 @@ class RankLog:
         clock: returns the time [s].
         max_events: how many events are kept; with 0, they are not even counted.
         keeps_rows: whether the rows of all steps are kept; if not, only the last one of each incarnation.
+        timeline_steps: the number of steps whose events are kept; those of faults always are.
     """
 
     rank: int
     clock: Callable[[], float]
     max_events: int = MAX_EVENTS
     keeps_rows: bool = True
+    timeline_steps: float = math.inf
     step: int = 1
     events: list[Event] = field(default_factory=list)
     dropped_events: int = 0
@@ -195,6 +198,17 @@ class RankLog:
         """Whether waiting is the only current activity."""
         return self._current == _IDLE and self._active[_IDLE] > 0
 
+    @property
+    def has_timeline(self) -> bool:
+        """Whether the current step is on the timeline."""
+        return self.max_events > 0 and self.step <= self.timeline_steps
+
+    @property
+    def waited(self) -> float:
+        """The time that has counted as waiting so far [s]."""
+        self._settle()
+        return self._seconds[_IDLE]
+
     def charge_wait(self, activity: Activity, seconds: float) -> None:
         """Charge time that was counted as waiting to another activity."""
         self._seconds[_PLACES[activity]] = self._seconds[_PLACES[activity]] + seconds
@@ -213,7 +227,7 @@ class RankLog:
         self, kind: str, name: str, start: float, *, end: float | None = None, peer: int = -1, nbytes: int = 0
     ) -> None:
         """Record an event; `end` defaults to now."""
-        if len(self.events) < self.max_events:
+        if len(self.events) < self.max_events and (self.step <= self.timeline_steps or kind == "fault"):
             fields = kind, name, start, self.clock() if end is None else end, self.step, peer, nbytes
             self.events.append(tuple.__new__(Event, fields))  # skips the named tuple's constructor, which is Python
         elif self.max_events:

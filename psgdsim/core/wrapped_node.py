@@ -6,7 +6,8 @@ from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any, TypeVar
 
 from psgdsim.base.types import Array, Params, Payload, PyTree
-from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Pipeline, Take
+from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Take
 from psgdsim.core.views.protocol import Request, View
 
 T = TypeVar("T")
@@ -102,13 +103,8 @@ class WrappedNode(Node):
 
     # --- fast paths -------------------------------------------------------------------------------------------
 
-    def shortcut(
-        self, operation: Collective, member: Node, vector: Array, tag: str, /
-    ) -> Coroutine[Any, Any, Array] | None:
-        return self._node.shortcut(operation, member, vector, tag)
-
-    def pipeline(self, ring: Pipeline, vector: Array, tag: str, /) -> Coroutine[Any, Any, Array] | None:
-        return self._node.pipeline(ring, vector, tag)
+    def shortcut(self, exchange: Exchange, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
+        return self._node.shortcut(exchange, value, tag)
 
     @property
     def unpaired(self) -> Any:

@@ -36,16 +36,24 @@ from psgdsim.scenario.disturbances.faults import Fault, with_faults
 from psgdsim.scenario.schema import Interval, Scenario
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.topologies.base import TopologyPart
 
 MAX_FULL: Final = 64
 """Runs with at most this many ranks record events by default."""
 
-MAX_SHARDS: Final = 20_000
-"""Nor do sharded runs without values that have more steps times ranks times layers."""
+TIMELINE_STEPS: Final = 12
+"""By default, a run without values records the events of this many steps, or of two rounds if those are longer."""
 
-NO_TIMELINE: Final = "trace: steps, because this sharded run has too many messages; for a timeline, set trace: full"
-UNTRACED: Final = "trace: off, because the run has millions of steps; steps.csv has those of rank 0"
+MAX_SHARDS: Final = 20_000
+"""With shards, it records at most this many steps times ranks times layers."""
+
+MAX_ROWS: Final = 200_000
+"""A run without values of more than `MAX_FULL` ranks keeps the steps of all ranks up to this many by default."""
+
+UNTRACED: Final = (
+    "trace: off, because the ranks make very many steps; steps.csv has those of rank 0, and with trace: steps all"
+)
 
 
 @dataclass(frozen=True)
@@ -108,22 +116,36 @@ class Experiment:
 
     @cached_property
     def is_too_long_to_trace(self) -> bool:
-        """Whether it is a study of restarts without values, with more steps than a timeline has events."""
-        is_study = self.may_restart and not self.task.model.facts.has_values
-        return is_study and self.expected_steps * self.num_ranks > MAX_EVENTS
-
-    @cached_property
-    def has_many_shards(self) -> bool:
-        """Whether a timeline of its sharded layers would take minutes, where skipping steps takes seconds."""
-        if self.strategy.models.shard is None or self.task.model.facts.has_values:
+        """Whether it has no values, and writing each step of each rank would take far longer than simulating them."""
+        if self.task.model.facts.has_values:
             return False
-        return self.expected_steps * self.num_ranks * len(self.task.backward.leaf_nbytes) > MAX_SHARDS
+        num_rows = self.expected_steps * self.num_ranks
+        if self.num_ranks > MAX_FULL and isinstance(self.strategy.worker, Symmetric):
+            return num_rows > MAX_ROWS
+        return self.may_restart and num_rows > MAX_EVENTS
 
     @property
     def trace(self) -> Level:
         """The trace level (see `trace.Level`)."""
-        has_timeline = self.num_ranks <= MAX_FULL and not self.has_many_shards
-        return self.scenario.trace or ("off" if self.is_too_long_to_trace else "full" if has_timeline else "steps")
+        if self.scenario.trace is not None:
+            return self.scenario.trace
+        if self.is_too_long_to_trace:
+            return "off"
+        return "full" if self.num_ranks <= MAX_FULL else "steps"
+
+    @cached_property
+    def timeline_steps(self) -> float:
+        """The number of steps whose events are recorded; infinite for all."""
+        if self.trace != "full":
+            return 0
+        if self.scenario.trace == "full" or self.task.model.facts.has_values:
+            return math.inf
+        num = max(TIMELINE_STEPS, 2 * self.strategy.steps.period)
+        if not self.strategy.is_lock_step:  # a server may count a step for each worker
+            num *= self.world_size
+        if self.strategy.models.shard is not None:
+            num = min(num, max(1, MAX_SHARDS // (self.num_ranks * len(self.task.backward.leaf_nbytes))))
+        return num
 
     @property
     def max_events(self) -> int:
@@ -132,7 +154,8 @@ class Experiment:
 
     def start_log(self, rank: int, clock: Callable[[], float]) -> RankLog:
         """Return an empty log for a rank."""
-        return RankLog(rank, clock, self.max_events, self.trace != "off" or rank == self.counting_ranks[0])
+        keeps_rows = self.trace != "off" or rank == self.counting_ranks[0]
+        return RankLog(rank, clock, self.max_events, keeps_rows, self.timeline_steps)
 
     @property
     def counting_ranks(self) -> range:
@@ -143,8 +166,14 @@ class Experiment:
         """Return what a user should know about the data, the model, the measures and the faults before a run."""
         task, of_faults = self.task, [line for fault in self.faults for line in fault.lines()]
         parts = [*data_lines(task.dataset), *task.model.lines(), *task.measures.lines(), *privacy_lines(task)]
-        of_trace = [UNTRACED] if self.is_too_long_to_trace else [NO_TIMELINE] * self.has_many_shards
-        return [*parts, *of_faults, *(of_trace if self.scenario.trace is None else ())]
+        return [*parts, *of_faults, *self._trace_lines()]
+
+    def _trace_lines(self) -> list[str]:
+        if self.scenario.trace is None and self.is_too_long_to_trace:
+            return [UNTRACED]
+        if 0 < self.timeline_steps < self.expected_steps:
+            return [f"trace: the timeline ends after step {self.timeline_steps}; trace: full keeps all, but is slower"]
+        return []
 
     def initial_models(self) -> list[Params]:
         """Return the parameters with which the strategy's programs begin, for each model that they train."""

@@ -40,6 +40,11 @@ class Clock(simpy.Environment):
             error: Any = event.value
             raise error
 
+    def restart_at(self, time: float) -> None:
+        """Drop all scheduled events, and set the time [s], which may be an earlier one."""
+        self.agenda.clear()
+        self._now = self.now = time
+
     def at(self, time: float, action: Callable[[], None]) -> simpy.Event:
         """Call `action` at exactly `time` [s], immediately if that is now; return an event that fires then.
 

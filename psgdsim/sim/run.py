@@ -14,7 +14,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.log import logger
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.xla.heap import keep_freed_memory
-from psgdsim.compat.checkpoints import has_former_calls
+from psgdsim.compat.checkpoints import has_former_calls, has_former_collectives
 from psgdsim.core.evaluation import Measures
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
@@ -22,7 +22,10 @@ from psgdsim.core.trace import Engine, Journal, Outcome, Progress
 from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import ways
+from psgdsim.sim.arrays.run import ArrayRun
 from psgdsim.sim.arrivals_first import run as arrivals_first
+from psgdsim.sim.forecast import forecast
+from psgdsim.sim.recovery.rank_values import ASTRAY
 from psgdsim.sim.recovery.resuming import former_ends, is_of_vectorized, is_timed_otherwise
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import numbers, processes
@@ -77,6 +80,10 @@ def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     measures = Measures(accountant=experiment.task.measures.accountant)
     task = replace(experiment.task, schedule=schedule, measures=measures)
     undisturbed = replace(experiment, scenario=scenario, task=task, faults=(), resumed=None)
+    if ways.GROUP_CLOCK.name in outcome.ways:
+        found = _on_group_clock(undisturbed, keeps_series=False)
+        if isinstance(found, Outcome):
+            return found
     calm = _named("time only", Simulation(undisturbed, values=Shapes()).run(keeps_series=False))
     if calm.error is None:
         return calm
@@ -92,13 +99,13 @@ def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
 
 def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
     keep_freed_memory()
-    experiment = _resumable(experiment, journal)
     if experiment.task.schedule.last_step == 0:
         return evaluate_only(experiment, journal)
+    if not (experiment.task.model.facts.has_values or processes.are_several()):
+        return _run_without_values(experiment, progress, journal)
+    experiment = _resumable(experiment, journal)
     if processes.are_several():
         return _named("vectorized", _run_distributed(experiment, progress, journal))
-    if not experiment.task.model.facts.has_values:
-        return _named("time only", Simulation(experiment, progress, journal, values=Shapes()).run())
     failure = ""
     if (engine := _faster_engine(experiment)) is not None:
         found = _attempt(engine, experiment, progress, journal)
@@ -110,9 +117,60 @@ def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Jou
             journal.begin_again()
     if (saved := experiment.resumed) is not None and (is_of_vectorized(saved) or arrivals_first.has_written(saved)):
         experiment = _from_start(experiment, journal, "the engine that wrote the checkpoint cannot continue this run")
-    outcome = _named("event-driven", Simulation(experiment, progress, journal).run())
+    outcome = _named("event-driven", _run_events(experiment, progress, journal))
     _warn_of(failure, engine, outcome)
     return outcome
+
+
+def _run_without_values(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
+    found = _on_group_clock(experiment, progress, journal)
+    if isinstance(found, Outcome):
+        return found
+    return _named("time only", _run_events(_resumable(experiment, journal), progress, journal, obstacle=found))
+
+
+def _on_group_clock(
+    experiment: Experiment,
+    progress: Progress | None = None,
+    journal: Journal | None = None,
+    *,
+    keeps_series: bool = True,
+) -> Outcome | str:
+    """Return the outcome of a run on the group clock, or else the scenario key that rules that out, if there is one."""
+    if not ways.GROUP_CLOCK.applies(experiment):
+        return ways.GROUP_CLOCK.obstacle(experiment)
+    if experiment.resumed is not None:
+        experiment = _from_start(experiment, journal, "the run has no values to restore")
+    try:
+        return _named("time only", ArrayRun(experiment, progress, journal).run(keeps_series=keeps_series))
+    except Parted as parted:
+        if journal is not None:
+            journal.begin_again()
+        return str(parted)
+
+
+def _run_events(
+    experiment: Experiment, progress: Progress | None, journal: Journal | None, obstacle: str = ""
+) -> Outcome:
+    """Run the program of every rank; a checkpoint can only be resumed with the calls that wrote it."""
+
+    def simulation(given: Experiment, *, has_shortcuts: bool = True) -> Simulation:
+        values = None if given.task.model.facts.has_values else Shapes()
+        return Simulation(given, progress, journal, values=values, has_shortcuts=has_shortcuts)
+
+    if journal is not None and (line := forecast(experiment, obstacle)):
+        logger.info(line)
+    if experiment.resumed is None or not has_former_collectives(experiment.resumed.ranks[0]):
+        return simulation(experiment).run()
+    for has_shortcuts in (True, False):
+        try:
+            return simulation(experiment, has_shortcuts=has_shortcuts).run()
+        except ScenarioError as error:
+            if ASTRAY not in str(error):
+                raise
+        if journal is not None:
+            journal.begin_again()
+    return simulation(_from_start(experiment, journal, "an older psgdsim has timed this run's collectives")).run()
 
 
 def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:
@@ -194,7 +252,8 @@ def run_clock(experiment: Experiment) -> Outcome:
     """Run an experiment for its time alone, without values unless something that happens depends on them."""
     error = None
     if experiment.task.schedule.last_step and ways.NO_VALUES.applies(experiment):
-        outcome = Simulation(experiment, values=Shapes()).run()
+        found = _on_group_clock(experiment)
+        outcome = found if isinstance(found, Outcome) else Simulation(experiment, values=Shapes()).run()
         if (error := outcome.error) is None:
             return _named("time only", outcome)
     outcome = run_sim(experiment)

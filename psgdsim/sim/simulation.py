@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Coroutine
-from dataclasses import replace
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, ClassVar, cast
 
-from psgdsim.base.errors import Interrupted, PeerLost, ScenarioError
+from psgdsim.base.errors import Interrupted, PeerLost
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.signals import signals_to
 from psgdsim.core.node import Message
@@ -16,6 +15,7 @@ from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import ways
 from psgdsim.sim.clock import Clock
+from psgdsim.sim.collectives.meetings import Meetings
 from psgdsim.sim.disturbances.cluster import Cluster
 from psgdsim.sim.disturbances.faults import Faults
 from psgdsim.sim.garbage import rare_collections
@@ -38,8 +38,6 @@ from psgdsim.sim.recovery.restarts import Restarts
 from psgdsim.sim.recovery.resuming import Resuming
 from psgdsim.sim.recovery.saving import Saving
 from psgdsim.sim.refusals import check_simulated
-from psgdsim.sim.shortcuts.collectives import Collectives, Crowded
-from psgdsim.sim.shortcuts.pipelines import Pipelines
 from psgdsim.sim.skipping import Skipping, with_skips
 from psgdsim.sim.values import Values
 from psgdsim.sim.values.ahead import Ahead
@@ -98,15 +96,11 @@ class Simulation:
         self.experiment = experiment
         self._journal = journal
         self._is_vectorized = is_vectorized
-        self._without_shortcuts = partial(
-            Simulation, progress=progress, journal=journal, verdict=verdict, may_skip=may_skip, has_shortcuts=False
-        )
         self.nodes: list[SimNode] = []
         self.ways_used: set[ways.Way] = set()
         self._wire_values(values or _values_for(experiment, is_vectorized=is_vectorized))
         self._wire_ranks(progress, verdict)
-        self.collectives = Collectives(self, has_shortcuts=has_shortcuts, is_vectorized=is_vectorized)
-        self.pipelines = Pipelines(self)
+        self.meetings = Meetings(self, has_shortcuts=has_shortcuts)
         self.skipping: Skipping | None = None
         if may_skip and not self.has_values and ways.SKIPPING.applies(experiment):
             self.skipping = Skipping(self, is_retimed=verdict is not None)
@@ -178,28 +172,11 @@ class Simulation:
     # --- running ----------------------------------------------------------------------------------------------
 
     def run(self, *, keeps_series: bool = True) -> Outcome:
-        """Run all programs until they end or one fails; rerun message by message if a shortcut proves invalid.
+        """Run all programs until they end or one fails.
 
         Args:
             keeps_series: whether to keep the rows of all steps and the traffic over time, or only the totals.
         """
-        experiment = self.experiment
-        try:
-            outcome = self._run_once(keeps_series=keeps_series)
-            if self._is_vectorized or not isinstance(self.failure.error, Crowded):
-                return outcome
-            if self.resuming.has_caught_up:
-                experiment = replace(experiment, resumed=None)  # its checkpoint was written with shortcuts
-        except ScenarioError:
-            # A checkpoint can only be resumed the way it was written, which may have been without shortcuts.
-            if experiment.resumed is None or ways.SHORTCUTS not in self.ways_used:
-                raise
-        if self._journal is not None:
-            self._journal.begin_again()
-        again = self._without_shortcuts(experiment, values=None if self.has_values else Shapes())
-        return again.run(keeps_series=keeps_series)
-
-    def _run_once(self, *, keeps_series: bool) -> Outcome:
         for node in self.distinct_nodes:
             node.log.keeps_rows &= keeps_series
         host = self.experiment.task.model.host if self.has_values else None

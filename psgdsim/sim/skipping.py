@@ -23,7 +23,6 @@ from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.ranks.process import Process
 from psgdsim.sim.ranks.services import Run
 from psgdsim.sim.recovery.saving import Saving
-from psgdsim.sim.shortcuts.collectives import Collectives
 from psgdsim.strategies.base import Row
 
 MIN_ROUNDS: Final = 3
@@ -36,7 +35,6 @@ ALIKE: Final = 1e-7
 class _Run(Run, Protocol):
     """The parts of a simulation that limit a skip, or must know of it."""
 
-    collectives: Collectives
     saving: Saving
 
 
@@ -91,7 +89,7 @@ class Skipping:
         if self._period > 1 and experiment.strategy.models.shard:
             self._within = Skipping(run, is_retimed=is_retimed, period=1)
         self._first = experiment.strategy.steps.repeats_from or 1
-        self._skips_rounds = experiment.compute.is_steady and run.collectives.slow_start is None
+        self._skips_rounds = experiment.compute.is_steady and run.cluster.network.slow_start is None
         self._rows = experiment.task.rows(experiment.world_size)
         self._forget(None)
 
@@ -113,7 +111,7 @@ class Skipping:
             self._forget(circumstances)
         if has_paused:  # this round is longer than the others
             self._starts.pop(node.rank, None)
-        if node.step < self._first:
+        if node.step < self._first or node.log.has_timeline:
             return
         place = (node.step - self._first + 1) % self._period
         round_end = node.step - place + self._period

@@ -1,4 +1,4 @@
-"""The nine ways of simulating beside plain events, and the conditions of each.
+"""The ways of simulating beside plain events, and the conditions of each.
 
 A way changes what a run costs, never its times, bytes or parameters. Whatever chooses a way asks `Way.applies`, so this
 table is the only place that lists conditions. `tests/property/test_ways.py` holds each way against plain events.
@@ -6,6 +6,7 @@ table is the only place that lists conditions. `tests/property/test_ways.py` hol
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Set
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -13,16 +14,19 @@ from typing import Any, Final, NamedTuple
 from pydantic import BaseModel, TypeAdapter
 from pydantic.fields import FieldInfo
 
+from psgdsim.scenario.disturbances.changes import Course, Jitter, Loss
 from psgdsim.scenario.disturbances.faults import Disconnect
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
+from psgdsim.strategies.symmetric import Symmetric
 
 
 class Condition(NamedTuple):
-    """A requirement in words, and its test; None if only the running simulation can tell."""
+    """A requirement in words, and its test; None if only the running simulation can tell. `key` can break it."""
 
     text: str
     holds: Callable[[Experiment], bool] | None = None
+    key: str = ""
 
 
 @dataclass(frozen=True, eq=False)
@@ -36,6 +40,12 @@ class Way:
     def applies(self, experiment: Experiment) -> bool:
         """Return whether an experiment meets all conditions that are known before it runs."""
         return all(each.holds(experiment) for each in self.conditions if each.holds is not None)
+
+    def obstacle(self, experiment: Experiment) -> str:
+        """Return the first scenario key that rules this way out; empty if no condition names one."""
+        return next(
+            (each.key for each in self.conditions if each.key and each.holds and not each.holds(experiment)), ""
+        )
 
 
 # --- the scenario keys that the two engines support ---------------------------------------------------------------
@@ -101,9 +111,18 @@ def has_steady_links(experiment: Experiment) -> bool:
 
 
 def has_fluid_messages(experiment: Experiment) -> bool:
-    """Return whether a message's time follows from its size and its links, without queues or time on a CPU."""
+    """Return whether messages are flows, without queues or time on a CPU."""
     network = experiment.scenario.network
     return network.model != "fifo" and not network.message_overhead.cpu
+
+
+def _has_no_delays(experiment: Experiment) -> bool:
+    return not any(isinstance(change, Jitter | Loss) for change in experiment.changes)
+
+
+def has_only_streams(experiment: Experiment) -> bool:
+    """Return whether rings in chunks are streams even where they have their links to themselves."""
+    return experiment.strategy.models.shard is not None or not _has_no_delays(experiment)
 
 
 def is_time_free(scenario: Scenario) -> bool:
@@ -112,8 +131,32 @@ def is_time_free(scenario: Scenario) -> bool:
     return not (scenario.strategy.build().steps.depends_on_time or scenario.faults or follows_clock)
 
 
+FEW_WORKERS: Final = 32
+"""Up to this many workers, the group clock is used only where it is exact."""
+
+FEW_STEPS: Final = 2_000
+"""A small run keeps every message on its timeline up to this many steps of all workers together."""
+
+
+def _is_symmetric(experiment: Experiment) -> bool:
+    strategy = experiment.strategy
+    return isinstance(strategy.worker, Symmetric) and strategy.is_lock_step and not strategy.num_servers
+
+
+def _is_calm(experiment: Experiment) -> bool:
+    return not (experiment.faults or experiment.changes)
+
+
+def _is_large(experiment: Experiment) -> bool:
+    if experiment.world_size > FEW_WORKERS:
+        return True
+    is_skipped = experiment.compute.is_steady and _repeats(experiment)
+    is_long = not is_skipped and experiment.world_size * experiment.expected_steps > FEW_STEPS
+    return _is_calm(experiment) and (is_long or experiment.world_size > FEW_WORKERS // 2)
+
+
 def _has_no_timeline(experiment: Experiment) -> bool:
-    return experiment.trace != "full"
+    return experiment.timeline_steps < math.inf
 
 
 def _repeats(experiment: Experiment) -> bool:
@@ -126,6 +169,12 @@ def _repeats(experiment: Experiment) -> bool:
 _OWN_CLOCK: Final = Condition("no `timed_as`", lambda run: run.large is None)
 _MAY_ROUND: Final = Condition("no `Models.is_bitwise`", lambda run: not run.strategy.models.is_bitwise)
 _STEADY_LINKS: Final = Condition("no `changes`, and no fault that cuts links", has_steady_links)
+_NO_QUEUES: Final = Condition(
+    "no `network.model: fifo`", lambda run: run.scenario.network.model != "fifo", "network.model"
+)
+_NO_CPU: Final = Condition(
+    "no CPU time per message", lambda run: not run.scenario.network.message_overhead.cpu, "network.message_overhead.cpu"
+)
 _PAYS_OFF: Final = Condition("enough ranks, gradients or parameters to repay the compilation")
 
 NO_VALUES: Final = Way(
@@ -174,12 +223,35 @@ RETIMING: Final = Way(
 )
 SHORTCUTS: Final = Way(
     "shortcuts",
-    "computes a ring or an all-to-all as a whole, without its messages",
+    "computes a ring or an all-to-all as one event, and sends its remaining messages only if something disturbs it",
     (
-        Condition("unless `vectorized`, `trace` is not `full`", _has_no_timeline),
-        _STEADY_LINKS,
-        Condition("no `network.model: fifo`, and no CPU time per message", has_fluid_messages),
+        Condition("unless `vectorized`, the step has no timeline", _has_no_timeline, "trace: full"),
+        _NO_QUEUES,
+        _NO_CPU,
+        Condition("no `jitter` or `loss`", _has_no_delays, "changes"),
         Condition("three or more members, whose messages share no link with each other or with other traffic"),
+    ),
+)
+GROUP_CLOCK: Final = Way(
+    "group clock",
+    "runs the first worker's program for all, with their clocks as arrays, and prices each collective once",
+    (
+        Condition("the model `sized`", lambda run: not run.task.model.facts.has_values and run.large is None),
+        Condition("a `Symmetric` program in lock step", _is_symmetric, "strategy"),
+        Condition("`trace: full` is not written", _has_no_timeline, "trace: full"),
+        _NO_QUEUES,
+        _NO_CPU,
+        Condition(
+            "no `jitter`, `loss` or `background`, and no link goes down",
+            lambda run: all(isinstance(change, Course) for change in run.changes),
+            "changes",
+        ),
+        Condition(
+            "with `execution: exact`, no `faults` or `changes`, and nothing to estimate",
+            lambda run: run.scenario.execution != "exact" or _is_calm(run),
+            "execution: exact",
+        ),
+        Condition(f"up to {FEW_WORKERS} workers, the same; up to {FEW_WORKERS // 2}, also a long run", _is_large),
     ),
 )
 SKIPPING: Final = Way(
@@ -187,7 +259,7 @@ SKIPPING: Final = Way(
     "lets steps of a run without values pass whose outcome is known",
     (
         Condition("`Steps.repeats_from`, in lock step", _repeats),
-        Condition("`trace` is not `full`", _has_no_timeline),
+        Condition("the steps have no timeline", _has_no_timeline),
         _STEADY_LINKS,
         Condition("for whole rounds, compute times without chance"),
     ),
@@ -230,6 +302,7 @@ WAYS: Final = (
     TIMED_AS,
     RETIMING,
     SHORTCUTS,
+    GROUP_CLOCK,
     SKIPPING,
     FUSED_STEPS,
     ARRIVALS_FIRST,

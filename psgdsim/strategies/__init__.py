@@ -55,6 +55,7 @@ from psgdsim.strategies.presets import pa as pa
 from psgdsim.strategies.presets import ssgd as ssgd
 from psgdsim.strategies.server.easgd import easgd as easgd
 from psgdsim.strategies.server.parameter_server import parameter_server as parameter_server
+from psgdsim.strategies.symmetric import Symmetric as Symmetric
 from psgdsim.strategies.sync.all_reduce import all_reduce as all_reduce
 from psgdsim.strategies.sync.bidirectional import bidirectional as bidirectional
 from psgdsim.strategies.sync.marina import marina as marina

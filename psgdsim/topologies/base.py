@@ -60,6 +60,7 @@ class Topology:
         speeds: the relative compute speed of each host; empty if all have speed 1.
         between_hosts: if ranks have links of their own, the network without these. Routes then differ between the
             ranks of a host, so `hosts` repeats the host's name for each of them, and `host_of` gives that index.
+        twins: pairs of a switch and a name that it shares with those among which a hash chooses a route.
     """
 
     hosts: tuple[str, ...]
@@ -72,6 +73,7 @@ class Topology:
     host_of: Callable[[int], int] = _same
     speeds: tuple[float, ...] = ()
     between_hosts: Topology | None = None
+    twins: tuple[tuple[str, str], ...] = ()
 
     @property
     def by_host(self) -> Topology:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated
 
 from pydantic import Field
@@ -70,7 +71,8 @@ def _leaf_spine(
     def relay_path(host: int) -> Path:
         return (hosts[host], leaves[host // per_leaf], spines[0])
 
-    return wiring.topology(hosts, (*spines, *leaves), path, multicast, relay_path)
+    topology = wiring.topology(hosts, (*spines, *leaves), path, multicast, relay_path)
+    return replace(topology, twins=tuple((spine, "spine") for spine in spines))
 
 
 @register_topology("fat_tree")
@@ -128,6 +130,8 @@ def _fat_tree(half: int, rates: tuple[float, float], latency: float, multicast: 
             return (*up(src, lane), *reversed(up(dst, lane)[:2]))
         return (*up(src, lane), cores[lane * half + pick(half, src, dst, 1)], *reversed(up(dst, lane)))
 
-    return wiring.topology(
+    topology = wiring.topology(
         hosts, (*cores, *aggregations, *edges), path, multicast, lambda host: (*up(host, 0), cores[0])
     )
+    of_pods = [(switch, f"pod{i // half}") for i, switch in enumerate(aggregations)]
+    return replace(topology, twins=(*of_pods, *((core, "core") for core in cores)))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from psgdsim.base import trees
@@ -12,6 +12,7 @@ from psgdsim.base.lazy import flatten_util, jax, jnp, np
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.fast_paths import Exchange, Pattern
 from psgdsim.core.node import Kernel, Node
 
 Ranks = Sequence[int]
@@ -98,11 +99,14 @@ class Group:
 
     def __init__(self, node: Node, ranks: Ranks | None = None) -> None:
         self.node = node
-        self.ranks = list(range(node.world_size)) if ranks is None else list(ranks)
+        given = range(node.world_size) if ranks is None else ranks
+        # A range is searched and hashed in constant time, which matters when thousands of members do so.
+        self.ranks: Ranks = given if isinstance(given, range) else tuple(given)
         self.size = len(self.ranks)
-        if node.rank not in self.ranks or len(set(self.ranks)) < self.size:
+        are_distinct = isinstance(given, range) or len(set(self.ranks)) == self.size
+        if node.rank not in self.ranks or not are_distinct:
             raise ProgramError(
-                f"rank {node.rank}: expected a collective of different ranks, this one among them; got {self.ranks}"
+                f"rank {node.rank}: expected a collective of different ranks, this one among them; got {[*self.ranks]}"
             )
         self.place = self.ranks.index(node.rank)
 
@@ -113,8 +117,16 @@ class Group:
             ProgramError: the rank is not in the group.
         """
         if rank is not None and rank not in self.ranks:
-            raise ProgramError(f"rank {self.node.rank}: root: expected one of the ranks {self.ranks}; got {rank}")
+            raise ProgramError(f"rank {self.node.rank}: root: expected one of the ranks {[*self.ranks]}; got {rank}")
         return 0 if rank is None else self.ranks.index(rank)
+
+    def shortcut(
+        self, pattern: Pattern, value: Payload, tag: str, chunk: float | None = None
+    ) -> Coroutine[Any, Any, Any] | None:
+        """Return a collective as one event of this group, if the driver has one; see `FastPaths.shortcut`."""
+        if self.size == 1:
+            return None
+        return self.node.shortcut(Exchange(pattern, self.ranks, chunk), value, tag)
 
     async def send(self, place: int, payload: Payload, tag: str) -> None:
         """Send to the rank at index `place`."""

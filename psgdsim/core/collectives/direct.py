@@ -8,6 +8,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Payload
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
+from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Kernel, Node
 
 
@@ -50,6 +51,8 @@ async def direct_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks
     group = Group(node, ranks)
     if group.size == 1:
         return vector
+    if whole := group.shortcut(Pattern.DIRECT_ALL_REDUCE, vector, tag):
+        return await whole
     parts = await node.compute(CUT, vector, group.size)
     addends = await all_to_all(group, parts, f"{tag} parts")
     total = addends[0]
@@ -70,12 +73,16 @@ async def gather_listed(node: Node, payload: Any, *, tag: str) -> Any:
 
 async def swap_stacked(node: Node, stacked: Any, *, tag: str) -> Any:
     """Like `swap_listed`, for payloads of equal shapes that are stacked along a first axis."""
+    if whole := Group(node).shortcut(Pattern.SWAP_STACKED, stacked, tag):
+        return await whole
     payloads = await node.compute(UNSTACK, stacked, node.world_size)
     return await node.compute(STACK, await swap_listed(node, payloads, tag=tag))
 
 
 async def gather_stacked(node: Node, payload: Any, *, tag: str) -> Any:
     """Like `gather_listed`, for payloads of equal shapes; the result is stacked along a first axis."""
+    if whole := Group(node).shortcut(Pattern.GATHER_STACKED, payload, tag):
+        return await whole
     return await node.compute(STACK, await gather_listed(node, payload, tag=tag))
 
 

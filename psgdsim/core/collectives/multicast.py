@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from psgdsim.base.types import Payload
+from psgdsim.core.collectives.base import Group
+from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Node
 
 
@@ -24,6 +26,9 @@ async def all_gather(node: Node, payload: Payload, *, tag: str, senders: range |
     Returns:
         The payloads in the order of the senders.
     """
+    is_of_all = senders is None or len(senders) == node.world_size
+    if is_of_all and (whole := Group(node).shortcut(Pattern.ALL_GATHER, payload, tag)):
+        return list(await whole)
     sources = list(range(node.world_size)) if senders is None else list(senders)
     others = [rank for rank in range(node.world_size) if rank != node.rank]
     receives = [node.recv(src, tag=tag) for src in sources if src != node.rank]

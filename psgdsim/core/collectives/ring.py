@@ -7,7 +7,8 @@ from typing import Any
 
 from psgdsim.base.types import Array, Payload
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
-from psgdsim.core.node import Node, Pipeline
+from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.node import Node
 
 
 async def ring_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
@@ -28,6 +29,8 @@ async def ring_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks |
     group = Group(node, ranks)
     if group.size == 1:
         return vector
+    if whole := group.shortcut(Pattern.RING_ALL_REDUCE, vector, tag):
+        return await whole
     chunks = await node.compute(CUT, vector, group.size)
     await _reduce_around(group, chunks, group.place, f"{tag} rs")
     await _gather_around(group, chunks, group.place + 1, f"{tag} ag")
@@ -52,8 +55,8 @@ class RingInChunks:
         return await node.as_one(self._sum(node.unpaired, vector, tag))
 
     async def _sum(self, node: Node, vector: Array, tag: str) -> Any:
-        ring = Pipeline(tuple(range(node.world_size)), self.nbytes)
-        return await (node.pipeline(ring, vector, tag) or ring_all_reduce(node, vector, tag=tag))
+        whole = Group(node).shortcut(Pattern.RING_ALL_REDUCE, vector, tag, self.nbytes)
+        return await (whole or ring_all_reduce(node, vector, tag=tag))
 
 
 async def ring_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
@@ -72,6 +75,8 @@ async def ring_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: Ran
         Chunk j of the sum, where j is this rank's index in `ranks`; it begins at element `j * d // N`.
     """
     group = Group(node, ranks)
+    if whole := group.shortcut(Pattern.RING_REDUCE_SCATTER, vector, tag):
+        return await whole
     chunks = await node.compute(CUT, vector, group.size)
     await _reduce_around(group, chunks, group.place - 1, f"{tag} rs")
     return chunks[group.place]
@@ -93,6 +98,8 @@ async def ring_all_gather(node: Node, payload: Payload, *, tag: str, ranks: Rank
         The payloads in the order of the ranks.
     """
     group = Group(node, ranks)
+    if whole := group.shortcut(Pattern.RING_ALL_GATHER, payload, tag):
+        return list(await whole)
     payloads = [payload] * group.size
     await _gather_around(group, payloads, group.place, f"{tag} ag")
     return payloads

@@ -11,6 +11,7 @@ from typing import Any
 from psgdsim.base.types import Array, Payload
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
 from psgdsim.core.collectives.ring import ring_all_gather
+from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Node
 
 
@@ -63,6 +64,8 @@ async def broadcast(
         The root's payload.
     """
     group = _rooted(Group(node, ranks), root)
+    if whole := group.shortcut(Pattern.BROADCAST, payload, tag):
+        return await whole
     if group.place:
         payload = await group.recv(group.place & (group.place - 1), f"{tag} down")
     for child in _children(group):
@@ -144,7 +147,9 @@ async def barrier(node: Node, *, tag: str, ranks: Ranks | None = None) -> None:
 def _rooted(group: Group, root: int | None) -> Group:
     """Return the same group, rotated so that the root comes first."""
     first = group.place_of(root)
-    return Group(group.node, group.ranks[first:] + group.ranks[:first])
+    if not first:
+        return group
+    return Group(group.node, (*group.ranks[first:], *group.ranks[:first]))
 
 
 def _children(group: Group) -> list[int]:

@@ -51,6 +51,8 @@ class ComputeTime:
         is_steady: whether a rank's time depends on nothing but the load.
         context: the tokens in a sequence, from which the operations of attention follow; None to leave them out.
         device: the device on which codecs take time; None if only `codec_rate` gives them any.
+        sample_many: `(generator, n)` -> the next n times of one batch [s], as `start` would draw them; only for times
+            that are proportional to the load and depend on nothing else.
     """
 
     start: Callable[[int, np.random.Generator], Draw]
@@ -65,6 +67,7 @@ class ComputeTime:
     is_steady: bool = False
     context: int | None = None
     device: Accelerator | None = None
+    sample_many: Callable[[np.random.Generator, int], np.ndarray] | None = None
 
     @property
     def is_measured(self) -> bool:

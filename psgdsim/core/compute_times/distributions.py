@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import replace
+from typing import Any
 
 from psgdsim.base.lazy import np
 from psgdsim.base.settings import Positive
 from psgdsim.base.units import Duration
 from psgdsim.core.compute_times.base import ComputeTime, proportional, register_compute_time
 from psgdsim.core.compute_times.devices import Accelerator
+
+
+def _drawn(sample: Callable[[np.random.Generator, int | None], Any], mean: float) -> ComputeTime:
+    """Return a model whose times `sample` draws with numpy's `size`: one for None, or an array."""
+    return replace(proportional(lambda rng: float(sample(rng, None)), mean), sample_many=sample)
 
 
 @register_compute_time("constant")
@@ -31,7 +38,7 @@ def exponential(mean: Duration) -> ComputeTime:
     Args:
         mean: mean time.
     """
-    return proportional(lambda rng: float(rng.exponential(mean)), mean)
+    return _drawn(lambda rng, size: rng.exponential(mean, size), mean)
 
 
 @register_compute_time("shifted_exponential")
@@ -42,7 +49,7 @@ def shifted_exponential(shift: Duration, mean: Duration) -> ComputeTime:
         shift: minimum time.
         mean: mean of the tail.
     """
-    return proportional(lambda rng: shift + float(rng.exponential(mean)), shift + mean)
+    return _drawn(lambda rng, size: shift + rng.exponential(mean, size), shift + mean)
 
 
 @register_compute_time("load_scaled_shifted_exponential")
@@ -59,7 +66,7 @@ def load_scaled_shifted_exponential(time: Duration, straggling: Positive) -> Com
         straggling: minimum time divided by the mean of the tail; usually 0.5 to 2, smaller for a heavier tail.
     """
     tail = time / straggling
-    return proportional(lambda rng: time + float(rng.exponential(tail)), time + tail)
+    return _drawn(lambda rng, size: time + rng.exponential(tail, size), time + tail)
 
 
 @register_compute_time("pareto")
@@ -71,7 +78,7 @@ def pareto(scale: Duration, shape: Positive) -> ComputeTime:
         shape: exponent of the tail; up to 1 the mean is infinite, up to 2 the variance is.
     """
     mean = shape * scale / (shape - 1) if shape > 1 else math.inf
-    return proportional(lambda rng: scale * (1.0 + float(rng.pareto(shape))), mean)
+    return _drawn(lambda rng, size: scale * (1.0 + rng.pareto(shape, size)), mean)
 
 
 @register_compute_time("lognormal")
@@ -86,4 +93,7 @@ def lognormal(median: Duration, sigma: Positive) -> ComputeTime:
     def sample(rng: np.random.Generator) -> float:
         return float(median) * math.exp(sigma * float(rng.standard_normal()))
 
-    return proportional(sample, median * math.exp(sigma**2 / 2))
+    def sample_many(rng: np.random.Generator, num: int) -> np.ndarray:
+        return float(median) * rng.lognormal(0.0, sigma, num)
+
+    return replace(proportional(sample, median * math.exp(sigma**2 / 2)), sample_many=sample_many)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from psgdsim.base.errors import RankFailed
 from psgdsim.core.views.history import History
 from psgdsim.core.views.protocol import CHANGING, COMMITTED, FAILED, Request, View
-from psgdsim.core.views.rules import Commit, Evict, Fail, Pause, QuorumState, decide
+from psgdsim.core.views.rules import Commit, Evict, Fail, Pause, QuorumState, commit, decide
 
 
 class Answer(NamedTuple):
@@ -93,6 +94,34 @@ class Quorum:
         elif at_step is not None:
             state.from_step[rank] = at_step
             state.awaited.add(rank)
+
+    def commit_all(self, step: int, now: float) -> bool:
+        """Count the steps up to one without single votes, at time `now` [s]; return whether a new view follows."""
+        self.state.committed = step
+        self.history.commit(step, now)
+        return commit(self.state, step, now).is_changing
+
+    def rewound(self, step: int, now: float) -> Quorum:
+        """Return the quorum without members and requests, for a run that goes back to the end of a step."""
+        state = self.state
+        self.history.rewind(step, now)
+        # A worker that has joined at its step need not wait for that step a second time.
+        joined = state.former - state.awaited
+        rewound = replace(
+            state,
+            view=View(state.view.number, (), step),
+            members=set(),
+            stranded=set(),
+            committed=step,
+            votes={},
+            waiting={},
+            from_step={rank: first for rank, first in state.from_step.items() if rank not in joined},
+            is_revoked=True,
+            paused_since=None,
+        )
+        quorum = Quorum(rewound)
+        quorum.history = self.history
+        return quorum
 
     def set_timeout(self, timeout: float) -> None:
         """Change the longest pause [s], also for the current one."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -80,6 +81,34 @@ class QuorumState:
         """Return whether the scenario lets a worker take part after a step, at time `now` [s]."""
         return self.from_step.get(rank, 0) <= step + 1 and self.from_time.get(rank, 0) <= now
 
+    def has_timed_out(self, now: float) -> bool:
+        """Return whether a pause has lasted for the timeout at time `now` [s]."""
+        return self.paused_since is not None and now >= self.paused_since + self.timeout
+
+    def next_change(self) -> tuple[float, float]:
+        """Return the first step after which a new view may begin without a further fault, and the first time [s]."""
+        if self.is_revoked:
+            return 0, 0.0
+        later = {rank: step - 1 for rank, step in self.from_step.items() if step > self.committed + 1}
+        outside = self.groups.whole({*self.waiting, *self.awaited}.difference(later))
+        groups = set(map(self.groups.of, outside))
+        times = [max(self.from_time.get(rank, 0.0) for rank in group) for group in groups]
+        return min(later.values(), default=math.inf), min(times, default=math.inf)
+
+    def eligible(self, ranks: set[int], now: float) -> set[int]:
+        """Return those of some workers that may take part in the next step, at time `now` [s]."""
+        return self.groups.whole([rank for rank in ranks if self.may_join(rank, self.committed, now)])
+
+    def are_enough(self, ranks: set[int]) -> bool:
+        """Return whether these workers may train without the others."""
+        return len(ranks) >= self.elasticity.min_workers and (not self.elasticity.waits or self.former <= ranks)
+
+    def admit(self, ranks: Collection[int], down: Collection[int], gone: Collection[int]) -> None:
+        """Make the workers that read a checkpoint the members."""
+        self.members = set(ranks)
+        self.down = set(down)
+        self.gone = set(gone)
+
 
 class Commit(NamedTuple):
     """A step counts; `is_changing` if a new view follows."""
@@ -127,7 +156,11 @@ def decide(state: QuorumState, now: float) -> Decision:
         return _regroup(state, now) if have_all_asked else None
     if len(state.votes) < len(state.members):
         return None
-    step = min(vote.step for vote in state.votes.values())
+    return commit(state, min(vote.step for vote in state.votes.values()), now)
+
+
+def commit(state: QuorumState, step: int, now: float) -> Commit:
+    """Return the decision once all members have voted for a step, at time `now` [s]."""
     return Commit(step, is_changing=bool(_ready(state, step, now) or _due(state, step, now)))
 
 
@@ -145,9 +178,9 @@ def _regroup(state: QuorumState, now: float) -> Decision:
     if (eviction := _eviction(state, holders)) is not None:
         return eviction
     # Between two votes the members' models differ, so newcomers wait for the next one unless they are needed now.
-    is_open = step == state.committed or not _is_enough(state, state.members)
+    is_open = step == state.committed or not state.are_enough(state.members)
     members = state.members | (_ready(state, step, now) if is_open else set())
-    if not _is_enough(state, members) or (is_open and not _due(state, step, now) <= members):
+    if not state.are_enough(members) or (is_open and not _due(state, step, now) <= members):
         return _pause(state, members, step, now)
     return View(state.view.number + 1, tuple(sorted(members)), step, _copies(state, holders, members - holders, step))
 
@@ -178,10 +211,6 @@ def _due(state: QuorumState, step: int, now: float) -> set[int]:
     return state.groups.whole(due.union(rank for rank in alive if state.may_join(rank, step, now)))
 
 
-def _is_enough(state: QuorumState, members: set[int]) -> bool:
-    return len(members) >= state.elasticity.min_workers and (not state.elasticity.waits or state.former <= members)
-
-
 def _eviction(state: QuorumState, holders: set[int]) -> Evict | None:
     """Choose a member to evict while some cannot reach each other; repeated, this leaves the larger side of a cut."""
     # The ranks of broken groups count too, or they would return with their lost connections.
@@ -208,7 +237,7 @@ def _pause(state: QuorumState, members: set[int], step: int, now: float) -> Paus
     everyone, least = set(range(state.size)), state.elasticity.min_workers
     absent = named(everyone - members - _applicants(state, step, now))
     later = {rank for rank, first in state.from_step.items() if first > step + 1}
-    if not _is_enough(state, state.groups.whole(everyone - state.gone - later)):
+    if not state.are_enough(state.groups.whole(everyone - state.gone - later)):
         needs = "on_peer_loss: wait needs all workers" if state.elasticity.waits else f"min_workers is {least}"
         why = (
             f"{named(state.gone)} will not come back" if state.gone else f"{named(later)} may only join at a later step"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, Final, Literal, get_args
 
 from psgdsim.base.errors import nearest
@@ -56,6 +56,19 @@ class Assignment:
     def owner(self, block: Any) -> Any:
         """Return the smallest rank that holds a block, or that of each rank."""
         return pick(self.holders, block)[0]
+
+    def owned_rows(self, rows: Sequence[int], world_size: int) -> Sequence[int]:
+        """Return the samples in the blocks that each rank owns, given those of each block."""
+        if self._is_one_each and self.num_blocks == world_size:
+            return rows
+        owned = [0] * world_size
+        for ranks, num in zip(self.holders, rows, strict=True):
+            owned[ranks[0]] += num
+        return owned
+
+    @cached_property
+    def _is_one_each(self) -> bool:
+        return all(ranks[0] == block for block, ranks in enumerate(self.holders))
 
     @cached_property
     def _blocks(self) -> dict[int, tuple[int, ...]]:
@@ -125,6 +138,7 @@ _FUNCTIONS: Final[dict[str, Callable[[int, int], Assignment]]] = {
 }
 
 
+@lru_cache(maxsize=4)  # each rank of a simulation asks for the same one
 def assign(name: AssignmentName, world_size: int, redundancy: int) -> Assignment:
     """Return the assignment of that name.
 

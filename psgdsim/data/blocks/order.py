@@ -45,7 +45,7 @@ class SampleOrder:
             if count < 0 or (count > 0 and len(shard) == 0):
                 raise ValueError(f"block {block}: cannot take {count} rows per step of its {len(shard)} rows")
         self._shards = [shard.astype("int32") for shard in shards]
-        self._rows = [int(count) for count in rows]
+        self._rows = tuple(int(count) for count in rows)
         self._seed = seed
         self._num_passes = [max(1, IDS_PER_DRAW // max(1, len(shard))) for shard in shards]
         self._draws: list[dict[int, np.ndarray]] = [{} for _ in shards]
@@ -56,7 +56,7 @@ class SampleOrder:
     @property
     def rows(self) -> tuple[int, ...]:
         """The number of samples that one step takes from each block."""
-        return tuple(self._rows)
+        return self._rows
 
     def shard(self, block: int) -> np.ndarray:
         """Return the sample ids of a block, int32, not in order of use; do not modify the array."""

@@ -21,6 +21,13 @@ EVERYWHERE = -1
 """The placeholder for a rank in faults that affect links."""
 
 
+def places_of(fault: Fault, num_ranks: int) -> Sequence[int]:
+    """Return the ranks that a fault affects, each independently."""
+    if fault.effect(Disconnect):
+        return [EVERYWHERE]
+    return range(num_ranks) if fault.ranks is None else fault.ranks
+
+
 class _Programs(Protocol):
     """The programs that faults stop and start."""
 
@@ -71,22 +78,15 @@ class Faults:
         for i, fault in enumerate(self._faults):
             if not fault.effects:
                 continue
+            places = places_of(fault, len(self._cluster.nodes))
             if fault.outages is not None:
                 for rank, outages in fault.outages.items():
                     self._follow(i, rank, iter(outages))
             elif fault.when.at_step is not None:
-                self._awaited[fault.when.at_step] += [(i, place) for place in self._places(fault)]
+                self._awaited[fault.when.at_step] += [(i, place) for place in places]
             else:
-                for place in self._places(fault):
+                for place in places:
                     self._await(i, place)
-
-    def _places(self, fault: Fault) -> Sequence[int]:
-        """Return the ranks that a fault affects, each independently."""
-        if fault.effect(Disconnect):
-            return [EVERYWHERE]
-        if fault.ranks is None:
-            return range(len(self._cluster.nodes))
-        return fault.ranks
 
     def _after(self, seconds: float, act: Callable[[], None], *, is_loss: bool = False) -> None:
         self._at(self._env.now + seconds, act, is_loss=is_loss)
@@ -168,7 +168,7 @@ class Faults:
     # --- effects ----------------------------------------------------------------------------------------------
 
     def _happen(self, i: int, place: int, length: float) -> None:
-        """Apply the effects of fault `i` at one of its `_places`, for `length` [s]."""
+        """Apply the effects of fault `i` at one of its places, for `length` [s]."""
         fault = self._faults[i]
         cause = f"faults.{i}: {fault}"
         if fault.effect(Disconnect):

@@ -65,14 +65,26 @@ class Star:
                 return None
         return star
 
-    def longest(self, nbits: Floats) -> float:
-        """Return an upper bound of the time from the last rank's start to the last arrival [s]."""
-        return float((self.delay + nbits.max() / self._rate).max())
+    def ends_together(self, nbits: Floats) -> bool:
+        """Return whether all tails surely end before the next message of any rank can enter."""
+        return bool(np.ptp(nbits, axis=1).max() / self._rate.min() <= self.delay.min())
 
     def course(self, starts: Floats, nbits: Floats) -> tuple[Course, Floats]:
         """Return the timing, and when each message arrives [s]; `nbits[i, j]` is what rank i sends to rank j [bit]."""
         enters = starts + self.delay
         arrivals = self._arrivals(enters, nbits)
+        return self._course(starts, enters, arrivals, nbits), _whole(arrivals)
+
+    def until(self, starts: Floats, nbits: Floats, now: float) -> tuple[Course, Floats]:
+        """Return the timing up to a time [s], and the rest of each message [bit]; a tail counts at its head's rate."""
+        enters = starts + self.delay
+        arrivals = self._arrivals(enters, nbits)
+        carried = np.minimum((self._rate * np.maximum(now - enters, 0.0))[:, None], nbits)
+        carried = np.where(arrivals <= now * (1 + SAME_TIME), nbits, carried)
+        course = self._course(np.minimum(starts, now), np.minimum(enters, now), np.minimum(arrivals, now), carried)
+        return course, _whole(nbits - carried)
+
+    def _course(self, starts: Floats, enters: Floats, arrivals: Floats, nbits: Floats) -> Course:
         ends, gaps = self._ends_and_gaps(starts, arrivals)
         traffic = _Traffic(
             star=self,
@@ -81,7 +93,7 @@ class Star:
             amounts=(nbits, arrivals - enters[:, None]),
             at_once=self._most(enters, arrivals),
         )
-        return Course(ends, ends - starts - gaps, traffic), _whole(arrivals)
+        return Course(ends, ends - starts - gaps, traffic)
 
     def _ends_and_gaps(self, starts: Floats, arrivals: Floats) -> tuple[Floats, Floats]:
         """Return when each rank ends, and how long it waits with no message of its own or for it in flight [s]."""

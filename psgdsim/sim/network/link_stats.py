@@ -19,7 +19,7 @@ MIN_BINS: Final = 16
 MAX_ROWS: Final = 2**17
 """The maximum number of (bin, link) pairs. More links mean fewer bins, but never fewer than `MIN_BINS`."""
 
-_FIRST_WIDTH: Final = 2.0**-30
+FIRST_WIDTH: Final = 2.0**-30
 """The initial bin width [s]; a power of two, so that bin edges are exact at every width."""
 
 
@@ -56,8 +56,8 @@ class Series:
             raise ValueError(f"num_bins: expected an even number of at least 2; got {num_bins}")
         self._source = read
         self._num_bins = num_bins
-        self._width = _FIRST_WIDTH
-        self.edge = _FIRST_WIDTH
+        self._width = FIRST_WIDTH
+        self.edge = FIRST_WIDTH
         self._readings: list[Floats] = []  # at the end of each completed bin: links x (bits, seconds)
 
     def advance(self, time: float) -> None:

@@ -11,10 +11,11 @@ from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.network.batches import Aggregate, Batch, OnArrivals, Part
 from psgdsim.sim.network.carriers import Carrier, FluidCarrier, IdealCarrier
+from psgdsim.sim.network.claims import Claims
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.link_stats import LinkUsage, Occupancy
-from psgdsim.sim.network.max_min import Floats
-from psgdsim.sim.network.paths import Path, Paths, hops
+from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.paths import Path, Paths, Rest, hops
 from psgdsim.sim.network.server_links import ServerCarrier, ServerLinks
 from psgdsim.sim.network.slow_start import SlowStart
 from psgdsim.sim.network.store_and_forward import StoreAndForward
@@ -46,7 +47,7 @@ class Network:
     """A network that carries messages between host indices. Sizes are in bytes and exclude the model's overhead.
 
     `occupancy` tracks the number of messages on each link. `server_links` replaces the general model if messages
-    contend only on a server's links.
+    contend only on a server's links. `num_changes` grows whenever a link changes.
     """
 
     def __init__(
@@ -60,11 +61,13 @@ class Network:
     ) -> None:
         self.topology = topology
         self.model = NetworkModel() if model is None else model
+        self.claims = Claims(len(topology.links))
+        self.num_changes = 0
         self._env = env
         self._bandwidth = [link.bandwidth for link in topology.links]
         self._latency = [link.latency for link in topology.links]
         self._paths = Paths(self._bandwidth, self._latency, self.model.tcp_model)
-        self._slow_start = SlowStart.of(self.model.tcp_model, self._bandwidth)
+        self.slow_start = SlowStart.of(self.model.tcp_model, self._bandwidth)
         self._known: dict[tuple[int, int], Path] = {}  # by (src, dst) host
         self._has_hops = self.model.model == "fifo"
         self._carrier: Carrier
@@ -88,7 +91,7 @@ class Network:
         """
         delivery = Delivery(self._env, (dst,))
         if routes is None:
-            self._start(delivery, self._path(src, dst), nbytes, src)
+            self._start(delivery, self.path(src, dst), nbytes, src)
         else:  # only the paths of the network's own routes are cached
             self._start(delivery, self._find_path(src, dst, routes), nbytes, src)
         return delivery
@@ -110,7 +113,7 @@ class Network:
             self.send(srcs[0], dsts[0], nbytes[0]).callbacks.append(lambda _: on_arrival([0]))
             return
         batch = Batch(self._env, on_arrival)
-        paths = list(map(self._path, srcs, dsts))
+        paths = list(map(self.path, srcs, dsts))
         if self._go_together(paths, nbytes):
             self._carrier.start(Aggregate(paths, 8.0 * nbytes[0] + self._header, batch))
             return
@@ -127,11 +130,19 @@ class Network:
             and all(path.is_plain and path.links and path.delay == paths[0].delay for path in paths)
         )
 
-    def delay(self, src: int, dst: int) -> float:
-        """Return how long a message between two hosts waits before it flows [s]."""
-        return self._path(src, dst).delay
+    def nbits(self, nbytes: Ints) -> Floats:
+        """Return what links carry for frames of these sizes [bit]."""
+        nbits: Floats = 8.0 * nbytes + self._header
+        return nbits
 
-    def _path(self, src: int, dst: int) -> Path:
+    def take_over(self, src: int, dst: int, rest: Rest) -> Delivery:
+        """Carry the rest of a message that a collective has begun without the network."""
+        delivery = Delivery(self._env, (dst,))
+        path = self.path(src, dst)._replace(delay=rest.delay)
+        self._carrier.start(self._flow(delivery, path, rest.nbits))
+        return delivery
+
+    def path(self, src: int, dst: int) -> Path:
         """Return the path between two hosts, cached."""
         path = self._known.get((src, dst))
         if path is None:
@@ -183,14 +194,21 @@ class Network:
             return
         delivery.is_cancelled = True
         if delivery.flow is not None:
+            self.claims.remove_message(delivery.flow.path.links)
             self._carrier.give_up(delivery.flow)
+
+    def _flow(self, delivery: Delivery | Part, path: Path, nbits: float) -> Flow:
+        if type(delivery) is Delivery:  # only the vectorized engine sends parts, and it claims no links
+            self.claims.add_message(path.links, self._env.now + path.delay)
+        flow = Flow(path, nbits, delivery)
+        delivery.flow = flow
+        return flow
 
     def _start(self, delivery: Delivery | Part, path: Path, nbytes: float, src: int | None) -> None:
         nbits = 8.0 * nbytes + self._header
-        if self._slow_start is not None:
-            path = path._replace(delay=path.delay + self._slow_start.wait(path, nbits, self._env.now))
-        message = Flow(path, nbits, delivery)
-        delivery.flow = message
+        if self.slow_start is not None:
+            path = path._replace(delay=path.delay + self.slow_start.wait(path, nbits, self._env.now))
+        message = self._flow(delivery, path, nbits)
         if not self._cpu or src is None:
             self._carrier.start(message)
             return
@@ -211,6 +229,8 @@ class Network:
     def _arrive(self, message: Flow) -> None:
         delivery: Delivery | Part = message.owner
         delivery.flow = None  # break the reference cycle, so that neither waits for the garbage collector
+        if type(delivery) is Delivery:
+            self.claims.remove_message(message.path.links)
         if not (self._cpu and delivery.receivers):
             delivery.succeed()
             return
@@ -229,12 +249,24 @@ class Network:
 
         A bandwidth of 0 stalls all messages on the link until it changes again.
         """
+        self.claims.on_change(link)
+        self.num_changes += 1
         if bandwidth is not None:
             self._bandwidth[link] = bandwidth
             self._carrier.set_bandwidth(link, bandwidth)
         if latency is not None:
             self._latency[link] = latency
         self._known.clear()  # a path's delay and penalty were computed from the old values
+
+    @property
+    def bandwidths(self) -> Sequence[float]:
+        """The current capacity of each link [bit/s]."""
+        return self._bandwidth
+
+    @property
+    def latencies(self) -> Sequence[float]:
+        """The current latency of each link [s]."""
+        return self._latency
 
     def bandwidth(self, link: int) -> float:
         """Return a link's current capacity [bit/s]."""

@@ -38,6 +38,13 @@ class Path(NamedTuple):
     hops: tuple[Hop, ...] = ()
 
 
+class Rest(NamedTuple):
+    """The remainder of a message in flight: the time until it enters its links [s], and the bits left to carry."""
+
+    delay: float
+    nbits: float
+
+
 class Hop(NamedTuple):
     """One link of a message's route; `after` holds the indices of the next hops, and is empty at a destination."""
 

@@ -13,21 +13,52 @@ the ring runs through its phases in several laps, one after the other, and so ta
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import numpy as np
 
-from psgdsim.sim.network.max_min import Floats
-from psgdsim.sim.network.ring_model import Course, Ring, RingTraffic, Ways
+from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.network_model import NetworkModel
+from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.ring_model import Course, Ring, RingTraffic, Ways, from_predecessors
 
 
-def chain(delays: Floats, chunks: Floats, parts: Floats, num_phases: int, num_laps: float) -> float:
-    """Return how long a part takes through all phases [s], given each hop's latency and times of chunk and part [s]."""
+def chain(delays: Floats, chunks: Floats, parts: Floats, num_phases: int, num_laps: float) -> Floats:
+    """Return how long a part takes through all phases [s], given each hop's latency and times of chunk and part [s].
+
+    The hops are the first axis; a second one has several rings.
+    """
     # A part may start at any rank and goes almost twice around the ring, so three copies contain every walk.
-    sums = np.cumsum(np.tile(delays + chunks, 3))
-    slowest_walk = np.max(sums[num_phases:] - sums[:-num_phases])
-    after_first_chunk = np.max(parts / num_laps - chunks)
-    return float(num_laps * slowest_walk + after_first_chunk)
+    sums = np.cumsum(np.concatenate([delays + chunks] * 3), axis=0)
+    slowest_walk = np.max(sums[num_phases:] - sums[:-num_phases], axis=0)
+    after_first_chunk = np.max(parts / num_laps - chunks, axis=0)
+    return np.asarray(num_laps * slowest_walk + after_first_chunk)
+
+
+def chain_of_streams(exchange: Exchange, model: NetworkModel, sent: Ints, delays: Floats, seconds: Floats) -> Floats:
+    """Return `chain`, given the time in which each hop carries all parts [s], and the first member's total sizes."""
+    assert exchange.chunk is not None
+    frame_nbytes, tensor_nbytes = (sent / exchange.num_phases).tolist()
+    parts = np.maximum(seconds - delays, 0.0) / exchange.num_phases
+    chunks = parts * min(1.0, exchange.chunk / frame_nbytes)
+    return chain(delays, chunks, parts, exchange.num_phases, model.num_laps(tensor_nbytes, exchange.chunk))
+
+
+def chunked_phases(
+    starts: Floats, delay: Floats, chunk: Floats, lengths: Iterable[Floats]
+) -> Iterator[tuple[Floats, Floats]]:
+    """Yield when each rank begins a part and when that arrives, given its times of a chunk and of each part [s]."""
+    free = starts  # when each rank's link is free
+    first = starts  # when it has the first chunk of the part that it sends next
+    last = starts  # when it has the last chunk
+    for length in lengths:
+        piece = np.minimum(length, chunk)
+        begin = np.maximum(free, first)
+        free = np.maximum(begin + length, last + piece)
+        arrival = free + delay
+        yield begin, arrival
+        first = from_predecessors(begin + delay + piece)
+        last = from_predecessors(arrival)
 
 
 class ChunkedRing(Ring):
@@ -36,12 +67,10 @@ class ChunkedRing(Ring):
     def __init__(self, ways: Ways, nbits: Floats, chunk: float, num_laps: float = 1.0) -> None:
         super().__init__(ways, nbits)
         self._chunk = chunk * ways.pace  # the time that each rank takes to send a chunk [s]
-        self._before = np.arange(len(nbits)) - 1  # the index of each rank's predecessor
         self._shortest = -np.inf
         if num_laps > 1:
             parts = nbits.max() * ways.pace
-            num_phases = 2 * (len(nbits) - 1)
-            self._shortest = chain(ways.delay, self._chunk, parts, num_phases, num_laps)
+            self._shortest = float(chain(ways.delay, self._chunk, parts, self.num_phases, num_laps))
 
     def course(self, starts: Floats) -> Course:
         """Compute the timing of the all-reduce; see `Ring.course`."""
@@ -51,27 +80,15 @@ class ChunkedRing(Ring):
         for num_phases, first, last in zip(self._spans, times[::2], times[1::2], strict=True):
             for i, (begin, end) in enumerate(itertools.islice(phases, num_phases)):
                 if i == 0:
-                    first[:] = begin
-                predecessor_begins = (begin - self.ways.delay)[self._before]
-                gaps += np.maximum(predecessor_begins - end, 0.0)
+                    first[:] = begin + self.ways.delay
+                gaps += np.maximum(from_predecessors(begin) - end, 0.0)
             last[:] = end
         # A rank is done once its own last part and that of its predecessor have arrived.
-        ends = np.maximum(end, end[self._before])
+        ends = np.maximum(end, from_predecessors(end))
         ends = np.maximum(ends, starts.max() + self._shortest)
         return Course(ends, ends - starts - gaps, RingTraffic(self, float(starts.min()), times))
 
     def phases(self, starts: Floats) -> Iterator[tuple[Floats, Floats]]:
-        """Yield when the first bit of each rank's part enters, and when the last one arrives; see `Ring.phases`."""
-        free = starts  # when each rank's link is free
-        first = starts  # when it has the first chunk of the part that it sends next
-        last = starts  # when it has the last chunk
-        for lengths in itertools.islice(self._lengths(), 2 * (len(starts) - 1)):
-            length = lengths[1:]
-            chunk = np.minimum(length, self._chunk)
-            begin = np.maximum(free, first)
-            free = np.maximum(begin + length, last + chunk)
-            entry = begin + self.ways.delay
-            arrival = free + self.ways.delay
-            yield entry, arrival
-            first = (entry + chunk)[self._before]
-            last = arrival[self._before]
+        """As `Ring.phases`."""
+        lengths = (each[1:] for each in itertools.islice(self._lengths(), self.num_phases))
+        return chunked_phases(starts, self.ways.delay, self._chunk, lengths)

@@ -14,7 +14,7 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
@@ -23,6 +23,7 @@ from psgdsim.base.types import Array
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.collectives.base import offsets
 from psgdsim.core.node import Kernel
+from psgdsim.sim.network.fluid import SAME_TIME
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import Path
 
@@ -46,6 +47,11 @@ class Ways:
         self._link: Ints = np.array([link for path in paths for link in path.links], np.int64)
         self._rank: Ints = np.repeat(np.arange(len(paths)), [len(path.links) for path in paths])
         self._per_bit = self._counters_per_bit(bandwidth)
+
+    @cached_property
+    def links(self) -> frozenset[int]:
+        """All links that the paths load."""
+        return frozenset(self._link.tolist())
 
     def _counters_per_bit(self, bandwidth: Sequence[float]) -> Floats:
         """Return what one bit adds to the counters of each link in `_link`; see `on_links`."""
@@ -158,18 +164,53 @@ class Course:
     traffic: Traffic
 
 
-class Ring:
-    """A ring all-reduce of vectors of a fixed size; `nbits` is the size of the message for each chunk [bit].
+class _CutTraffic(NamedTuple):
+    """The part of some traffic before the time `end` [s]; see `Traffic`."""
 
-    `total` holds the link counters of one whole all-reduce (see `Ways.on_links`). With `num_phases`, `total` and
-    `course` cover only the first phases.
+    whole: Traffic
+    start: float
+    end: float
+    total: Floats
+    most: int = 1
+
+    def until(self, time: float) -> Floats:
+        return self.total if time >= self.end else np.minimum(self.whole.until(time), self.total)
+
+
+class RingState(NamedTuple):
+    """How far the messages of each rank have got at some time.
+
+    Attributes:
+        course: the ring until then.
+        num_begun: the messages that it has begun.
+        num_arrived: those of them that have arrived.
+        delay: the time until its message in flight enters the links [s].
+        left: the rest of that message [bit].
+        unsent: the rest of all its messages [bit].
     """
+
+    course: Course
+    num_begun: Ints
+    num_arrived: Ints
+    delay: Floats
+    left: Floats
+    unsent: Floats
+
+
+def from_predecessors(values: Floats) -> Floats:
+    """Return the entry of each rank's predecessor; the places are the first axis."""
+    return np.concatenate([values[-1:], values[:-1]])
+
+
+class Ring:
+    """A ring of `num_phases` phases, by default an all-reduce; `nbits` is the size of each rank's first message."""
 
     def __init__(self, ways: Ways, nbits: Floats, num_phases: int | None = None) -> None:
         self.ways = ways
         self._num = len(nbits)
         if not num_phases:
             num_phases = 2 * (self._num - 1)
+        self.num_phases = num_phases
 
         width = math.ceil(num_phases / MAX_SPANS)
         edges = np.minimum(np.arange(0, num_phases + width, width), num_phases)
@@ -195,7 +236,10 @@ class Ring:
 
     def sent(self, moments: Ints) -> Floats:
         """Return the bits that each rank has sent by one of its sample times, given by index."""
-        sent: Floats = self._sums[self._ranks] - self._sums[self._ranks - self._phases[moments]]
+        return self._sent_in(self._phases[moments])
+
+    def _sent_in(self, num_phases: int | Ints) -> Floats:
+        sent: Floats = self._sums[self._ranks] - self._sums[self._ranks - num_phases]
         return sent
 
     def course(self, starts: Floats) -> Course:
@@ -222,11 +266,38 @@ class Ring:
 
     def phases(self, starts: Floats) -> Iterator[tuple[Floats, Floats]]:
         """Yield, for each phase, the times at which each rank starts sending a chunk and that chunk arrives [s]."""
-        start = _with_last(starts)
-        for length in itertools.islice(self._lengths(), 2 * (self._num - 1)):
-            end = start + self._delay + length
-            yield start[1:], end[1:]
-            start = _with_last(np.maximum(end[1:], end[:-1]))
+        for length in itertools.islice(self._lengths(), self.num_phases):
+            ends = starts + self.ways.delay + length[1:]
+            yield starts, ends
+            starts = np.maximum(ends, from_predecessors(ends))
+
+    def until(self, starts: Floats, now: float) -> RingState:
+        """Return the state at a time [s]."""
+        num_begun = np.zeros(self._num, np.int64)
+        num_arrived = np.zeros(self._num, np.int64)
+        entry = np.full(self._num, now)  # of the first message that has not arrived
+        arrival = np.full(self._num, np.inf)
+        gaps = np.zeros(self._num)
+        for phase, (begin, end) in enumerate(self.phases(starts)):
+            has_begun = begin <= now
+            if not has_begun.any():
+                break
+            num_begun += has_begun
+            num_arrived += end <= now * (1 + SAME_TIME)
+            is_next = has_begun & (num_arrived == phase)
+            entry[is_next] = (begin + self.ways.delay)[is_next]
+            arrival[is_next] = end[is_next]
+            gaps += np.maximum(np.minimum(from_predecessors(begin), now) - end, 0.0)
+
+        arrived = self._sent_in(num_arrived)
+        nbits = self._sent_in(num_arrived + 1) - arrived
+        progress = np.divide(now - entry, arrival - entry, out=np.zeros(self._num), where=entry < now)
+        carried = arrived + progress * nbits
+        whole = self.course(starts)
+        traffic = _CutTraffic(whole.traffic, whole.traffic.start, now, self.ways.on_links(carried))
+        course = Course(whole.ends, np.maximum(now - starts - gaps, 0.0), traffic)
+        unsent = self._sent_in(self.num_phases) - carried
+        return RingState(course, num_begun, num_arrived, np.maximum(entry - now, 0.0), (1 - progress) * nbits, unsent)
 
     def _lengths(self) -> Iterator[Floats]:
         """Return each phase's transmission times [s]: that of the last rank's message, then those of all ranks."""
@@ -258,5 +329,5 @@ def _sum(vectors: Sequence[Array] | Array) -> Array:
     return jax.lax.fori_loop(1, len(vectors), add, stacked[chunk, element])
 
 
-SUM = Kernel("ring_sum", lazy_jit(_sum))
+SUM = Kernel("ring_sum", lazy_jit(_sum), is_concurrent=True)
 """`(vectors of all ranks) -> vector`: the result of a ring all-reduce, bit for bit; the vectors may be stacked."""

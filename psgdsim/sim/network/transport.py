@@ -18,6 +18,7 @@ from psgdsim.base.errors import PeerLost
 from psgdsim.core.node import Message
 from psgdsim.core.trace import RankLog
 from psgdsim.sim.network.network import Delivery, Network
+from psgdsim.sim.network.paths import Rest
 from psgdsim.sim.network.virtual_links import RELAY
 from psgdsim.topologies.base import Topology
 
@@ -118,21 +119,28 @@ class Transport:
         start = self._nodes[src].host
         end = self._nodes[dst].host
         if self._delay is None:
-            # The message starts at once, so the network's event can be the transfer's, which saves an event.
-            delivery = self._network.send(start, end, nbytes)
-            transfer = Transfer(src, (dst,), message, nbytes, self._env.now, delivery)
-            transfer.delivery = delivery
-            self._take(transfer)
-
-            def arrive(event: simpy.Event) -> None:
-                if event.ok:  # `_give_up` fails the event if the receiver is lost
-                    self._arrive(transfer)
-
-            delivery.callbacks.append(arrive)
-            return delivery
+            return self._follow(self._network.send(start, end, nbytes), dst, message, nbytes)
         transfer = Transfer(src, (dst,), message, nbytes, self._env.now, self._env.event())
         topology = self._delay.topology(src, (dst,), nbytes)
         return self._start(transfer, lambda: self._network.send(start, end, nbytes, topology), (dst,))
+
+    def take_over(self, dst: int, message: Message, nbytes: int, rest: Rest) -> simpy.Event:
+        """Like `send`, for the rest of a message that a collective has begun."""
+        delivery = self._network.take_over(self._nodes[message.src].host, self._nodes[dst].host, rest)
+        return self._follow(delivery, dst, message, nbytes)
+
+    def _follow(self, delivery: Delivery, dst: int, message: Message, nbytes: int) -> simpy.Event:
+        """Track a message that starts at once. The network's event can then be the transfer's, which saves one."""
+        transfer = Transfer(message.src, (dst,), message, nbytes, self._env.now, delivery)
+        transfer.delivery = delivery
+        self._take(transfer)
+
+        def arrive(event: simpy.Event) -> None:
+            if event.ok:  # `_give_up` fails the event if the receiver is lost
+                self._arrive(transfer)
+
+        delivery.callbacks.append(arrive)
+        return delivery
 
     def multicast(self, src: int, dsts: Sequence[int], message: Message, nbytes: int) -> simpy.Event:
         """Send a message to several ranks at once; the event fires when the sender is done with it."""

@@ -36,7 +36,6 @@ def _waits_of(run: Services, node: Process) -> list[str]:
     waits = [str(waiter) for waiter in node.mailbox.waiters]
     if run.barrier.is_waiting(node):
         waits.append(f"checkpoint(step={node.step})")
-    waits += run.collectives.waits_of(node)
+    waits += run.meetings.waits_of(node)
     waits += run.members.waits_of(node)
-    waits += run.pipelines.waits_of(node.rank)
     return waits

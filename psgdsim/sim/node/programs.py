@@ -6,20 +6,20 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
 from psgdsim.base.errors import PeerLost, RankFailed
+from psgdsim.sim.collectives.meetings import Meetings
 from psgdsim.sim.ranks.coroutines import Running
 from psgdsim.sim.ranks.process import Process
 from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.services import Run
 from psgdsim.sim.recovery.restarts import Restarts
 from psgdsim.sim.recovery.saving import Saving
-from psgdsim.sim.shortcuts.collectives import Collectives
 
 Launch = Callable[[Any, int], Coroutine[Any, Any, None]]
 """`(node, first step)` -> the coroutine of a node's program."""
 
 
 class _Run(Run, Protocol):
-    collectives: Collectives
+    meetings: Meetings
     saving: Saving
     restarts: Restarts
 
@@ -106,7 +106,7 @@ class Programs:
         """Stop a rank's program immediately, and report the cause to the others; it may be due back `at_step`."""
         run = self._run
         node = run.nodes[rank]
-        run.failure.keep(run.collectives.interruption(rank))
+        run.meetings.cut(rank)
         node.is_returning = returns
         if returns:
             self.awaited.add(node)
@@ -135,7 +135,7 @@ class Programs:
         """Stop a rank's computations and messages, without a word to the others."""
         run = self._run
         run.nodes[rank].thaw = run.env.event()
-        run.failure.keep(run.collectives.interruption(rank))
+        run.meetings.cut(rank)
 
     def thaw(self, rank: int) -> None:
         """Let a frozen rank continue."""
@@ -189,7 +189,7 @@ class Programs:
         self.must_look = False
         if run.members.is_paused or run.restarts.is_pending:
             return False
-        if run.cluster.transport.is_busy or run.collectives.is_busy:
+        if run.cluster.transport.is_busy or run.meetings.is_busy:
             return False
         if any(node.is_returning for node in run.nodes):
             return False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from psgdsim.sim.collectives.meetings import Meetings
 from psgdsim.sim.node.programs import Programs
 from psgdsim.sim.node.steps import StepEnds
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
@@ -12,8 +13,6 @@ from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.services import Run
 from psgdsim.sim.recovery.resuming import Resuming
 from psgdsim.sim.recovery.saving import Saving
-from psgdsim.sim.shortcuts.collectives import Collectives
-from psgdsim.sim.shortcuts.pipelines import Pipelines
 from psgdsim.sim.skipping import Skipping
 from psgdsim.sim.values import Values
 
@@ -25,8 +24,7 @@ class Services(Run, Protocol):
     steps: StepEnds
     sizes: FrameSizes
     late_checks: LateChecks
-    collectives: Collectives
-    pipelines: Pipelines
+    meetings: Meetings
     resuming: Resuming
     saving: Saving
     skipping: Skipping | None

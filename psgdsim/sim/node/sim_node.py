@@ -9,7 +9,8 @@ from psgdsim.base.errors import PeerLost, ProgramError
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
-from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Pipeline, snapshot
+from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.trace import Moment
 from psgdsim.core.views.protocol import Request
 from psgdsim.sim import ways
@@ -119,7 +120,6 @@ class SimNode(Process):
     def _count(self, payload: Payload, tag: str, sizes: Sizes | None = None, *, copies: int = 0) -> int:
         """Count a message as sent, and return the size of its frame [byte]."""
         wire.check_tag(tag)
-        self._run.collectives.refuse(self, tag)
         nbytes, tensor_nbytes = sizes or self.frame_sizes(payload)
         self.log.count_sent(nbytes, tensor_nbytes, copies=copies)
         return nbytes
@@ -162,20 +162,19 @@ class SimNode(Process):
     def lose(self, peer: int, cause: str) -> None:
         """Fail all that waits for a peer that is gone."""
         self.mailbox.forget(peer)
-        self._run.pipelines.lose(self.rank, peer, cause)
+        self._run.meetings.lose(self.rank, peer, cause)
         self.mailbox.fail_receives(peer, cause)
 
     # --- collectives ------------------------------------------------------------------------------------------
 
-    def shortcut(self, operation: Collective, member: Node, vector: Array, tag: str) -> Coroutine[Any, Any, Any] | None:
-        """Return a collective without messages for this node, or its node in a view, if there is one."""
-        return self._run.collectives.shortcut(self, operation, member, vector, tag)
+    async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
+        """Run a collective beside which this rank does nothing else."""
+        with self._run.meetings.undivided(self.rank):
+            return await operation(self, vector, tag=tag)
 
-    def pipeline(self, ring: Pipeline, vector: Array, tag: str) -> Coroutine[Any, Any, Any] | None:
-        """Return a ring in chunks, with one message per member."""
-        if len(ring.ranks) == 1:
-            return None
-        return self._run.pipelines.run(self, ring, vector, tag)
+    def shortcut(self, exchange: Exchange, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
+        """Return a collective as one event of its group, if there is an exact model of it."""
+        return self._run.meetings.shortcut(self, exchange, value, tag)
 
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
         """Run coroutines at the same time."""

@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from functools import partial
-from typing import Any, Final
+from collections.abc import Coroutine, Sequence
+from typing import Any
 
-from psgdsim.base.types import Array, Params, Payload, PyTree
-from psgdsim.core.collectives import RingInChunks, ring_all_reduce
+from psgdsim.base.types import Params, Payload, PyTree
+from psgdsim.core.fast_paths import Exchange
 from psgdsim.core.mailbox import Mailbox, Waiter
-from psgdsim.core.node import ANY, Collective, Job, Message, Pipeline, snapshot
-from psgdsim.sim.network import ring_model
+from psgdsim.core.node import ANY, Job, Message, snapshot
+from psgdsim.sim.collectives.results import OF_STACKED, results_of
 from psgdsim.sim.paired.pairs import Ended, Follower, Meeting, Pairs
 from psgdsim.sim.ranks.coroutines import SimJob, gather, wait
 from psgdsim.sim.ranks.process import Process
-from psgdsim.sim.shortcuts.all_to_all import is_all_to_all, results_of
 from psgdsim.sim.values import Values
-
-_RING: Final = RingInChunks(math.inf)
 
 
 class Free(Follower):
@@ -62,38 +57,22 @@ class Free(Follower):
         finally:
             self.mailbox.cancel(waiter)
 
-    async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
-        """Run a collective; a ring as a `pipeline`, and those of `direct` once for all ranks."""
-        if is_all_to_all(operation) and self.world_size >= 3:
-            settle = partial(results_of, operation, compute=self.compute)
-            results = await self._meet((operation, tag), range(self.world_size), vector, settle)
-            return results[self.rank]
-        if operation is ring_all_reduce:
-            operation = _RING
-        return await operation(self, vector, tag=tag)
+    def shortcut(self, exchange: Exchange, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
+        """Return the result of a ring all-reduce or of `direct`, which is computed once, with the same bits."""
+        if len(exchange.ranks) < 3 or exchange.pattern not in OF_STACKED:
+            return None
+        return self._meet(exchange, value, tag)
 
-    def pipeline(self, ring: Pipeline, vector: Array, tag: str) -> Coroutine[Any, Any, Any] | None:
-        """Return the sum of a ring, which is computed once, with the same bits."""
-        return self._sum(ring, vector, tag) if len(ring.ranks) >= 3 else None
-
-    async def _sum(self, ring: Pipeline, vector: Array, tag: str) -> Any:
-        return await self._meet((ring, tag), ring.ranks, vector, lambda vectors: self.compute(ring_model.SUM, vectors))
-
-    async def _meet(
-        self,
-        key: tuple[object, str],
-        ranks: Sequence[int],
-        vector: Array,
-        settle: Callable[[list[Array]], Awaitable[Any]],
-    ) -> Any:
-        """Return the result that the last of some ranks computes from the vectors of all."""
-        vectors, summed = self._pairs.meetings.setdefault(key, Meeting({}, self._pairs.env.event()))
-        vectors[self.rank] = vector
-        if len(vectors) == len(ranks):
-            del self._pairs.meetings[key]
-            summed.succeed(await settle([vectors[rank] for rank in ranks]))
+    async def _meet(self, exchange: Exchange, value: Payload, tag: str) -> Any:
+        """Return this member's result, which the last one computes from the values of all."""
+        vectors, summed = self._pairs.meetings.setdefault((exchange, tag), Meeting({}, self._pairs.env.event()))
+        vectors[self.rank] = value
+        if len(vectors) == len(exchange.ranks):
+            del self._pairs.meetings[exchange, tag]
+            values = [vectors[rank] for rank in exchange.ranks]
+            summed.succeed(await results_of(exchange.pattern, values, self.compute))
         try:
-            return await wait(summed)
+            return (await wait(summed))[exchange.ranks.index(self.rank)]
         finally:
             if not summed.triggered:  # cancelled; after a restart, the tag comes again
                 del vectors[self.rank]

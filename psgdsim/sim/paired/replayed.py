@@ -113,7 +113,6 @@ class _Logging(TimedNode):
     send_each = Node.send_each
     collective = Node.collective
     shortcut = Node.shortcut
-    pipeline = Node.pipeline
 
     @types.coroutine
     def _logged(self, name: str, operation: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:

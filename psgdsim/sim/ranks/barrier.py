@@ -47,6 +47,7 @@ class Barrier:
         self._timer = EvaluationTimer(self._schedule, self._env.now)
         self._opened: simpy.Event = self._env.event()
         self._arrived: list[Rank] = []
+        self._num_arrived = 0  # the ranks of those nodes
         self._ended: list[int] = []
         self._continues = True
         self._is_reached = False
@@ -92,6 +93,7 @@ class Barrier:
         if node.rank in self._experiment.counting_ranks:
             if node in self._arrived:
                 self._arrived.remove(node)
+                self._num_arrived -= len(node.ranks)
             self._open_if_all_are_there()
 
     def is_last(self, now: float, step: int) -> bool:
@@ -166,6 +168,7 @@ class Barrier:
         """Wait for all counting ranks, and return whether the run continues."""
         await node.catch_up()
         self._arrived.append(node)
+        self._num_arrived += len(node.ranks)
         opened = self._opened  # opening replaces it
         self._open_if_all_are_there()
         with node.log.during("wait"):
@@ -176,7 +179,7 @@ class Barrier:
 
     def _open_if_all_are_there(self) -> None:
         """Open the barrier once all ranks but permanently lost ones have arrived; fail the run if some never will."""
-        num = sum(len(node.ranks) for node in self._arrived)
+        num = self._num_arrived
         if not num or num + len(self._ended) < self._members.num_expected:
             return
         nodes = self._arrived
@@ -196,6 +199,7 @@ class Barrier:
         else:
             self._continues = False  # asynchronous ranks meet only at the end
         self._arrived = []
+        self._num_arrived = 0
         opened = self._opened
         self._opened = self._env.event()
         opened.succeed(self._continues)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -29,7 +28,8 @@ from psgdsim.sim.ranks.process import Process
 from psgdsim.sim.ranks.rank import Rank
 
 
-def _first_quorum(experiment: Experiment) -> Quorum:
+def first_quorum(experiment: Experiment) -> Quorum:
+    """Return the quorum with which a simulation begins."""
     elasticity = experiment.strategy.recovery.elasticity
     assert elasticity is not None
     quorum = start_quorum(experiment.scenario, elasticity, experiment.faults)
@@ -57,7 +57,7 @@ class ElasticMembers(Membership):
         self._faults = faults
         self._nodes = nodes
         self._fail = fail
-        self._quorum = _first_quorum(cluster.experiment)
+        self._quorum = first_quorum(cluster.experiment)
         self._latencies = vote_latencies(cluster.experiment.scenario, cluster.bare)
         self._join_timeout = cluster.experiment.scenario.real.join_timeout
         self._steps = cluster.experiment.strategy.steps
@@ -113,8 +113,7 @@ class ElasticMembers(Membership):
     @property
     def has_timed_out(self) -> bool:
         """Whether a pause has lasted for `real.join_timeout`."""
-        since = self._state.paused_since
-        return since is not None and self._env.now >= since + self._state.timeout
+        return self._state.has_timed_out(self._env.now)
 
     @property
     def is_over(self) -> bool:
@@ -222,46 +221,20 @@ class ElasticMembers(Membership):
 
     def next_change(self) -> tuple[float, float]:
         """Return the first step after which a new view may begin without a further fault, and the first time [s]."""
-        state = self._state
-        if state.is_revoked:
-            return 0, 0.0
-        later = {rank: step - 1 for rank, step in state.from_step.items() if step > state.committed + 1}
-        outside = state.groups.whole({*state.waiting, *state.awaited}.difference(later))
-        groups = set(map(state.groups.of, outside))
-        times = [max(state.from_time.get(rank, 0.0) for rank in group) for group in groups]
-        return min(later.values(), default=math.inf), min(times, default=math.inf)
+        return self._state.next_change()
 
     def commit_until(self, step: int, time: float) -> None:
         """Record that all members vote for the rounds up to a step, the last of them at `time` [s]."""
         before_rounds = (self._steps.repeats_from or 1) - 1
         if (step - before_rounds) % self._steps.period:  # the local steps of islands have no votes
             return
-        self._state.committed = step
-        self.history.commit(step, time)
+        self._quorum.commit_all(step, time)
 
     # --- restarts ---------------------------------------------------------------------------------------------
 
     def rewind(self, step: int) -> None:
         """Forget all members and requests, because the run goes back to the end of a step."""
-        state = self._state
-        history = self.history
-        history.rewind(step, float(self._env.now))
-        # A worker that has joined at its step need not wait for that step a second time.
-        joined = state.former - state.awaited
-        rewound = replace(
-            state,
-            view=View(state.view.number, (), step),
-            members=set(),
-            stranded=set(),
-            committed=step,
-            votes={},
-            waiting={},
-            from_step={rank: first for rank, first in state.from_step.items() if rank not in joined},
-            is_revoked=True,
-            paused_since=None,
-        )
-        self._quorum = Quorum(rewound)
-        self._quorum.history = history
+        self._quorum = self._quorum.rewound(step, float(self._env.now))
         self._answers = {}
 
     @property
@@ -271,21 +244,16 @@ class ElasticMembers(Membership):
 
     def eligible(self, ranks: set[int], now: float = math.inf) -> set[int]:
         """Return those of some workers that may take part in the next step, at a time [s]."""
-        state = self._state
-        return state.groups.whole([rank for rank in ranks if state.may_join(rank, state.committed, now)])
+        return self._state.eligible(ranks, now)
 
     def are_enough(self, ranks: set[int], _num_left: int) -> bool:
         """Return whether these workers may train without the others."""
-        state = self._state
-        if state.elasticity.waits and not state.former <= ranks:
-            return False
-        return len(ranks) >= state.elasticity.min_workers
+        return self._state.are_enough(ranks)
 
     def admit(self, ranks: Collection[int]) -> None:
         """Make the workers that read a checkpoint the members."""
-        self._state.members = set(ranks)
-        self._state.gone = {node.rank for node in self._nodes if not (node.is_up or node.is_returning)}
-        self._state.down = {node.rank for node in self._nodes if not node.is_up}
+        down = [node.rank for node in self._nodes if not node.is_up]
+        self._state.admit(ranks, down, gone=[rank for rank in down if not self._nodes[rank].is_returning])
         self._front = min(ranks)
 
     def source(self, rank: int, saved: Collection[int]) -> int:

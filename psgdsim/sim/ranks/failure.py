@@ -38,6 +38,11 @@ class Failure:
         self._where = f"in the program of rank {rank} at {self._env.now:.9g} s of virtual time"
         self.error = error
 
+    def clear(self) -> None:
+        """Forget an error from which the run recovers."""
+        self.error = Interrupted(self.signum) if self.signum else None
+        self._where = ""
+
     def interrupt(self, signum: int) -> None:
         """End the run and keep its results so far; a second signal ends the process."""
         self.signum = signum

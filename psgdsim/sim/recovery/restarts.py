@@ -6,22 +6,17 @@ programs as in a resumed real run. The clock continues, but the results of the s
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from psgdsim.base.errors import PeerLost, RankFailed
 from psgdsim.base.types import PyTree
-from psgdsim.core.trace import READING, Restart
-from psgdsim.core.views.rules import named
-from psgdsim.scenario.disturbances.faults import Suspend
-from psgdsim.scenario.experiment import Experiment
+from psgdsim.core.trace import READING
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.elastic import ElasticMembers
 from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.recovery.restart_log import RestartLog, start_known_at
 from psgdsim.sim.recovery.rewinding import Rewound, end_with, reconnect, rewind
 from psgdsim.sim.recovery.saving import Saving
-
-MAX_IN_VAIN: Final = 1000
-"""After this many restarts from one checkpoint, a run without `max_time` fails, because it might never end."""
 
 
 class Beginning(NamedTuple):
@@ -42,15 +37,6 @@ class _Run(Rewound, Protocol):
     saving: Saving
 
 
-def _start_known_at(experiment: Experiment) -> float | None:
-    """Return the time by which the ranks know of the workers that traces lack at time 0; None if none is lacking."""
-    traces = [fault for fault in experiment.faults if fault.lacks_workers_at_start]
-    if not traces:
-        return None
-    is_silent = any(fault.effect(Suspend) for fault in traces)
-    return experiment.scenario.real.heartbeat_timeout if is_silent else 0.0
-
-
 class Restarts:
     """The restarts of one run.
 
@@ -61,13 +47,14 @@ class Restarts:
     """
 
     def __init__(self, run: _Run) -> None:
-        self.done: list[Restart] = []
+        self._log = RestartLog(run.experiment)
+        self.done = self._log.done
         self.has_run_out = False
         self._run = run
         self._env = run.env
         self._max_time = run.experiment.task.schedule.max_time
         self._cause: _Cause | None = None  # from a fatal loss until the programs begin again
-        self.start_known_at = _start_known_at(run.experiment)
+        self.start_known_at = start_known_at(run.experiment)
         self._is_waiting = False
         self._has_loss = False
         self._num_left = 0  # the ranks that were up when training stopped
@@ -115,8 +102,8 @@ class Restarts:
             run.faults.relaunch(node.rank)
         rewind(run, run.saving.last)
         self._is_waiting = True
-        if self._is_in_vain:
-            self._give_up(f"{MAX_IN_VAIN} restarts have not reached the next checkpoint; lower checkpoint.every")
+        if why := self._log.futility():
+            self._give_up(why)
             return
         self.look()
         # At these times the wait may end although no rank comes or goes.
@@ -126,20 +113,8 @@ class Restarts:
 
     def _record_stop(self) -> None:
         run = self._run
-        now = self._env.now
-        if self.done:  # the reading of the checkpoint may have been cut short
-            before = self.done[-1]
-            self.done[-1] = before._replace(wait_s=min(before.wait_s, now - before.time))
         last_rows = [row for node in run.nodes for row in node.log.rows[-1:]]
-        lost_steps = max(0, run.experiment.num_steps(last_rows) - run.saving.last.step)
-        lost_seconds = max(0.0, now - run.saving.since)
-        self.done.append(Restart(now, run.saving.last.step, lost_steps, lost_seconds, 0.0))
-
-    @property
-    def _is_in_vain(self) -> bool:
-        if self._max_time is not None or len(self.done) < MAX_IN_VAIN:
-            return False
-        return self.done[-MAX_IN_VAIN].after_step == self._run.saving.last.step
+        self._log.stop(self._env.now, run.saving.last.step, run.experiment.num_steps(last_rows), run.saving.since)
 
     # --- the wait for workers ---------------------------------------------------------------------------------
 
@@ -158,6 +133,7 @@ class Restarts:
         returning = {node.rank for node in run.nodes if node.is_returning}
         ready = run.members.eligible(up, self._env.now)
         possible = run.members.eligible(up | returning)
+        may_suffice = run.members.are_enough(possible, self._num_left)
         is_late = self._max_time is not None and self._env.now >= self._max_time
         if is_late and run.saving.last.ranks:
             self._end_wait()
@@ -165,21 +141,14 @@ class Restarts:
             end_with(run, run.saving.last)
         elif run.members.are_enough(ready, self._num_left):
             self._begin(ready)
-        elif is_late:
-            self._give_up(f"max_time has passed before the first checkpoint, in a wait for {named(everyone - ready)}")
-        elif not (run.members.are_enough(possible, self._num_left) or self._may_run_out):
-            missing = named(everyone - possible)
-            self._give_up(f"the run cannot restart, because too few workers come back: not {missing}")
-
-    @property
-    def _may_run_out(self) -> bool:
-        """Whether `max_time` may end the run during an outage that lasts until the end of a trace."""
-        return self._max_time is not None and any(fault.outages for fault in self._run.experiment.faults)
+        elif why := self._log.hopelessness(
+            self._env.now, everyone - ready, everyone - possible, may_suffice=may_suffice
+        ):
+            self._give_up(why)
 
     def _end_wait(self, reading_seconds: float = 0.0) -> None:
         self._is_waiting = False
-        restart = self.done[-1]
-        self.done[-1] = restart._replace(wait_s=self._env.now - restart.time + reading_seconds)
+        self._log.end_wait(self._env.now, reading_seconds)
 
     def _give_up(self, why: str) -> None:
         assert self._cause is not None

@@ -13,7 +13,7 @@ from time import monotonic
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.compat.checkpoints import PRESENT_CALLS
+from psgdsim.compat.checkpoints import PRESENT_CALLS, PRESENT_COLLECTIVES
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Journal
 from psgdsim.scenario.experiment import Experiment
@@ -52,6 +52,11 @@ def _timing(experiment: Experiment) -> str:
     if schedule.evaluate_seconds is not None and schedule.has_target and experiment.strategy.is_lock_step:
         parts.append("verdicts")  # ranks wait for them, which moves the later evaluations to other steps
     return " ".join(map(str, parts))
+
+
+def without_state(step: int) -> RunState:
+    """Return a checkpoint from which a run is resumed by simulating it from the start."""
+    return RunState(step, {0: {PRESENT_CALLS: True, _TIMING: None, "ends": []}}, [])
 
 
 def former_ends(saved: RunState) -> list[int]:
@@ -166,7 +171,7 @@ class Resuming:
     def save_unless_saved(self, step: int) -> None:
         """Let a run that has ended without a file, after going back to a step, be extended from the start."""
         if self._journal is not None and not self._has_file:
-            self._journal.save(RunState(step, {0: {PRESENT_CALLS: True, _TIMING: None, "ends": []}}, []))
+            self._journal.save(without_state(step))
 
     def save(self, step: int, ranks: dict[int, dict[str, Any]], evals: list[dict[str, Any]]) -> None:
         """Write the checkpoint of a step."""
@@ -178,5 +183,5 @@ class Resuming:
         if step >= self._schedule.last_step:
             ends.add(step)
         ranks[0]["ends"] = sorted(ends)
-        ranks[0] |= {PRESENT_CALLS: True, _TIMING: self._timing}
+        ranks[0] |= {PRESENT_CALLS: True, PRESENT_COLLECTIVES: True, _TIMING: self._timing}
         self._journal.save(RunState(step, ranks, evals))

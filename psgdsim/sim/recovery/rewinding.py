@@ -17,7 +17,7 @@ class _Programs(Protocol):
     def stop_all(self) -> None: ...
 
 
-class _Collectives(Protocol):
+class _Meetings(Protocol):
     def forget(self) -> None: ...
 
 
@@ -32,8 +32,8 @@ class Rewound(Run, Protocol):
         """The running programs."""
 
     @property
-    def collectives(self) -> _Collectives:
-        """The shortcuts, which plan by the tags of steps."""
+    def meetings(self) -> _Meetings:
+        """The collectives, which are known by the tags of steps."""
 
 
 def rewind(run: Rewound, checkpoint: Checkpoint) -> None:
@@ -45,7 +45,7 @@ def rewind(run: Rewound, checkpoint: Checkpoint) -> None:
             node.log.rewind(step, checkpoint.marks.get(node.rank, Mark()))
     run.evaluations.rewind(step, has_caught_up=run.resuming.has_caught_up)
     run.resuming.rewind(step)
-    run.collectives.forget()
+    run.meetings.forget()
     run.personal.restore(checkpoint.personal)
     run.members.rewind(step)
     run.barrier.rewind(step)

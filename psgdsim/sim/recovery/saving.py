@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from psgdsim.base.types import Params, Personal, PyTree
 from psgdsim.base.units import horizon
 from psgdsim.core.node import snapshot
+from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import WRITING, Mark
 from psgdsim.scenario.building.device_memory import state_nbytes
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.process import Process
 from psgdsim.sim.ranks.services import Run
 
@@ -38,12 +40,23 @@ class Checkpoint:
         """The part of the lowest rank."""
         return self.ranks[min(self.ranks)]
 
+    def has_all(self, writers: Collection[int]) -> bool:
+        """Return whether it has the part of each of these ranks."""
+        return len(self.ranks) >= len(writers) and all(rank in self.ranks for rank in writers)
+
 
 class Both(NamedTuple):
     """A rank's state with `timed_as`: that of the large model, which takes the time, and that of the small one."""
 
     large: PyTree
     small: PyTree
+
+
+def timed_schedule(experiment: Experiment) -> Schedule:
+    """Return a run's schedule, without checkpoints if these would take no time and never be read."""
+    if experiment.times_checkpoints:
+        return experiment.task.schedule
+    return replace(experiment.task.schedule, checkpoint_every=None, checkpoint_seconds=None)
 
 
 class Saving:
@@ -59,10 +72,7 @@ class Saving:
     def __init__(self, run: Run) -> None:
         self._run = run
         self._settings = run.experiment.scenario.checkpoint
-        self._schedule = run.experiment.task.schedule
-        if not run.experiment.times_checkpoints:
-            # These checkpoints would take no time and never be read, so none is ever due.
-            self._schedule = replace(self._schedule, checkpoint_every=None, checkpoint_seconds=None)
+        self._schedule = timed_schedule(run.experiment)
         self._interval = self._schedule.checkpoint_seconds or math.inf
         self.last = Checkpoint()
         self.has_states = True
@@ -131,7 +141,7 @@ class Saving:
         """Adopt the latest checkpoint that lacks no rank; the loss of a worker may complete one, too."""
         run = self._run
         writers = run.members.counting
-        whole = [step for step, each in self._open.items() if all(rank in each.ranks for rank in writers)]
+        whole = [step for step, each in self._open.items() if each.has_all(writers)]
         if not (writers and whole):
             return
         self.last = self._open[max(whole)]

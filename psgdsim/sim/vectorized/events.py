@@ -7,19 +7,20 @@ from collections.abc import Sequence
 import numpy as np
 
 from psgdsim.core.collectives.base import ADD, CUT, JOIN
-from psgdsim.core.collectives.direct import STACK, UNSTACK, direct_all_reduce, swap_stacked
-from psgdsim.core.node import Collective, Kernel
-from psgdsim.sim.network.max_min import Floats
-from psgdsim.sim.shortcuts.all_to_all import Stage
-from psgdsim.sim.shortcuts.rings import SizedRing
+from psgdsim.core.collectives.direct import STACK, UNSTACK
+from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.node import Kernel
+from psgdsim.sim.collectives.frames import Stage
+from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.ring_model import Ring
 from psgdsim.sim.vectorized.timeline import Timeline
 
 
-def kernels_of(operation: Collective, num_ranks: int) -> list[list[Kernel]]:
+def kernels_of(pattern: Pattern, num_ranks: int) -> list[list[Kernel]]:
     """Return the kernels that a collective of `direct` calls before each all-to-all, and after the last."""
-    if operation is direct_all_reduce:
+    if pattern is Pattern.DIRECT_ALL_REDUCE:
         return [[CUT], [ADD] * (num_ranks - 1), [JOIN]]
-    if operation is swap_stacked:
+    if pattern is Pattern.SWAP_STACKED:
         return [[UNSTACK], [STACK]]
     return [[], [STACK]]
 
@@ -34,25 +35,23 @@ def record_stage(timeline: Timeline, stage: Stage, starts: Floats, arrivals: Flo
     """Record the messages of an all-to-all; `arrivals` has their ends [s] by sender and receiver."""
     num = len(starts)
     ranks = np.arange(num)
+    frames = stage.frames[..., 0]
     for distance in range(1, num):
         others = (ranks + distance) % num
         sent = (ranks, others)
         received = (others, ranks)
-        timeline.add("send", tag, starts, arrivals[sent], step, peer=others, nbytes=stage.frames[sent])
-        timeline.add(
-            "receive", tag, starts[others], arrivals[received], step, peer=others, nbytes=stage.frames[received]
-        )
+        timeline.add("send", tag, starts, arrivals[sent], step, peer=others, nbytes=frames[sent])
+        timeline.add("receive", tag, starts[others], arrivals[received], step, peer=others, nbytes=frames[received])
 
 
-def record_ring(timeline: Timeline, sized: SizedRing, starts: Floats, step: int, tag: str) -> None:
-    """Record the kernels and messages of `collectives.ring_all_reduce`."""
+def record_ring(timeline: Timeline, ring: Ring, sizes: Ints, starts: Floats, step: int, tag: str) -> None:
+    """Record the kernels and messages of `collectives.ring_all_reduce`, given each rank's first frame [byte]."""
     num = len(starts)
     before = (np.arange(num) - 1) % num
     after = (np.arange(num) + 1) % num
-    sizes = sized.frames
     done = starts
     record_kernels(timeline, [CUT], done, step)
-    for phase, (begin, end) in enumerate(sized.ring.phases(starts)):
+    for phase, (begin, end) in enumerate(ring.phases(starts)):
         is_reducing = phase < num - 1
         name = f"{tag} rs{phase}" if is_reducing else f"{tag} ag{phase - num + 1}"
         timeline.add("send", name, begin, end, step, peer=after, nbytes=sizes)

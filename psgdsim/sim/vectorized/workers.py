@@ -17,22 +17,26 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.per_rank import Each, Parted, PerRank, per_rank
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import wire
-from psgdsim.core.collectives.direct import direct_all_reduce
+from psgdsim.core.collectives import RingInChunks, ring_all_reduce
+from psgdsim.core.collectives.direct import direct_all_reduce, gather_stacked, swap_stacked
 from psgdsim.core.columns import Activity
+from psgdsim.core.fast_paths import Exchange, Pattern
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.task import Task
 from psgdsim.core.trace import RankReport
+from psgdsim.sim import ways
+from psgdsim.sim.collectives.frames import frames_of, part_lengths, sent_around, stages_of
+from psgdsim.sim.collectives.results import OF_STACKED
+from psgdsim.sim.network.fluid import SAME_TIME
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.ring_model import SUM, Course
+from psgdsim.sim.network.ring_model import Course, Ring
 from psgdsim.sim.node.calls import call
 from psgdsim.sim.node.services import Services
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.kernel_times import KernelTimes
 from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.shortcuts.all_to_all import RESULTS, is_all_to_all
-from psgdsim.sim.shortcuts.collectives import Crowded, chunk_of
 from psgdsim.sim.values import Digests
-from psgdsim.sim.values.rows import OfAllRanks, Rows, row_of
+from psgdsim.sim.values.rows import Rows, row_of
 from psgdsim.sim.vectorized.burst import Burst
 from psgdsim.sim.vectorized.events import kernels_of, record_kernels, record_ring, record_stage
 from psgdsim.sim.vectorized.reports import split_report
@@ -40,7 +44,12 @@ from psgdsim.sim.vectorized.server import ServerNode
 from psgdsim.sim.vectorized.timeline import Timeline
 from psgdsim.strategies.base import Program
 
-_RING_SUM: Final = OfAllRanks(SUM.name, SUM.function)
+_PATTERNS: Final = (
+    (ring_all_reduce, Pattern.RING_ALL_REDUCE),
+    (direct_all_reduce, Pattern.DIRECT_ALL_REDUCE),
+    (swap_stacked, Pattern.SWAP_STACKED),
+    (gather_stacked, Pattern.GATHER_STACKED),
+)
 
 
 class VectorizedNode(Rank):
@@ -67,6 +76,9 @@ class VectorizedNode(Rank):
         self._all_models: Sequence[Params] = ()
         self._kernel_times = [KernelTimes.of(experiment, topology, rank) for rank in ranks]
         self._is_untraced = experiment.trace == "off"
+        self._rings: dict[object, tuple[Ring, Ints]] = {}  # with the sizes of their parts
+        self._ring_end = 0.0  # of the latest one [s]
+        self._all_to_all_end = 0.0
         self._waits_for: tuple[int | None, str] | None = None  # the sender and the tag
 
     @property
@@ -166,55 +178,79 @@ class VectorizedNode(Rank):
 
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
         """Compute the result of a collective of all workers without simulating its messages."""
-        shortcuts = self._run.collectives
-        if not shortcuts.covers(operation) or shortcuts.slow_start is not None:
+        exchange = self._exchange_of(operation)
+        cluster = self._run.cluster
+        if cluster.network.slow_start is not None or not ways.has_fluid_messages(self._run.experiment):
             raise Parted("a collective of many messages")
         wire.check_tag(f"{tag} rs{self.world_size - 2}")  # the longest tag of its messages
-        if self._run.cluster.transport.is_busy:
+        if cluster.transport.is_busy:
             raise Parted(f"collective {tag!r} while a message is in flight")
-        try:
-            if is_all_to_all(operation):
-                await self._all_to_alls(operation, vector, tag)
-            else:
-                await self._ring(operation, vector, tag)
-        except Crowded as error:
-            raise Parted(str(error)) from None
-        return self._result_of(operation, vector)
+        if exchange.pattern.is_ring:
+            await self._ring(exchange, vector, tag)
+        else:
+            await self._all_to_alls(exchange.pattern, vector, tag)
+        return self._result_of(exchange.pattern, vector)
 
-    def _result_of(self, operation: Collective, vector: Array) -> Any:
-        is_sum = operation is direct_all_reduce or not is_all_to_all(operation)
+    def _exchange_of(self, operation: Collective) -> Exchange:
+        if isinstance(operation, RingInChunks):
+            return Exchange(Pattern.RING_ALL_REDUCE, self.ranks, operation.nbytes)
+        for function, pattern in _PATTERNS:
+            if operation is function and self.world_size >= 3:
+                return Exchange(pattern, self.ranks)
+        raise Parted("a collective of many messages")
+
+    def _result_of(self, pattern: Pattern, vector: Array) -> Any:
+        is_sum = pattern in (Pattern.RING_ALL_REDUCE, Pattern.DIRECT_ALL_REDUCE)
         # Shorter types are added in the order of the messages, because their rounding is part of the method.
         if is_sum and vector.dtype == np.float32:
             weights = np.ones(self.world_size, np.float32)
             return self.values.call(self._run.experiment.task.weighted_sum, (weights, Each(vector, self.world_size)))
-        kernel = RESULTS[operation] if is_all_to_all(operation) else _RING_SUM
-        return self.values.call(kernel, (vector,))
+        return self.values.call(OF_STACKED[pattern], (vector,))
 
-    async def _ring(self, operation: Collective, vector: Array, tag: str) -> None:
+    async def _ring(self, exchange: Exchange, vector: Array, tag: str) -> None:
         """Let the time of a ring all-reduce pass."""
-        shortcuts = self._run.collectives
+        ring, frames = self._ring_for(exchange, vector)
         await self.catch_up()
-        chunk = chunk_of(operation)
-        course, sent = shortcuts.course(vector, self.times, chunk)
         if self.timeline.is_kept:
-            record_ring(self.timeline, shortcuts.rings.ring(vector, chunk), self.times, self.log.step, tag)
-        self._pass(course, sent)
+            record_ring(self.timeline, ring, frames[:, 0], self.times, self.log.step, tag)
+        self._pass(ring.course(self.times), sent_around(frames, exchange.num_phases), self._all_to_all_end)
+        self._ring_end = float(self.times.max())
 
-    async def _all_to_alls(self, operation: Collective, value: PyTree, tag: str) -> None:
+    def _ring_for(self, exchange: Exchange, vector: Array) -> tuple[Ring, Ints]:
+        key = (exchange, vector.shape, vector.dtype)
+        if key not in self._rings:
+            routes = self._run.meetings.routes
+            paths = routes.ways(self.ranks)
+            if paths is None:
+                raise Parted("the messages of a ring share links")
+            frames = frames_of(self._run.sizes.of, vector, part_lengths(vector.shape[0], self.world_size))
+            self._rings[key] = routes.ring(exchange, paths, frames), frames
+        return self._rings[key]
+
+    async def _all_to_alls(self, pattern: Pattern, value: PyTree, tag: str) -> None:
         """Let the time of a collective of `direct` pass."""
-        shortcuts = self._run.collectives
-        *before_each, after = kernels_of(operation, self.world_size)
-        for stage, before in zip(shortcuts.all_to_alls.stages(operation, value), before_each, strict=True):
+        routes = self._run.meetings.routes
+        star = routes.star(self.ranks)
+        if star is None:
+            raise Parted("an all-to-all on other links than those of a star")
+        *before_each, after = kernels_of(pattern, self.world_size)
+        stages = stages_of(self._run.sizes.of, pattern, value, self.world_size)
+        for stage, before in zip(stages, before_each, strict=True):
             record_kernels(self.timeline, before, self.times, self.log.step)
             await self.catch_up()
-            course, arrivals = shortcuts.course_of_stage(stage, self.times)
+            course, arrivals = star.course(self.times, routes.nbits(stage))
             if self.timeline.is_kept:
                 record_stage(self.timeline, stage, self.times, arrivals, self.log.step, tag + stage.suffix)
-            self._pass(course, stage.sent)
+            self._pass(course, stage.sent, max(self._ring_end, self._all_to_all_end))
+            self._all_to_all_end = float(course.ends.max())
         record_kernels(self.timeline, after, self.times, self.log.step)
 
-    def _pass(self, course: Course, sent: Ints) -> None:
-        """Move each rank to its end of a collective, and count its seconds and bytes."""
+    def _pass(self, course: Course, sent: Ints, free_at: float) -> None:
+        """Move each rank to its end of a collective, whose links are free from a time on [s], and count it."""
+        if course.traffic.start * (1 + SAME_TIME) < free_at:
+            raise Parted("a collective begins while the messages of another are in flight")
+        self._run.cluster.link_stats.book(course.traffic)
+        self._run.ways_used.add(ways.SHORTCUTS)
         now = float(self._env.now)
         with self.log.during("wait"):
             self.times = now + np.maximum(0.0, course.ends - now)

@@ -34,10 +34,7 @@ class Blocks:
         self._node, self._task = node, task
         self._blocks, self._mine = task.blocks(held.num_blocks), held.blocks_of(node.rank)
         rows = task.rows(held.num_blocks)
-        contributed = [0] * node.world_size
-        for block, num in enumerate(rows):
-            contributed[held.owner(block)] += num
-        self.rows: Sequence[int] = contributed
+        self.rows = held.owned_rows(rows, node.world_size)
         self._own = [i for i, block in enumerate(self._mine) if held.owner(block) == node.rank] or [0]
         self._weights = _shares([pick(rows, self._mine[i]) for i in self._own])
         self._shares = _shares([pick(rows, block) for block in self._mine])

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import bisect
 import copy
 from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.errors import ProgramError
-from psgdsim.base.types import Array, Payload
-from psgdsim.core.node import ANY, Message, Node, Pipeline
+from psgdsim.base.types import Payload
+from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.node import ANY, Message, Node
 from psgdsim.core.views.protocol import tag_in
 from psgdsim.core.wrapped_node import WrappedNode
 
@@ -19,7 +21,7 @@ class Members(WrappedNode):
 
     Args:
         node: the worker in the larger world.
-        members: their ranks in that world.
+        members: their ranks in that world, ascending, as a range or a tuple.
         number: appended to the tags of their messages.
     """
 
@@ -28,14 +30,12 @@ class Members(WrappedNode):
     recv_each = Node.recv_each
     send_each = Node.send_each
     collective = Node.collective
-    shortcut = Node.shortcut
 
     def __init__(self, node: Node, members: Sequence[int], number: int = 0) -> None:
         super().__init__(node)
         self._members = members
-        self._places = {rank: place for place, rank in enumerate(members)}
         self._number = number
-        self.rank = self._places[node.rank]
+        self.rank = self._place_of(node.rank)
         self.world_size = len(members)
         self.num_servers = 0
 
@@ -46,10 +46,18 @@ class Members(WrappedNode):
         inner._node = self._node.unpaired  # noqa: SLF001 - the same class
         return inner
 
-    def pipeline(self, ring: Pipeline, vector: Array, tag: str) -> Coroutine[Any, Any, Array] | None:
-        """Return the driver's model of a ring in chunks among some members."""
-        ranks = tuple([self._members[place] for place in ring.ranks])
-        return self._node.pipeline(ring._replace(ranks=ranks), vector, tag_in(self._number, tag))
+    def shortcut(self, exchange: Exchange, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
+        """Return a collective of some members as one event, if the driver has one."""
+        in_world = exchange._replace(ranks=self._ranks_of(exchange.ranks))
+        return self._node.shortcut(in_world, value, tag_in(self._number, tag))
+
+    def _ranks_of(self, places: Sequence[int]) -> Sequence[int]:
+        if isinstance(places, range) and 0 <= places[0] <= places[-1] < self.world_size:
+            return self._members[places.start : places.stop : places.step]
+        return tuple(map(self._rank_of, places))
+
+    def _place_of(self, rank: int) -> int:
+        return bisect.bisect_left(self._members, rank)
 
     def _rank_of(self, place: int) -> int:
         if not 0 <= place < self.world_size:
@@ -70,7 +78,7 @@ class Members(WrappedNode):
         """Wait for a message of a member."""
         rank = ANY if src is ANY else self._rank_of(src)
         message = await self._node.recv(rank, tag=tag_in(self._number, tag), timeout=timeout)
-        return replace(message, src=self._places[message.src], tag=tag)
+        return replace(message, src=self._place_of(message.src), tag=tag)
 
     def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002 - always an error
         """Raise, because all members end their steps with `checkpoint`."""

@@ -28,6 +28,7 @@ from psgdsim.strategies.common.uncoded_means import without_codec
 from psgdsim.strategies.local.chunked_top_k import TopOfChunks
 from psgdsim.strategies.local.islands import on_islands
 from psgdsim.strategies.local.local_sgd import Rounds, Synced
+from psgdsim.strategies.symmetric import Symmetric
 
 Chunk = Annotated[int, Field(ge=1, le=4096)]
 Decay = Annotated[float, Field(ge=0, le=1)]
@@ -86,7 +87,7 @@ def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | No
                 return
 
     return Strategy(
-        worker,
+        Symmetric(worker),
         _CHECK,
         check_task=_check_sizes,
         updates=Updates(takes_signed_steps=True, is_encoded=False),

@@ -21,6 +21,7 @@ from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines, Shard
 from psgdsim.strategies.common.members import Members
 from psgdsim.strategies.common.summable_payloads import Coder, SummableCodec, beside
+from psgdsim.strategies.symmetric import marked_like
 from psgdsim.strategies.sync.sharded import ShardedGradient, Sharding
 
 _IDENTITY: Final = identity()
@@ -52,7 +53,7 @@ def on_islands(strategy: Strategy, shard: Shard | None, chunk: float | None = No
 
     return replace(
         strategy,
-        worker=worker,
+        worker=marked_like(strategy.worker, worker),
         check=check,
         choose=lambda world_size, codec: strategy.choose(world_size // group, codec),
         models=replace(strategy.models, shard=sharding.shard),

@@ -26,6 +26,7 @@ from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, Ri
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as, unequal
 from psgdsim.strategies.local.islands import on_islands
+from psgdsim.strategies.symmetric import Symmetric
 
 Buffers = Literal["maintain", "reset", "average"]
 
@@ -92,7 +93,7 @@ class Rounds:
         async def worker(node: Node, task: Task) -> None:
             await _Worker(node, task, self, outer).run()
 
-        return worker
+        return Symmetric(worker)
 
     def elastic(
         self,

@@ -27,6 +27,7 @@ from psgdsim.strategies.local.demo import MAX_VALUES
 from psgdsim.strategies.local.islands import on_islands
 from psgdsim.strategies.local.local_sgd import Rounds
 from psgdsim.strategies.local.outer_optimizers import momentum_rule
+from psgdsim.strategies.symmetric import Symmetric
 
 
 @register_strategy("sparta")
@@ -103,7 +104,7 @@ def sparta(
                 return
 
     strategy = reducer.strategy(
-        worker, check=check, models=Models(is_replicated=False), updates=Updates(is_encoded=False)
+        Symmetric(worker), check=check, models=Models(is_replicated=False), updates=Updates(is_encoded=False)
     )
     return elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 

@@ -32,6 +32,7 @@ from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as, unequal
 from psgdsim.strategies.local.islands import on_islands
 from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, outer_rule
+from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.strategies.sync.overlap import Channel
 
 
@@ -118,7 +119,7 @@ def streaming_diloco(
         return all((step - _first_step(i, num, period) - delay) % period for i in range(num))
 
     strategy = reducer.strategy(
-        worker,
+        Symmetric(worker),
         check=partial(_check, reducer),
         steps=Steps(period=period),
         updates=Updates(is_in_pieces=True),

@@ -23,6 +23,7 @@ from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatch
 from psgdsim.strategies.common.parameters import Channels, RingChunk
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import unequal
+from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.strategies.sync.means import ByLayers, InTurn, MeanGradient
 from psgdsim.strategies.sync.overlap import Buckets, DoubleBuffer
 from psgdsim.strategies.sync.sharded import Sharding
@@ -121,7 +122,7 @@ def all_reduce(
     is_plain = redundancy == 1 and accumulation == 1 and not (has_overlap or extra_bytes)
     idle_keys = {"assignment": "without redundancy"} if redundancy == 1 else {}
     strategy = reducer.strategy(
-        plan.work,
+        Symmetric(plan.work) if redundancy == 1 else plan.work,
         check=plan.check,
         steps=Steps(num_blocks=plan.num_blocks, repeats_from=None if double_buffer else 1, redundancy=redundancy),
         updates=Updates(is_in_pieces=bucket_size is not None),

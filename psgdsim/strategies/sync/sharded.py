@@ -19,7 +19,9 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params
 from psgdsim.core.backward import FORWARD_SHARE
-from psgdsim.core.node import Job, Kernel, Node, Pipeline
+from psgdsim.core.collectives.base import Group
+from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.capabilities import Shard
 from psgdsim.strategies.common.averaging import Reducer
@@ -98,7 +100,8 @@ class ShardedGradient:
         self._stage = sharding.shard.stage
         group = sharding.shard.group_size(node.world_size)
         first = node.rank - node.rank % group
-        self._ring = Pipeline(tuple(range(first, first + group)), sharding.chunk or math.inf, passes=1)
+        self._group = Group(node, range(first, first + group))
+        self._chunk = sharding.chunk or math.inf
         self._leaves = jax.tree.leaves(task.backward.shapes)
         prepared = task.model.setup.prepared
         self._frozen = 0 if prepared is None else prepared.num_frozen // len(self._leaves)  # per unit
@@ -166,7 +169,7 @@ class ShardedGradient:
 
         async def run(before: Job | None) -> None:
             await _after(before)
-            if (ring := self._node.pipeline(self._ring, vector, tag)) is not None:
+            if ring := self._group.shortcut(Pattern.RING_PASS, vector, tag, self._chunk):
                 await ring
 
         self._queued = self._node.spawn(run(self._queued))

@@ -23,6 +23,7 @@ from psgdsim.strategies.common.elastic.grouped import GroupedWorker
 from psgdsim.strategies.common.elastic.state import RESET as RESET
 from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
+from psgdsim.strategies.symmetric import marked_like
 
 MinWorkers = Annotated[int, Field(ge=1)]
 
@@ -88,7 +89,10 @@ def elastic(
     steps = replace(strategy.steps, depends_on_time=True)
     idle = {"min_workers": "with on_peer_loss: wait, which needs all workers"} if elasticity.waits else {}
     needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **idle})
-    return replace(strategy, worker=worker, check=check, recovery=recovery, steps=steps, needs=needs, engines=Engines())
+    program = marked_like(strategy.worker, worker)
+    return replace(
+        strategy, worker=program, check=check, recovery=recovery, steps=steps, needs=needs, engines=Engines()
+    )
 
 
 def _groups_of(strategy: Strategy) -> Groups:

@@ -8,12 +8,11 @@ from weakref import WeakValueDictionary
 
 from psgdsim.base.errors import PeerLost, ProgramError
 from psgdsim.base.lazy import np
-from psgdsim.base.types import Params
+from psgdsim.base.types import Array, Params
 from psgdsim.core.columns import RECORDED
-from psgdsim.core.node import Job, Node
+from psgdsim.core.node import Collective, Job, Node
 from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import View
-from psgdsim.core.wrapped_node import WrappedNode
 from psgdsim.data.blocks.order import SampleOrder
 from psgdsim.strategies.common.members import Members
 
@@ -38,8 +37,6 @@ class ViewNode(Members):
         has_failed: whether one of its jobs has lost a peer.
     """
 
-    shortcut = WrappedNode.shortcut  # the driver knows the members of a view
-
     def __init__(self, node: Node, view: View, steps: Steps) -> None:
         super().__init__(node, view.members, view.number)
         self.has_failed = False
@@ -50,6 +47,14 @@ class ViewNode(Members):
     def view(self) -> View:
         """The members, by their ranks in the whole run."""
         return self._view
+
+    async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
+        """Run a collective of the members, and let the driver know that they do nothing beside it."""
+
+        def among_members(node: Node, vector: Array, *, tag: str) -> Coroutine[Any, Any, Any]:  # noqa: ARG001
+            return operation(self, vector, tag=tag)
+
+        return await self._node.collective(among_members, vector, tag=tag)
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
         """Run a coroutine in the background; if it loses a peer, that fails the next vote instead of the run."""

@@ -1,0 +1,174 @@
+"""The counts and the rows of all workers, as arrays with an entry for each rank."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from psgdsim.core.columns import ACTIVITIES, Step, row_of
+from psgdsim.core.trace import RankReport
+from psgdsim.sim.network.max_min import Floats, Ints
+
+Row = dict[str, Any]
+
+
+class _Rows(NamedTuple):
+    """Rows of `steps.csv` as columns. Their last axis has the rows; `recorded` indexes `Books._recorded`."""
+
+    rank: Ints
+    step: Ints
+    time: Floats
+    nbytes: Ints
+    seconds: Floats
+    samples: Ints
+    incarnation: Ints
+    recorded: Ints
+
+    def at(self, index: Any) -> _Rows:
+        return _Rows._make(column[..., index].copy() for column in self)
+
+
+@dataclass
+class Ended:
+    """What each rank had done by the end of its last step; a restart goes back to that of its checkpoint."""
+
+    last: _Rows
+    seconds: Floats
+    samples: Ints
+    staleness: dict[int | float, Ints]
+
+
+class Mark(NamedTuple):
+    """The books at the end of a step."""
+
+    ended: Ended
+    sent: Ints
+    num_kept: int
+
+
+class Books:
+    """The books of `num` workers; they keep all rows of the first `num_traced`, and the last row of the others.
+
+    Attributes:
+        sent: each rank's total of frames and of the tensors in them [byte].
+        seconds: its time in each activity except waiting, which is the rest.
+    """
+
+    def __init__(self, num: int, num_traced: int) -> None:
+        self.sent = np.zeros((num, 2), np.int64)
+        self.seconds = np.zeros((len(ACTIVITIES) - 1, num))
+        self._num_traced = num_traced
+        zeros = np.zeros(num, np.int64)
+        none = _Rows(np.arange(num), zeros, np.zeros(num), zeros, np.zeros((len(ACTIVITIES), num)), zeros, zeros, zeros)
+        self._ended = Ended(none.at(slice(None)), self.seconds.copy(), zeros, {})
+        self._recorded: list[Row] = []
+        self._kept: list[_Rows] = []
+        self._num_told = 0
+
+    @property
+    def last_step(self) -> int:
+        """The last step that any rank has ended."""
+        return int(self._ended.last.step.max())
+
+    def index(self, ranks: Ints) -> Ints | slice:
+        """Return the fastest index of some ranks."""
+        return slice(None) if len(ranks) == len(self.sent) else ranks
+
+    def close(self, step: int, ranks: Ints, times: Floats, samples: Ints, incarnations: Ints, recorded: Row) -> None:
+        """End a step on some ranks at these times [s]; `samples` and `incarnations` are by rank."""
+        index = self.index(ranks)
+        ended = self._ended
+        last = ended.last
+        if self._recorded[-1:] != [recorded]:
+            self._recorded.append(recorded)
+        seconds = self.seconds[:, index] - ended.seconds[:, index]
+        last.seconds[:-1, index] = seconds
+        last.seconds[-1, index] = np.maximum(times - last.time[index] - seconds.sum(axis=0), 0.0)
+        last.step[index] = step
+        last.time[index] = times
+        last.nbytes[index] = self.sent[index, 0]
+        last.samples[index] = samples[index]
+        last.incarnation[index] = incarnations[index]
+        last.recorded[index] = len(self._recorded) - 1
+        ended.seconds[:, index] = self.seconds[:, index]
+        ended.samples[index] += samples[index]
+        ended.staleness.setdefault(recorded.get("staleness", 0), np.zeros_like(samples))[index] += 1
+        self._kept.append(last.at(ranks[: np.searchsorted(ranks, self._num_traced)]))
+
+    def mark(self) -> Mark:
+        """Return the present state, for `rewind` and `repeat`."""
+        return Mark(copy.deepcopy(self._ended), self.sent.copy(), len(self._kept))
+
+    def rewind(self, mark: Mark) -> None:
+        """Drop the steps since a mark; their time goes to the next row, and their bytes stay."""
+        self._ended = copy.deepcopy(mark.ended)
+        del self._kept[mark.num_kept :]
+
+    def repeat(self, mark: Mark, num: int, seconds: float) -> None:
+        """Add `num` more times what has happened since a mark, which has taken `seconds`."""
+        ended = self._ended
+        num_steps = ended.last.step - mark.ended.last.step  # 0 for the ranks that take no part
+        sent = self.sent - mark.sent
+
+        def later(rows: _Rows, turn: int | Ints) -> _Rows:
+            return rows._replace(
+                step=rows.step + turn * num_steps[rows.rank],
+                time=rows.time + turn * seconds * (num_steps[rows.rank] > 0),
+                nbytes=rows.nbytes + turn * sent[rows.rank, 0],
+            )
+
+        once = _joined(self._kept[mark.num_kept :])
+        turns, index = np.indices((num, len(once.rank))).reshape(2, -1)
+        self._kept.append(later(once.at(index), turns + 1))
+        ended.last = later(ended.last, num)
+        self.sent += num * sent
+        worked = num * (ended.seconds - mark.ended.seconds)
+        self.seconds += worked
+        ended.seconds += worked
+        ended.samples += num * (ended.samples - mark.ended.samples)
+        for staleness, counts in ended.staleness.items():
+            counts += num * (counts - mark.ended.staleness.get(staleness, 0))  # noqa: PLW2901 - in place
+
+    # --- results ----------------------------------------------------------------------------------------------
+
+    def _plain(self, rows: _Rows) -> Iterator[Row]:
+        for *measured, incarnation, recorded in zip(*(column.T.tolist() for column in rows), strict=True):
+            row = row_of(Step(*measured)) | self._recorded[recorded]
+            if incarnation > 1:
+                row["incarnation"] = incarnation
+            yield row
+
+    def num_rows(self) -> int:
+        """Return the number of rows since the last call of `rows`."""
+        return sum(len(each.rank) for each in self._kept[self._num_told :])
+
+    def rows(self, every: int) -> list[Row]:
+        """Return the rows since the last call, of one step in `every`."""
+        new = self._kept[self._num_told :]
+        self._num_told += len(new)
+        return [row for each in new for row in self._plain(each.at(each.step % every == 0))]
+
+    def reports(self, end: float) -> list[RankReport]:
+        """Return the report of each rank, without events, for a run that ends at a time [s]."""
+        ended = self._ended
+        waits = np.maximum(end - self.seconds.sum(axis=0), 0.0)
+        columns = zip(np.vstack([self.seconds, waits]).T.tolist(), self.sent.tolist(), strict=True)
+        reports = [
+            RankReport(rank, [], [], 0, dict(zip(ACTIVITIES, seconds, strict=True)), sent[0], sent[1], 0, "", 0)
+            for rank, (seconds, sent) in enumerate(columns)
+        ]
+        for rank, report in enumerate(reports):
+            report.samples = int(ended.samples[rank])
+            report.staleness = {each: int(counts[rank]) for each, counts in ended.staleness.items() if counts[rank]}
+        untraced = ended.last.at((ended.last.rank >= self._num_traced) & (ended.last.step > 0))
+        for row in self._plain(_joined([*self._kept, untraced])):
+            reports[row["rank"]].rows.append(row)
+        return reports
+
+
+def _joined(blocks: Sequence[_Rows]) -> _Rows:
+    return _Rows(*(np.concatenate(columns, axis=-1) for columns in zip(*blocks, strict=True)))

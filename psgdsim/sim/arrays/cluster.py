@@ -1,0 +1,65 @@
+"""The parts of a run on the group clock that outlive restarts and changes of members."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+import numpy as np
+
+from psgdsim.core.fast_paths import Exchange
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim import ways
+from psgdsim.sim.arrays.books import Books
+from psgdsim.sim.arrays.draws import Draws
+from psgdsim.sim.arrays.exactness import OnEstimate
+from psgdsim.sim.arrays.faults import Outages, Slowdowns
+from psgdsim.sim.arrays.links import Links
+from psgdsim.sim.arrays.prices.catalog import Catalog
+from psgdsim.sim.arrays.timeline import Timeline
+from psgdsim.sim.arrays.usage import Usage
+from psgdsim.sim.clock import Clock
+from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.ranks.kernel_times import KernelTimes
+from psgdsim.sim.values.shapes import Shapes
+
+
+@dataclass
+class Census:
+    """The collectives and the number of kernels that the first worker's program has called."""
+
+    exchanges: Counter[Exchange] = field(default_factory=Counter)
+    num_kernels: int = 0
+
+
+class Cluster:
+    """The machines, links and faults of an experiment, and its records. `env` has the time of the slowest worker."""
+
+    def __init__(self, experiment: Experiment, on_estimate: OnEstimate) -> None:
+        num = experiment.world_size
+        self.experiment = experiment
+        self.on_estimate = on_estimate
+        self.census = Census()
+        self.shapes = Shapes()
+        self.env = Clock()
+        self.topology = experiment.topology.build(num)
+        self.links = Links(experiment, self.topology)
+        self.speeds = np.array([self.topology.speed(rank) for rank in range(num)])
+        self.kernel_times = KernelTimes.of(experiment, self.topology, 0)
+        self.draws = Draws(experiment)
+        self.outages = Outages(experiment)
+        self.slowdowns = Slowdowns(experiment)
+        self.books = Books(num, 1 if experiment.trace == "off" else num)
+        self.usage = Usage([link.name for link in self.topology.links])
+        self.timeline = Timeline(experiment)
+
+    def begin(self, ranks: Ints, time: float) -> Catalog:
+        """Drop all that is in flight, set the clock [s], and return the prices of the collectives among some ranks."""
+        self.env.restart_at(time)
+        self.links.go_to(time)
+        return Catalog(self.links.network, ranks, has_only_streams=ways.has_only_streams(self.experiment))
+
+    def begin_step(self, step: int, ranks: Ints, times: Floats) -> None:
+        """Trigger the faults that are due when some ranks begin a step at these times [s]; infinite if one does not."""
+        self.outages.strikes.begin_step(step, ranks, times)
+        self.slowdowns.strikes.begin_step(step, ranks, times)

@@ -1,0 +1,63 @@
+"""The times of all workers' gradients. Each worker draws from its own stream, as it does in any other engine."""
+
+from __future__ import annotations
+
+from functools import cached_property, lru_cache
+from typing import Final
+
+import numpy as np
+
+from psgdsim.base import rng
+from psgdsim.core.compute_times import Draw
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.network.max_min import Floats, Ints
+
+BLOCK: Final = 128
+"""The number of times that a worker draws at once, if the compute model can."""
+
+
+class Draws:
+    """Draws for many ranks at once. A load is that of rank 0; the others' follow from their numbers of samples."""
+
+    def __init__(self, experiment: Experiment) -> None:
+        num = experiment.world_size
+        self._model = experiment.compute
+        self._generators = [rng.stream(experiment.scenario.seed, "compute", rank) for rank in range(num)]
+        rows = np.array(experiment.task.rows(num))
+        self.shares: Floats = rows / rows[0]
+        self._drawn = np.empty((1 if self._model.sample_many is None else BLOCK, num))
+        self._next = np.full(num, len(self._drawn))
+        self._steady = lru_cache(16)(self._find_steady)
+
+    @cached_property
+    def _draws(self) -> list[Draw]:
+        return [self._model.start(rank, generator) for rank, generator in enumerate(self._generators)]
+
+    def _find_steady(self, load: float) -> Floats:
+        return np.array(
+            [draw(0.0, each) for draw, each in zip(self._draws, (load * self.shares).tolist(), strict=True)]
+        )
+
+    def take(self, ranks: Ints, begins: Floats, load: float) -> Floats:
+        """Return the durations of the gradients that some ranks begin at these times, on a machine of speed 1 [s]."""
+        if self._model.is_steady:
+            return self._steady(load)[ranks]
+        loads = load * self.shares[ranks]
+        is_spent = self._next[ranks] == len(self._drawn)
+        if is_spent.any():
+            self._refill(ranks[is_spent], begins[is_spent], loads[is_spent])
+        drawn: Floats = self._drawn[self._next[ranks], ranks]
+        self._next[ranks] += 1
+        return drawn if self._model.sample_many is None else drawn * loads
+
+    def _refill(self, ranks: Ints, begins: Floats, loads: Floats) -> None:
+        self._next[ranks] = 0
+        if (sample := self._model.sample_many) is not None:
+            self._drawn[:, ranks] = np.array([sample(self._generators[rank], BLOCK) for rank in ranks.tolist()]).T
+            return
+        calls = zip(ranks.tolist(), begins.tolist(), loads.tolist(), strict=True)
+        self._drawn[0, ranks] = [self._draws[rank](begin, load) for rank, begin, load in calls]
+
+    def put_back(self, ranks: Ints) -> None:
+        """Keep the last times of some ranks for their next gradients, because a fault has stopped them before."""
+        self._next[ranks] = np.maximum(self._next[ranks] - 1, 0)

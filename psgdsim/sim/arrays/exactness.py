@@ -1,0 +1,37 @@
+"""Finds out whether the group clock's times are those of single messages, or estimates."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from psgdsim.sim.arrays.prices.base import Groups, Price
+from psgdsim.sim.network.max_min import Bools, Floats
+
+OnEstimate = Callable[[Price | None], None]
+"""Called with each collective whose time is estimated, and with None for any other estimate; it may raise `Parted`."""
+
+
+class Exactness:
+    """Watches the collectives of one set of members."""
+
+    def __init__(self, on_estimate: OnEstimate) -> None:
+        self._on_estimate = on_estimate
+        self._links: dict[Groups, Bools] = {}
+        self._ends: dict[Groups, Floats] = {}
+
+    def check(self, price: Price, starts: Floats, ends: Floats) -> None:
+        """Report a collective whose price is an estimate, or whose messages may meet those of another."""
+        if not price.is_exact(starts):
+            self._on_estimate(price)
+        elif self._may_meet_others(price, starts):
+            self._on_estimate(None)
+        self._ends[price.groups] = ends
+
+    def _may_meet_others(self, price: Price, starts: Floats) -> bool:
+        groups = price.groups
+        if groups in self._links:
+            return bool((starts < self._ends[groups]).any())
+        links = price.load.busy > 0
+        shares_links = any((links & others).any() for others in self._links.values())
+        self._links[groups] = links
+        return shares_links

@@ -1,0 +1,152 @@
+"""The collectives in flight: they share links with each other, and links change beneath them.
+
+The clock follows the slowest worker. A collective is in flight from its last entry to its last end, and each of its
+groups is one fluid flow that loads all its links. Whenever the competitors or the links change, the rest of it is
+priced anew, and the members of a group end that much later or earlier.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property, lru_cache
+
+import numpy as np
+import simpy
+
+from psgdsim.sim.arrays.links import Links
+from psgdsim.sim.arrays.prices.base import Passage, Price
+from psgdsim.sim.arrays.prices.catalog import Catalog
+from psgdsim.sim.clock import Clock
+from psgdsim.sim.network.fluid import SAME_TIME
+from psgdsim.sim.network.max_min import Floats, levels
+from psgdsim.sim.ranks.coroutines import wait
+
+Pricing = Callable[[Catalog], Price]
+"""Looks up the present price of a collective."""
+
+
+class _InFlight:
+    """A collective whose last member enters `now`; arrays have an entry for each group.
+
+    Attributes:
+        end: when its last member ends [s].
+        delay: how much later each group ends than it would undisturbed [s]; None while that is nothing.
+    """
+
+    def __init__(self, pricing: Pricing, price: Price, starts: Floats, ends: Floats, env: Clock) -> None:
+        self.pricing = pricing
+        self.price = price
+        self.end = float(ends.max())
+        self.delay: Floats | None = None
+        self.done = env.event()
+        self._seconds = price.seconds
+        self._starts = starts
+        self._ends = ends
+        self._entered = env.now
+
+    @cached_property
+    def _undisturbed(self) -> tuple[Floats, Floats]:
+        """Each group's end, and when the clock would pass it if the group were as late as the slowest [s]."""
+        groups = self.price.groups
+        ends = groups.largest(self._ends)
+        return ends, np.minimum(self._entered + ends - groups.largest(self._starts), ends.max())
+
+    def continue_with(self, seconds: Floats, now: float) -> None:
+        """Let the rest pass as if the whole collective took so many seconds."""
+        if seconds is self._seconds:
+            return
+        ends, on_clock = self._undisturbed
+        delay = np.zeros_like(ends) if self.delay is None else self.delay
+        factor = np.divide(seconds, self._seconds, out=np.ones_like(seconds), where=self._seconds > 0)
+        self.delay = delay + np.maximum(on_clock + delay - now, 0.0) * (factor - 1)
+        self.end = float((ends + self.delay).max())
+        self._seconds = seconds
+
+
+class Fabric:
+    """The network of one set of members."""
+
+    def __init__(self, env: Clock, links: Links, catalog: Catalog) -> None:
+        self.catalog = catalog
+        self._env = env
+        self._links = links
+        self._in_flight: list[_InFlight] = []
+        self._timer: simpy.Event | None = None
+        self._seconds_of = lru_cache(256)(_seconds_together)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a collective is in flight."""
+        return bool(self._in_flight)
+
+    def price(self, pricing: Pricing) -> Price:
+        """Return the price of a collective that begins now."""
+        self._follow_links()
+        return pricing(self.catalog)
+
+    async def carry(self, pricing: Pricing, price: Price, starts: Floats, alone: Passage) -> Passage:
+        """Wait for the end of a collective whose last member enters now, given its passage without disturbances."""
+        collective = _InFlight(pricing, price, starts, alone.ends, self._env)
+        self._in_flight.append(collective)
+        self._share()
+        await wait(collective.done)
+        if collective.delay is None:
+            return alone
+        ends = np.maximum(alone.ends + price.groups.spread(collective.delay), starts)
+        return Passage(ends, np.maximum(alone.transfer + ends - alone.ends, 0.0))
+
+    def _follow_links(self) -> None:
+        if self._links.advance(self._env.now):
+            self.catalog.forget()
+            self._seconds_of.cache_clear()
+            for each in self._in_flight:
+                each.price = each.pricing(self.catalog)
+
+    def _share(self) -> None:
+        """Price the rest of each collective, and wake up at the first end or change."""
+        now = self._env.now
+        prices = tuple(each.price for each in self._in_flight)
+        if len(prices) > 1 and self._links.network.model.model == "fluid":
+            all_seconds = self._seconds_of(prices)
+        else:
+            all_seconds = [price.seconds for price in prices]
+        for each, seconds in zip(self._in_flight, all_seconds, strict=True):
+            each.continue_with(seconds, now)
+        if self._in_flight:
+            due = min(self._links.next_change, *(each.end for each in self._in_flight))
+            self._timer = self._env.timeout(max(0.0, due - now))
+            self._timer.callbacks.append(self._wake)
+
+    def _wake(self, timer: simpy.Event) -> None:
+        if timer is not self._timer:  # SimPy cannot cancel a timeout
+            return
+        for each in [each for each in self._in_flight if each.end <= self._env.now * (1 + SAME_TIME)]:
+            self._in_flight.remove(each)
+            each.done.succeed()
+        self._follow_links()
+        self._share()
+
+
+def _seconds_together(prices: tuple[Price, ...]) -> list[Floats]:
+    """Return the `seconds` of several collectives whose connections share the links max-min fairly."""
+    demands = [price.demand for price in prices]
+    firsts = np.cumsum([0, *(len(price.seconds) for price in prices)])
+    alone = [price.demand.nbits / np.maximum(price.seconds, 1e-30) for price in prices]
+    # Groups of one collective end at different times, so their mean rates may add up to more than a link has.
+    num_links = len(prices[0].load.busy)
+    own = [
+        np.bincount(each.link, each.busy / each.nbits * rate[each.group], num_links)
+        for each, rate in zip(demands, alone, strict=True)
+    ]
+    rates = levels(
+        capacity=np.max(own, axis=0, initial=1.0),
+        flow=np.concatenate([first + each.group for first, each in zip(firsts, demands, strict=False)]),
+        link=np.concatenate([each.link for each in demands]),
+        weight=np.concatenate([each.busy / each.nbits for each in demands]),
+        ceiling=np.concatenate(alone),
+    )
+    factors = np.split(np.concatenate(alone) / rates, firsts[1:-1])
+    return [
+        price.seconds * factor if factor.max() > 1 + 1e-6 else price.seconds
+        for price, factor in zip(prices, factors, strict=True)
+    ]

@@ -1,0 +1,115 @@
+"""The interface of prices, and the groups that perform a collective side by side."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from typing import NamedTuple, TypeVar, cast
+
+import numpy as np
+from numpy.typing import NDArray
+
+from psgdsim.base.per_rank import Parted
+from psgdsim.sim.arrays.prices.flows import Load
+from psgdsim.sim.network.max_min import Floats, Ints
+
+_Number = TypeVar("_Number", bound=np.generic)
+
+
+class Groups:
+    """The first worker's group, and its shifted copies, which cover all `num` workers.
+
+    Attributes:
+        places: the workers, with a column for each group and a row for each position in it.
+        of_worker: the group of each worker.
+
+    Example:
+        >>> Groups(range(0, 4, 2), 8).places.T.tolist()
+        [[0, 2], [1, 3], [4, 6], [5, 7]]
+    """
+
+    def __init__(self, first: Sequence[int], num: int) -> None:
+        ascending = sorted(first)
+        stride = ascending[1]
+        span = stride * len(first)
+        if num % span or ascending != list(range(0, span, stride)):
+            raise Parted("strategy (its groups differ in shape)")
+        shifts = np.add.outer(np.arange(0, num, span), np.arange(stride)).ravel()
+        self.size = len(first)
+        self.places: Ints = np.add.outer(np.array(first), shifts)
+        self._by_group = self.places.T.copy()
+        self._order = np.argsort(self.places, axis=None)
+        self.of_worker = self._order % len(shifts)
+
+    def flat(self, grouped: NDArray[_Number]) -> NDArray[_Number]:
+        """Return the entry of each worker, given an array whose first two axes are those of `places`."""
+        return grouped.reshape(-1, *grouped.shape[2:])[self._order]
+
+    def spread(self, of_groups: Floats) -> Floats:
+        """Return for each worker the entry of its group."""
+        return of_groups.take(self.of_worker, mode="clip")  # that mode checks no bounds, and is faster
+
+    def latest(self, times: Floats) -> Floats:
+        """Return for each worker the latest time in its group."""
+        return self.spread(self.largest(times))
+
+    def largest(self, of_workers: Floats) -> Floats:
+        """Return the largest entry of each group."""
+        # numpy reduces a short last axis slowly, so the longer one comes last.
+        if self.size > self.places.shape[1]:
+            return cast(Floats, of_workers.take(self._by_group, mode="clip").max(axis=1))
+        return cast(Floats, of_workers.take(self.places, mode="clip").max(axis=0))
+
+
+class Passage(NamedTuple):
+    """When each worker ends a collective, and how long it has sent or received in it [s]."""
+
+    ends: Floats
+    transfer: Floats
+
+
+class Demand(NamedTuple):
+    """The `busy` time that each group needs of each link [s], as a sparse matrix; a connection's mean total [bit]."""
+
+    group: Ints
+    link: Ints
+    busy: Floats
+    nbits: float
+
+
+class Price(ABC):
+    """A collective of all groups at once, with no other traffic. Arrays have an entry for each worker.
+
+    Attributes:
+        groups: the groups.
+        sent: each worker's total of frames and of the tensors in them [byte].
+        seconds: the time of each group if its members enter together.
+        demand: what it competes for with other collectives.
+        load: its load on the links.
+        is_dense: whether each member sends to all others.
+        peers: the worker to which each one sends over its slowest route.
+        peer_seconds: the time in which that route carries its traffic.
+        slack: how long each worker can stall without delaying its group [s]; None if its messages need no further work.
+    """
+
+    groups: Groups
+    sent: Ints
+    seconds: Floats
+    demand: Demand
+    load: Load
+    is_dense = False
+    peers: Ints
+    peer_seconds: Floats
+    slack: Floats | None = None
+
+    @abstractmethod
+    def is_exact(self, starts: Floats, /) -> bool:
+        """Return whether its times are those of its messages, given when each worker enters [s]."""
+
+    @abstractmethod
+    def passage(self, starts: Floats) -> Passage:
+        """Perform it, given when each worker enters [s]."""
+
+    @abstractmethod
+    def sent_before(self, starts: Floats, stops: Floats) -> Ints:
+        """Return `sent` if each worker begins no further message from its time in `stops` on [s]."""

@@ -1,0 +1,63 @@
+"""The recurrence of a ring in closed form: N log N operations instead of N^2.
+
+A recurrence of sums and maxima is a longest path. This one starts at some member's entry, and in each phase either
+moves on to the successor or stays with the member for its next message. All stays are best spent on the slowest hop
+that the path visits. If that takes c per stay, the last message of member k arrives at
+
+    max over j of start(j) + visit(j) + ... + visit(k) + (phases - 1 - (k - j)) c,
+
+where j ranges over the members from which a path to k passes such a hop. With running sums, that is the maximum of a
+window. A network has few kinds of hops, and each kind is tried as the slowest.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from psgdsim.sim.network.max_min import Floats
+
+
+def kinds_of(stay: Floats) -> Floats:
+    """Return the distinct times of a stay, except for rounding [s]."""
+    times = np.unique(stay)
+    kinds: Floats = times[np.r_[True, np.diff(times) > 1e-10 * times[1:]]]
+    return kinds
+
+
+class LongestPath:
+    """The paths of rings that stay on a hop that takes at least `slowest` [s].
+
+    `visit` and `stay` are each hop's times [s], with a row for each member and a column for each ring.
+    """
+
+    def __init__(self, visit: Floats, stay: Floats, num_phases: int, slowest: float) -> None:
+        self.slowest = slowest
+        num, num_rings = visit.shape
+        self._unrolled = np.arange(1 - num_phases, num) % num
+        excess = visit[self._unrolled] - slowest
+        sums = np.cumsum(excess, axis=0)
+        self._before = sums - excess
+
+        # The window of member k begins at row k of the unrolled ring, and ends at the last slow hop up to k itself.
+        rows = np.arange(len(sums))[:, None]
+        first = rows[:num]
+        last = np.maximum.accumulate(np.where(stay[self._unrolled] >= slowest, rows, -1), axis=0)[-num:]
+        self._rest = np.where(last >= first, sums[-num:] + num_phases * slowest, -np.inf)
+
+        # Two spans whose length is a power of two cover a window.
+        length = np.maximum(last - first + 1, 1)
+        level = np.log2(length).astype(np.int64)
+        self._num_levels = int(level.max()) + 1
+        self._left = (level * len(rows) + first) * num_rings + np.arange(num_rings)
+        self._right = self._left + (length - 2**level) * num_rings
+
+    def arrivals(self, starts: Floats) -> Floats:
+        """Return when each member's last message arrives on these paths [s]; minus infinity if there is none."""
+        spans = np.empty((self._num_levels, *self._before.shape))
+        spans[0] = starts[self._unrolled] - self._before
+        shorter = spans[0]
+        for level in range(1, self._num_levels):
+            half = 2 ** (level - 1)
+            shorter = np.maximum(shorter[:-half], shorter[half:], out=spans[level, : len(shorter) - half])
+        arrivals: Floats = np.maximum(spans.take(self._left), spans.take(self._right)) + self._rest
+        return arrivals

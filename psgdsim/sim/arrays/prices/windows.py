@@ -1,0 +1,40 @@
+"""TCP slow start for many connections at once; `network.slow_start` has the model."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from psgdsim.sim.network.max_min import Floats
+from psgdsim.sim.network.slow_start import IDLE
+
+
+class Windows:
+    """The congestion windows of connections, which begin with `first` bits. Its arrays are never changed in place.
+
+    Attributes:
+        used: when the last message of each connection has arrived [s].
+    """
+
+    def __init__(self, first: float, shape: tuple[int, ...]) -> None:
+        self._first = first
+        self._window: Floats = np.full(shape, first)
+        self.used: Floats = np.full(shape, -np.inf)
+
+    def wait(self, starts: Floats, nbits: Floats, delay: Floats, pace: Floats) -> Floats:
+        """Send one message on each connection, and return the time that each loses [s]; `pace` is in s/bit."""
+        round_trip = 2 * delay
+        window = np.where(starts - self.used > IDLE + round_trip, self._first, self._window)
+        lost = np.zeros_like(window)
+        left = nbits
+        while (is_limited := (window * pace < round_trip) & (window < left)).any():
+            sent = window * is_limited
+            lost += round_trip * is_limited - sent * pace
+            left = left - sent
+            window = window + sent
+        self._window = window
+        self.used = np.maximum(self.used, starts + delay + lost + nbits * pace)
+        return lost
+
+    def idle(self) -> Windows:
+        """Return the same connections after a long pause."""
+        return Windows(self._first, self.used.shape)

@@ -1,0 +1,245 @@
+"""The workers that train together: they compute, communicate, and book each step.
+
+A fault interrupts nothing here. It cannot affect what comes before it, so the step runs to its end, and `book` then
+leaves out whatever a worker has begun after it was stopped.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+
+from psgdsim.base.types import PyTree
+from psgdsim.base.units import ROUNDING
+from psgdsim.core.columns import ACTIVITIES, Activity
+from psgdsim.core.node import Kernel
+from psgdsim.sim.arrays.cluster import Cluster
+from psgdsim.sim.arrays.exactness import Exactness
+from psgdsim.sim.arrays.fabric import Fabric, Pricing
+from psgdsim.sim.arrays.prices.base import Passage, Price
+from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.ranks.coroutines import wait
+
+MAX_OPEN: Final = 256
+"""The most collectives that are kept for a later fault while some are in flight across the ends of steps."""
+
+
+@dataclass(eq=False)
+class _Sent:
+    """A collective that a fault may still cut short: its entries, its time on the links [s], and its booked sizes."""
+
+    price: Price
+    starts: Floats
+    begin: float
+    end: float
+    booked: Ints
+
+
+class Workers:
+    """Some `ranks` from a time on [s]. Arrays have an entry for each of them, and are never changed in place.
+
+    Attributes:
+        began: when each has begun its current step [s].
+        stops: when a fault stops each one [s]; infinite for those that continue.
+        samples: the samples of the first worker in the current step.
+    """
+
+    def __init__(self, cluster: Cluster, ranks: Ints, start: float) -> None:
+        self.ranks = ranks
+        self.fabric = Fabric(cluster.env, cluster.links, cluster.begin(ranks, start))
+        self.began: Floats = np.full(len(ranks), start)
+        self.stops: Floats = np.full(len(ranks), math.inf)
+        self.samples = 0
+        self._performed: list[Price] = []
+        self._cluster = cluster
+        self._exactness = Exactness(cluster.on_estimate)
+        self._speeds = cluster.speeds[ranks]
+        self._free = self.began  # when each CPU is free
+        self._gradient = np.zeros(len(ranks))  # the time of the whole gradient, of which kernels take shares
+        self._seconds = np.zeros((len(ACTIVITIES) - 1, len(ranks)))
+        self._drawn_at: list[Floats] = []
+        self._sent: list[_Sent] = []
+        self._transfers: list[Passage] = []  # not yet counted in `_seconds`
+
+    async def reach(self, times: Floats) -> None:
+        """Wait until the clock has reached the slowest worker."""
+        env = self._cluster.env
+        last = float(times.max())
+        if last > env.now:
+            await wait(env.at(last, lambda: None))
+
+    # --- computing --------------------------------------------------------------------------------------------
+
+    async def compute(self, times: Floats, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> Floats:
+        """Return when a kernel ends that the workers call at these times [s]."""
+        cluster = self._cluster
+        is_free = cluster.kernel_times.is_free(kernel)
+        if kernel.is_concurrent:
+            return times
+        # Only a job's kernel can find the CPU busy, and its turn among the others may differ between workers.
+        is_queued = times is not self._free and bool((self._free > times).any())
+        if is_queued:
+            cluster.on_estimate(None)
+            times = np.maximum(times, self._free)
+        elif is_free:
+            return times
+        ends = times
+        if not is_free:
+            ends = self._work(kernel, times, self._seconds_of(kernel, arguments, result, times))
+            # It has the turn that the slowest worker gives it; faster ones have computed on meanwhile.
+            self._free = self._free + (ends - times) if is_queued else ends
+        await self.reach(ends)
+        return ends
+
+    def _seconds_of(self, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree, begins: Floats) -> Floats:
+        cluster = self._cluster
+        amount, share = cluster.kernel_times.measure(kernel, arguments, result)
+        if kernel.rows is None:
+            seconds: Floats = (
+                cluster.kernel_times.seconds(kernel, amount, share, 0.0) * cluster.speeds[0] / self._speeds
+            )
+            return seconds
+        if not kernel.continues:
+            self.samples += int(kernel.rows(*arguments))
+            self._gradient = cluster.draws.take(self.ranks, begins, amount) / self._speeds
+            self._drawn_at.append(begins)
+        return self._gradient if share is None else self._gradient * share
+
+    def _work(self, kernel: Kernel, begins: Floats, seconds: Floats) -> Floats:
+        cluster = self._cluster
+        ends = begins + seconds
+        if cluster.slowdowns.are_due(ends):
+            ends = cluster.slowdowns.stretch(self.ranks, begins, ends)
+            seconds = ends - begins
+        activity: Activity = "encode" if kernel.kind == "codec" else "compute"
+        self._count_transfers(begins)
+        self._seconds[ACTIVITIES.index(activity)] += seconds
+        cluster.timeline.add(activity, kernel.name, self.ranks, begins, ends)
+        return ends
+
+    def _count_transfers(self, until: Floats) -> None:
+        """Count the idle time up to now as transfer, as far as the collectives that all have ended were in flight."""
+        if not self._transfers:
+            return
+        first = until.argmin()  # a look at the fastest worker spares most comparisons of whole arrays
+        pending = []
+        in_flight = []
+        for each in self._transfers:
+            if each.ends[first] > until[first] or (each.ends > until).any():
+                pending.append(each)
+            elif (each.ends > self._free).any():
+                in_flight.append(np.clip(each.ends - self._free, 0.0, each.transfer))
+        self._transfers = pending
+        if in_flight:
+            self._seconds[ACTIVITIES.index("transfer")] += np.clip(until - self._free, 0.0, sum(in_flight))
+
+    async def pause(self, times: Floats, seconds: float | Floats, name: str) -> Floats:
+        """Let time pass, under a name on the timeline, and return the new times [s]."""
+        ends = times + seconds
+        self._cluster.timeline.add("pause", name, self.ranks, times, ends)
+        await self.reach(ends)
+        return ends
+
+    # --- communicating ----------------------------------------------------------------------------------------
+
+    async def perform(self, starts: Floats, pricing: Pricing, tag: str) -> Floats:
+        """Return when a collective ends that the workers enter at these times [s]."""
+        cluster = self._cluster
+        price = self.fabric.price(pricing)
+        alone = self._passage(price, starts)
+        self._exactness.check(price, starts, alone.ends)
+        sent = _Sent(price, starts, cluster.env.now, float(alone.ends.max()), price.sent)
+        self._sent.append(sent)
+        self._performed.append(price)
+        passage = await self.fabric.carry(pricing, price, starts, alone)
+        if passage is not alone:
+            cluster.on_estimate(None)
+        sent.end = cluster.env.now
+        self._transfers.append(passage)
+        cluster.timeline.add_collective(tag, self.ranks, price, starts, passage.ends)
+        return passage.ends
+
+    def _passage(self, price: Price, starts: Floats) -> Passage:
+        """Perform a collective without other traffic. A frozen worker enters late, or stops to forward parts."""
+        slowdowns = self._cluster.slowdowns
+        if slowdowns.are_due(starts):
+            starts = slowdowns.stretch(self.ranks, starts, starts, least=math.inf)
+        passage = price.passage(starts)
+        if not slowdowns.are_due(passage.ends):
+            return passage
+        begins = np.minimum(price.groups.latest(starts), passage.ends)
+        stalls = slowdowns.stretch(self.ranks, begins, passage.ends, least=math.inf) - passage.ends
+        if stalls.max() > ROUNDING * passage.ends.max():
+            self._cluster.on_estimate(None)
+        if price.slack is None:
+            return passage
+        return passage._replace(ends=passage.ends + price.groups.latest(np.maximum(stalls - price.slack, 0.0)))
+
+    # --- booking ----------------------------------------------------------------------------------------------
+
+    def book(self, times: Floats) -> Counter[Price]:
+        """Add all since the last call to the books, as far as it comes before the `stops`; return its collectives."""
+        books = self._cluster.books
+        index = books.index(self.ranks)
+        performed = Counter(self._performed)
+        for price, num in performed.items():
+            books.sent[index] += num * price.sent
+        self._count_transfers(times)
+        if self.stops.min() < math.inf:
+            self._take_back()
+        books.seconds[:, index] += self._seconds
+        self._seconds = np.zeros_like(self._seconds)
+        self._drawn_at = []
+        self._performed = []
+        self.samples = 0
+        self.began = times
+        self._free = np.maximum(self._free, times)
+        if not self.fabric.is_busy:
+            self._book_links()
+        elif len(self._sent) > MAX_OPEN:
+            self._book_links(len(self._sent) - MAX_OPEN)
+        return performed
+
+    def _take_back(self) -> None:
+        cluster = self._cluster
+        for begins in self._drawn_at:
+            cluster.draws.put_back(self.ranks[begins > self.stops])
+        for sent in self._sent:
+            if sent.end > self.stops.min():
+                # A worker that has stopped never enters, and so holds up those that continue.
+                starts = np.where(sent.starts > self.stops, 2 * sent.end, sent.starts)
+                before = sent.price.sent_before(starts, np.minimum(self.stops, sent.end))
+                cluster.books.sent[self.ranks] += before - sent.booked
+                sent.booked = before
+        # The activities of a step come roughly in the order of their rows.
+        worked = np.minimum(np.cumsum(self._seconds, axis=0), np.maximum(self.stops - self.began, 0.0))
+        self._seconds = np.diff(worked, axis=0, prepend=0.0)
+        cluster.timeline.cut(self.ranks, self.stops)
+
+    def _book_links(self, num: int | None = None) -> None:
+        """Add the first `num` open collectives, by default all, to the statistics of the links."""
+        stop = float(self.stops.max())
+        for sent in self._sent[:num]:
+            share = 1.0
+            if sent.booked is not sent.price.sent:
+                share = min(
+                    sent.booked.sum() / sent.price.sent.sum(), np.interp(stop, [sent.starts.min(), sent.end], [0, 1])
+                )
+            self._cluster.usage.add(sent.price.load, min(sent.begin, stop), min(sent.end, stop), share)
+        del self._sent[:num]
+
+    def disband(self) -> None:
+        """Give up the collectives in flight."""
+        if self.fabric.is_busy:
+            self.stops = np.minimum(self.stops, self.began)
+            self._take_back()
+        self._book_links()
+
+    def skip(self, seconds: float) -> None:
+        """Move all workers ahead, at the end of a step."""
+        self.began = self._free = self.began + seconds
+        self.fabric.catalog.shift(seconds)

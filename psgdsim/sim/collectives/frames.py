@@ -1,0 +1,89 @@
+"""The sizes of a collective's messages. The last axis of each result has a frame and the tensors in it [byte]."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, Payload
+from psgdsim.core.fast_paths import Pattern
+from psgdsim.sim.network.max_min import Ints
+from psgdsim.sim.ranks.frame_sizes import Sizes
+from psgdsim.sim.values.shapes import Blank
+
+SizesOf = Callable[[Payload], Sizes]
+
+ALL_TO_ALLS: Final = (Pattern.DIRECT_ALL_REDUCE, Pattern.SWAP_STACKED, Pattern.GATHER_STACKED)
+"""The collectives of the algorithm `direct`."""
+
+
+def part_lengths(length: int | Ints, num: int) -> Ints:
+    """Return the lengths of the `num` parts of a vector, or a column of them for each of several vectors."""
+    return np.diff(np.multiply.outer(np.arange(num + 1), length) // num, axis=0)
+
+
+def frames_of(sizes_of: SizesOf, vector: Array, lengths: Ints) -> Ints:
+    """Return the sizes of parts of a vector that have these lengths."""
+    distinct, which = np.unique(lengths, return_inverse=True)
+    sizes = np.array([sizes_of(Blank((length, *vector.shape[1:]), vector.dtype)) for length in distinct.tolist()])
+    return sizes[which.reshape(lengths.shape)]
+
+
+def first_frames(pattern: Pattern, parts: Ints) -> Ints:
+    """Return the message with which each member of a ring begins, given the sizes of the parts."""
+    if pattern is Pattern.RING_REDUCE_SCATTER:  # so that each member ends with the part of its own place
+        return np.roll(parts, 1, axis=0)
+    return parts
+
+
+def sent_around(frames: Ints, num_phases: int | Ints) -> Ints:
+    """Return each member's total after some phases of a ring, given its first message.
+
+    In phase p, member i sends what member i - p began with. So its total is a difference of two running sums.
+    """
+    num = len(frames)
+    sums = np.cumsum(np.concatenate([frames] * 3), axis=0)
+    own = np.arange(2 * num, 3 * num)
+    sent: Ints = sums[own] - sums[own - num_phases]
+    return sent
+
+
+class Stage(NamedTuple):
+    """One all-to-all of a collective.
+
+    Attributes:
+        suffix: follows the collective's tag in those of the messages.
+        sizes: those of its messages by sender and receiver; an axis on which they do not differ has length 1.
+        num: the number of members.
+    """
+
+    suffix: str
+    sizes: Ints
+    num: int
+
+    @property
+    def frames(self) -> Ints:
+        """The sizes with an entry for each sender and receiver, as a view."""
+        return np.broadcast_to(self.sizes, (self.num, self.num, 2))
+
+    @property
+    def sent(self) -> Ints:
+        """Each member's total; none sends to itself."""
+        to_all = self.sizes.sum(axis=1) * (self.num // self.sizes.shape[1])
+        sent: Ints = to_all - self.frames.diagonal().T
+        return sent
+
+
+def stages_of(sizes_of: SizesOf, pattern: Pattern, value: Payload, num: int) -> list[Stage]:
+    """Return the all-to-alls of a collective, in their order."""
+    if pattern is Pattern.DIRECT_ALL_REDUCE:
+        parts = frames_of(sizes_of, value, part_lengths(value.shape[0], num))
+        if (parts == parts[0]).all():
+            parts = parts[:1]
+        return [Stage(" parts", parts[None], num), Stage(" sums", parts[:, None], num)]
+    if pattern is Pattern.SWAP_STACKED:  # each member gets one row of the stack
+        value = jax.tree.map(lambda leaf: Blank(leaf.shape[1:], leaf.dtype), value)
+    return [Stage("", np.array([[sizes_of(value)]]), num)]

@@ -1,0 +1,259 @@
+"""One collective of a group: a single event while nothing disturbs it, and its remaining messages after that.
+
+Members claim their links as they enter. The last one computes each member's end, and all sleep until then. Other
+traffic on those links, a change of one, or a fault *cuts* the meeting. The same model then says how far each message
+has got, and the network carries the rest. So nothing is guessed, and a fault that never happens changes nothing.
+"""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, Protocol, cast
+
+import numpy as np
+import simpy
+
+from psgdsim.base.errors import ProgramError
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Payload
+from psgdsim.core.fast_paths import Exchange, Pattern
+from psgdsim.core.node import Message
+from psgdsim.sim.clock import Signal
+from psgdsim.sim.collectives.results import results_of
+from psgdsim.sim.collectives.routes import Routes
+from psgdsim.sim.network.fluid import SAME_TIME
+from psgdsim.sim.network.max_min import Floats, Ints
+from psgdsim.sim.network.paths import Rest
+from psgdsim.sim.network.ring_model import Course
+from psgdsim.sim.ranks.coroutines import wait
+from psgdsim.sim.ranks.frame_sizes import Sizes
+from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.ranks.services import Run
+
+REST: Final = "rest of "
+"""Precedes the tag of a collective in those of its messages after a cut."""
+
+
+class Sender(Protocol):
+    """A node that can send a message of given sizes without contents."""
+
+    def frame_sizes(self, payload: Payload) -> Sizes:
+        """Return the size of a payload's frame and of the tensors in it [byte]."""
+
+    async def send(self, dst: int, payload: Payload, *, tag: str, sizes: Sizes | None = None) -> None:
+        """Send a message."""
+
+
+@dataclass(eq=False)
+class Member:
+    """A rank that has entered a meeting.
+
+    Attributes:
+        node: its node.
+        place: its index in the group.
+        value: its contribution.
+        start: when it entered [s].
+        waited: the seconds that it had waited by then, in the whole run.
+        wake: fires when it has finished, or when the meeting is cut.
+        in_flight: after a cut, the arrivals of its messages that the network has taken over.
+        is_done: whether it has finished without a cut.
+    """
+
+    node: Process
+    place: int
+    value: Payload
+    start: float
+    waited: float
+    wake: Signal
+    in_flight: list[simpy.Event] = field(default_factory=list)
+    is_done: bool = False
+
+
+class Meeting(ABC):
+    """The base of the meetings of all patterns.
+
+    Attributes:
+        members: by place, those that have entered.
+        is_cut: whether it continues with single messages.
+        has_results: if false, it is a first stage, and each member gets its own value back.
+    """
+
+    has_results = True
+
+    def __init__(self, run: Run, routes: Routes, exchange: Exchange, tag: str) -> None:
+        self.exchange = exchange
+        self.tag = tag
+        self.members: dict[int, Member] = {}
+        self.is_cut = False
+        self._tag_of_rest = REST + tag  # one for all phases, because a sender's messages keep their order
+        self._run = run
+        self._env = run.env
+        self._routes = routes
+        self._network = run.cluster.network
+        self._num = len(exchange.ranks)
+        self._num_done = 0
+        self._end = math.inf
+        self._results: Sequence[Any] = ()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether all members have entered."""
+        return len(self.members) == self._num
+
+    @property
+    def is_over(self) -> bool:
+        """Whether all members have finished without a cut."""
+        return self._num_done == self._num
+
+    def is_over_by(self, time: float) -> bool:
+        """Return whether its last message is known to arrive by a time [s]."""
+        return self._end <= time * (1 + SAME_TIME)
+
+    def check(self, node: Process, value: Payload, tag: str) -> None:
+        """Raise unless a further member has the tag, shapes and dtypes of the first."""
+        first = next(iter(self.members.values()))
+        may_differ = self.exchange.pattern is Pattern.RING_ALL_GATHER
+        if tag != self.tag or not (may_differ or _kinds(value) == _kinds(first.value)):
+            raise ProgramError(
+                f"rank {node.rank}: collective {_what(tag, value)}: expected the same as on rank {first.node.rank}, "
+                f"{_what(self.tag, first.value)}"
+            )
+
+    async def attend(self, node: Process, place: int, value: Payload) -> Any:
+        """Take part, and return this member's result."""
+        if not self.is_cut and (self._lost_peer(node) is not None or not self._claim(place)):
+            self.cut()
+        member = Member(node, place, value, node.now, node.log.waited, Signal(self._env))
+        self.members[place] = member
+        if self.is_full and self.has_results:
+            values = [self.members[each].value for each in range(self._num)]
+            self._results = await results_of(self.exchange.pattern, values, node.compute)
+        if not self.is_cut:
+            await self._sleep(member)
+        if not member.is_done:
+            await self._send_rest(member)
+        return self._results[place] if self.has_results else value
+
+    def _lost_peer(self, node: Process) -> int | None:
+        lost = self._run.cluster.transport.lost_by(node.rank)
+        return min((peer for peer in lost if peer in self.exchange.ranks), default=None)
+
+    # --- as one event -----------------------------------------------------------------------------------------
+
+    async def _sleep(self, member: Member) -> None:
+        if self.is_full:
+            self._settle()
+        member.node.log.enter("wait")
+        try:
+            await wait(member.wake)
+        except GeneratorExit:  # its messages in flight outlive it, and the others must wait for the next in vain
+            self.cut()
+            raise
+        finally:
+            member.node.log.leave("wait")
+
+    def _starts(self) -> Floats:
+        """Return when each member has entered [s]; any later time serves for those that have not."""
+        starts = np.full(self._num, self._env.now * (1 + 1e-9) + 1e-9)
+        starts[list(self.members)] = [member.start for member in self.members.values()]
+        return starts
+
+    def _settle(self) -> None:
+        course, sent = self._course()
+        self._end = float(course.ends.max())
+        for place, end in enumerate(course.ends.tolist()):
+            finish = partial(self._finish, self.members[place], course, sent)
+            self._env.timeout(max(0.0, end - self._env.now)).callbacks.append(finish)
+
+    def _finish(self, member: Member, course: Course, sent: Ints, _timer: simpy.Event) -> None:
+        if self.is_cut:
+            return
+        member.is_done = True
+        self._num_done += 1
+        self._count(member, course, sent)
+        self._release(member.place)
+        if self.is_over:
+            self._run.cluster.link_stats.book(course.traffic)
+        member.wake.fire()
+
+    def _count(self, member: Member, course: Course, sent: Ints) -> None:
+        log = member.node.log
+        # The whole collective was logged as a wait, except where the rank has computed beside it.
+        log.charge_wait("transfer", min(float(course.transfer[member.place]), log.waited - member.waited))
+        log.count_sent(*sent[member.place].tolist())
+
+    # --- as messages ------------------------------------------------------------------------------------------
+
+    def cut(self) -> None:
+        """Count what has happened until now, and continue with single messages."""
+        if self.is_cut or self.is_over:
+            return
+        self.is_cut = True
+        for place in self.members:
+            self._release(place)
+        unfinished = [member for member in self.members.values() if not member.is_done]
+        if unfinished and (so_far := self._hand_over(unfinished)):
+            self._run.cluster.link_stats.book(so_far[0].traffic)
+            for member in unfinished:
+                self._count(member, *so_far)
+        for member in unfinished:
+            member.wake.succeed()
+
+    def _take_over(self, member: Member, dst: int, tag: str, nbytes: int, rest: Rest) -> None:
+        """Let the network carry the rest of a member's message to the place `dst`."""
+        rank = self.exchange.ranks[dst % self._num]
+        message = Message(member.node.rank, tag, None)
+        member.in_flight.append(self._run.cluster.transport.take_over(rank, message, nbytes, rest))
+
+    async def _await_in_flight(self, member: Member) -> None:
+        with member.node.log.during("transfer"):
+            await member.node.gather(*(_arrival(event) for event in member.in_flight))
+
+    async def _send(self, member: Member, dst: int, tag: str, sizes: Ints) -> None:
+        rank = self.exchange.ranks[dst % self._num]
+        await cast(Sender, member.node).send(rank, None, tag=tag, sizes=tuple(sizes.tolist()))
+
+    def lose(self, place: int, peer: int, cause: str) -> None:  # noqa: B027 - messages fail by themselves
+        """Fail a member that waits for a peer that is gone."""
+
+    # --- for each pattern -------------------------------------------------------------------------------------
+
+    @abstractmethod
+    def uses(self, link: int) -> bool:
+        """Return whether its model depends on a link."""
+
+    @abstractmethod
+    def _claim(self, place: int) -> bool:
+        """Claim the links of a member that enters; return False if other traffic is in the way."""
+
+    @abstractmethod
+    def _release(self, place: int) -> None:
+        """Release the links of a member."""
+
+    @abstractmethod
+    def _course(self) -> tuple[Course, Ints]:
+        """Return the timing, and the sizes that each member counts at its end; all have entered."""
+
+    @abstractmethod
+    def _hand_over(self, unfinished: Sequence[Member]) -> tuple[Course, Ints] | None:
+        """Give the messages in flight to the network. Return `_course` until now; None if nothing was sent."""
+
+    @abstractmethod
+    async def _send_rest(self, member: Member) -> None:
+        """Send and receive a member's remaining messages."""
+
+
+async def _arrival(event: simpy.Event) -> None:
+    await wait(event)
+
+
+def _kinds(value: Payload) -> list[tuple[Any, Any]]:
+    return [(leaf.dtype, leaf.shape) for leaf in jax.tree.leaves(value)]
+
+
+def _what(tag: str, value: Payload) -> str:
+    return f"{tag!r} of " + ", ".join(f"{dtype}{list(shape)}" for dtype, shape in _kinds(value))

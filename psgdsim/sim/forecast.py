@@ -1,0 +1,158 @@
+"""Says before a slow simulation which key makes it slow, and about how long it will take.
+
+One round on the group clock, with unlimited links, counts the collectives and kernels of a program. The costs below
+were measured on one core of an AMD EPYC.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from dataclasses import replace
+from typing import Final
+
+from psgdsim.base.per_rank import Parted
+from psgdsim.core.fast_paths import Exchange, Pattern
+from psgdsim.core.network_model import NetworkModel
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.scenario.disturbances.changes import Background
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim import ways
+from psgdsim.sim.arrays.cluster import Census
+from psgdsim.sim.arrays.run import ArrayRun
+from psgdsim.sim.clock import Clock
+from psgdsim.sim.collectives.frames import ALL_TO_ALLS
+from psgdsim.sim.collectives.meetings import FEW_MEMBERS
+from psgdsim.sim.collectives.routes import Routes
+from psgdsim.sim.network.network import Network
+from psgdsim.sim.paired import needs_order
+from psgdsim.strategies.symmetric import Symmetric
+from psgdsim.topologies.star import star
+
+PER_MESSAGE: Final = 7e-5
+PER_KERNEL: Final = 2e-5
+PER_ARRAY: Final = 6e-5
+"""CPU seconds: of a message, of a call of a kernel, and of each array of the model in a step of a rank."""
+
+SLOW: Final = 10.0
+"""A run that takes longer is announced [s]."""
+
+ROUNDS_TO_REPEAT: Final = 4
+"""The rounds that are simulated if all others can be skipped."""
+
+
+def forecast(experiment: Experiment, obstacle: str) -> str | None:
+    """Return a line for a slow run of every rank's program; `obstacle` is what has ruled out the group clock."""
+    num_steps = _num_simulated_steps(experiment)
+    if experiment.world_size <= FEW_MEMBERS or num_steps == math.inf:
+        return None
+    has_values = experiment.task.model.facts.has_values
+    if has_values and not isinstance(experiment.strategy.worker, Symmetric):
+        return None
+    num_arrays = len(experiment.clock_task.backward.leaf_nbytes)
+    if 2 * experiment.world_size**2 * num_arrays * num_steps * PER_MESSAGE < SLOW:  # a ring for each array, at worst
+        return None
+
+    rank_rounds = experiment.world_size * num_steps / experiment.strategy.steps.period
+    messages, num_kernels = _one_round(experiment)
+    num_messages = rank_rounds * messages.total()
+    seconds = PER_MESSAGE * num_messages
+    if not has_values:
+        seconds += rank_rounds * (PER_KERNEL * num_kernels + PER_ARRAY * num_arrays * _unskipped(experiment))
+    if seconds < SLOW:
+        return None
+    key = obstacle or max(messages, key=messages.__getitem__, default="strategy")
+    what = f"some {_rounded(num_messages):,.0f} single messages" if num_messages else "the program of every rank"
+    return f"because of {key}, this run simulates {what}; that takes about {_duration(seconds)}"
+
+
+def _may_skip(experiment: Experiment) -> bool:
+    return not experiment.task.model.facts.has_values and ways.SKIPPING.applies(experiment)
+
+
+def _unskipped(experiment: Experiment) -> int:
+    """Return the steps of a round that a rank's program makes."""
+    period = experiment.strategy.steps.period
+    return min(2, period) if _may_skip(experiment) and experiment.strategy.models.shard is None else period
+
+
+def _num_simulated_steps(experiment: Experiment) -> float:
+    tcp = experiment.scenario.network.tcp_model
+    if not (_may_skip(experiment) and experiment.compute.is_steady) or (tcp is not None and tcp.slow_start):
+        return experiment.expected_steps
+    watched = ROUNDS_TO_REPEAT * (1 + len(experiment.faults)) * experiment.strategy.steps.period
+    return min(experiment.expected_steps, experiment.timeline_steps + watched)
+
+
+def _one_round(experiment: Experiment) -> tuple[Counter[str], int]:
+    """Return a rank's single messages in a round, by the key that causes them, and its number of kernels."""
+    period = experiment.strategy.steps.period
+    census = _probe(experiment)
+    if census is None:  # trees and gossip send between 2 and 2 lg N
+        return Counter(strategy=experiment.world_size.bit_length()), 10 * period
+    topology = experiment.topology.build(experiment.num_ranks)
+    routes = Routes(Network(Clock(), topology, experiment.scenario.network))
+    messages: Counter[str] = Counter()
+    for exchange, num in census.exchanges.items():
+        if key := _cause(experiment, routes, exchange):
+            messages[key] += num * _num_messages(exchange)
+    return messages, census.num_kernels * _unskipped(experiment) // period
+
+
+def _probe(experiment: Experiment) -> Census | None:
+    if not isinstance(experiment.strategy.worker, Symmetric):
+        return None
+    scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None, "network": NetworkModel()})
+    task = experiment.clock_task.derived(schedule=Schedule(1, experiment.strategy.steps.period))
+    compute = replace(experiment.compute, is_steady=False)  # so that no step is skipped
+    plain = replace(experiment, scenario=scenario, task=task, compute=compute, topology=star(None, 0.0))
+    run = ArrayRun(replace(plain, faults=(), changes=(), large=None, resumed=None), on_estimate=lambda _: None)
+    try:
+        return run.census if run.run(keeps_series=False).error is None else None
+    except Parted:
+        return None
+
+
+def _num_messages(exchange: Exchange) -> int:
+    if exchange.chunk is not None or exchange.pattern is Pattern.BROADCAST:
+        return 1
+    if exchange.pattern is Pattern.DIRECT_ALL_REDUCE:
+        return 2 * (len(exchange.ranks) - 1)
+    return exchange.num_phases
+
+
+def _cause(experiment: Experiment, routes: Routes, exchange: Exchange) -> str:
+    """Return the key that makes the members of a collective send its messages; empty if they do not."""
+    tcp = experiment.scenario.network.tcp_model
+    if exchange.chunk is not None:
+        return "strategy.shard" if experiment.strategy.models.shard else ""
+    if tcp is not None and (tcp.slow_start or tcp.cross_traffic or not exchange.pattern.is_ring):
+        return "network.tcp"
+    if routes.ways(exchange.ranks) is None:
+        loopback = experiment.scenario.hosts.loopback
+        return "hosts.loopback" if loopback.bandwidth and not loopback.per_rank else "topology"
+    return ways.SHORTCUTS.obstacle(experiment) or _other_cause(experiment, routes, exchange)
+
+
+def _other_cause(experiment: Experiment, routes: Routes, exchange: Exchange) -> str:
+    if experiment.large is not None and needs_order(experiment):
+        return "timed_as with faults or on_peer_loss"
+    if any(isinstance(change, Background) for change in experiment.changes):
+        return "changes"
+    # A few members tell whether the links form a star; all of them would take a quadratic time.
+    some = exchange.ranks[:: max(1, len(exchange.ranks) // FEW_MEMBERS)]
+    fits = exchange.pattern.is_ring or (
+        exchange.pattern in ALL_TO_ALLS and routes.star(some) and routes.star(exchange.ranks[:3])
+    )
+    return "" if fits and len(exchange.ranks) > FEW_MEMBERS else "strategy"
+
+
+def _rounded(number: float) -> float:
+    return float(f"{number:.1g}")
+
+
+def _duration(seconds: float) -> str:
+    for unit, length in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
+        if seconds >= 2 * length:
+            return f"{_rounded(seconds / length):,.0f} {unit}"
+    return f"{_rounded(seconds):.0f} s"

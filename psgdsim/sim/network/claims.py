@@ -1,0 +1,61 @@
+"""The links on which collectives are computed without their messages, which needs these links to be undisturbed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+
+class Claimant(Protocol):
+    """A collective that holds links."""
+
+    def is_over_by(self, time: float) -> bool:
+        """Return whether its last message is known to arrive by a time [s]."""
+
+    def cut(self) -> None:
+        """Release its links, and continue with single messages."""
+
+
+class Claims:
+    """The holder of each link and its number of messages, including those that still wait for their latency.
+
+    `on_change` is called with a link just before its bandwidth or latency changes.
+    """
+
+    def __init__(self, num_links: int) -> None:
+        self.on_change: Callable[[int], None] = lambda _link: None
+        self._holders: dict[int, Claimant] = {}
+        self._num_messages = [0] * num_links
+
+    def claim(self, claimant: Claimant, links: Sequence[int], enters: float) -> bool:
+        """Hold links for bits that enter from a time on [s]; return False if other traffic is in the way."""
+        if self._cut_holders(links, enters) or any(self._num_messages[link] for link in links):
+            return False
+        self._holders.update(dict.fromkeys(links, claimant))
+        return True
+
+    def release(self, claimant: Claimant, links: Sequence[int]) -> None:
+        """Give up links, unless a later collective holds them already."""
+        for link in links:
+            if self._holders.get(link) is claimant:
+                del self._holders[link]
+
+    def add_message(self, links: Sequence[int], enters: float) -> None:
+        """Count a message that enters links at a time [s], and cut the collectives that it would meet."""
+        if self._holders:
+            self._cut_holders(links, enters)
+        for link in links:
+            self._num_messages[link] += 1
+
+    def remove_message(self, links: Sequence[int]) -> None:
+        """Forget a message that has arrived or was cancelled."""
+        for link in links:
+            self._num_messages[link] -= 1
+
+    def _cut_holders(self, links: Sequence[int], enters: float) -> bool:
+        """Cut the collectives that hold some links beyond a time [s], and return whether there were any."""
+        holders = dict.fromkeys(self._holders[link] for link in links if link in self._holders)
+        in_the_way = [holder for holder in holders if not holder.is_over_by(enters)]
+        for holder in in_the_way:
+            holder.cut()
+        return bool(in_the_way)

@@ -1,0 +1,63 @@
+"""The record of a run's restarts, and the reasons to give up on them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from psgdsim.core.trace import Restart
+from psgdsim.core.views.rules import named
+from psgdsim.scenario.disturbances.faults import Suspend
+from psgdsim.scenario.experiment import Experiment
+
+MAX_IN_VAIN: Final = 1000
+"""After this many restarts from one checkpoint, a run without `max_time` fails, because it might never end."""
+
+
+def start_known_at(experiment: Experiment) -> float | None:
+    """Return the time by which the ranks know of the workers that traces lack at time 0; None if none is lacking."""
+    traces = [fault for fault in experiment.faults if fault.lacks_workers_at_start]
+    if not traces:
+        return None
+    is_silent = any(fault.effect(Suspend) for fault in traces)
+    return experiment.scenario.real.heartbeat_timeout if is_silent else 0.0
+
+
+class RestartLog:
+    """The restarts of one run; `done` has those so far."""
+
+    def __init__(self, experiment: Experiment) -> None:
+        self.done: list[Restart] = []
+        self._max_time = experiment.task.schedule.max_time
+        # `max_time` may end the run during an outage that lasts until the end of a trace.
+        self._may_run_out = self._max_time is not None and any(fault.outages for fault in experiment.faults)
+
+    def stop(self, now: float, saved_step: int, last_step: int, saved_at: float) -> None:
+        """Record that training stops [s], given its checkpoint's step and time, and the last step that has ended."""
+        if self.done:  # the reading of the checkpoint may have been cut short
+            before = self.done[-1]
+            self.done[-1] = before._replace(wait_s=min(before.wait_s, now - before.time))
+        self.done.append(Restart(now, saved_step, max(0, last_step - saved_step), max(0.0, now - saved_at), 0.0))
+
+    def end_wait(self, now: float, reading_seconds: float = 0.0) -> None:
+        """Record that the wait for workers has lasted until a time [s]."""
+        restart = self.done[-1]
+        self.done[-1] = restart._replace(wait_s=now - restart.time + reading_seconds)
+
+    def futility(self) -> str | None:
+        """Return why a further restart is in vain, if it is."""
+        if self._max_time is not None or len(self.done) < MAX_IN_VAIN:
+            return None
+        if self.done[-MAX_IN_VAIN].after_step < self.done[-1].after_step:
+            return None
+        return f"{MAX_IN_VAIN} restarts have not reached the next checkpoint; lower checkpoint.every"
+
+    def hopelessness(
+        self, now: float, absent: Collection[int], gone: Collection[int], *, may_suffice: bool
+    ) -> str | None:
+        """Return why to wait no longer for the `absent` ranks; `may_suffice` if those not `gone` would be enough."""
+        if self._max_time is not None and now >= self._max_time:
+            return f"max_time has passed before the first checkpoint, in a wait for {named(absent)}"
+        if may_suffice or self._may_run_out:
+            return None
+        return f"the run cannot restart, because too few workers come back: not {named(gone)}"

@@ -1,1 +1,0 @@
-"""Collectives that are simulated as a whole, with fewer messages or none."""

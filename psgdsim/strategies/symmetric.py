@@ -1,0 +1,36 @@
+"""The mark of a program that does the same on every worker."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from dataclasses import dataclass
+from typing import Any
+
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Program
+
+
+@dataclass(frozen=True)
+class Symmetric:
+    """A worker's program that makes the same calls on every rank, so that the first may stand for thousands.
+
+    With the model `sized`, a simulation may then run it only on rank 0, with a clock for each worker. It cannot notice
+    that another rank would have acted differently, so a function that wraps the program loses this mark.
+
+    Args:
+        program: its calls and the shapes of their arrays depend neither on the rank nor on the time. It communicates
+            through `psgdsim.collectives`. Each group of rank 0 is a range whose shifted copies are the other groups,
+            such as `range(8)` or `range(0, world_size, 8)`.
+    """
+
+    program: Program
+
+    def __call__(self, node: Node, task: Task) -> Coroutine[Any, Any, None]:
+        """Run the program."""
+        return self.program(node, task)
+
+
+def marked_like(inner: Program, wrapper: Program) -> Program:
+    """Return a wrapper that treats all ranks alike, as `Symmetric` if the program within it is."""
+    return Symmetric(wrapper) if isinstance(inner, Symmetric) else wrapper

@@ -1,0 +1,135 @@
+"""Jobs without values, drawn from a seed, that hold the group clock against single messages."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+from psgdsim.core.trace import Outcome
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
+from psgdsim.sim.arrays.exactness import OnEstimate
+from psgdsim.sim.arrays.run import ArrayRun
+from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.values.shapes import Shapes
+
+CHUNKS = {"channels": 2, "chunk": "256 KiB"}
+STRATEGIES: dict[str, dict[str, Any]] = {
+    "ring": {"kind": "all_reduce"},
+    "chunks": {"kind": "all_reduce", **CHUNKS},
+    "buckets": {"kind": "all_reduce", "bucket_size": "1 MiB"},
+    "buckets in chunks": {"kind": "all_reduce", "bucket_size": "1 MiB", **CHUNKS},
+    "double buffer": {"kind": "all_reduce", "double_buffer": True},
+    "fsdp": {"kind": "all_reduce", "shard": {"stage": 2}, **CHUNKS},
+    "hsdp": {"kind": "all_reduce", "shard": {"group": 4}, **CHUNKS},
+    "islands": {"kind": "diloco", "period": 2, "shard": {"group": 4}},
+    "replicas": {"kind": "diloco", "period": 2, "replicas": 4},
+    "direct": {"kind": "all_reduce", "algorithm": "direct"},
+    "8 bits": {"kind": "diloco", "period": 2, "algorithm": "direct"},
+    "streaming": {"kind": "streaming_diloco", "period": 2, "fragments": 2, "delay": 1},
+    "sparse": {"kind": "sparse_loco", "period": 2},
+    "hierarchical": {"kind": "all_reduce", "algorithm": "hierarchical", "group_size": 4},
+}
+HOSTS: dict[str, dict[str, Any]] = {
+    "single": {},
+    "nvlink": {"ranks_per_host": 4, "loopback": {"bandwidth": "100 GB/s", "latency": "2 us", "per_rank": True}},
+    "loopback": {"ranks_per_host": 4, "loopback": {"bandwidth": "10 GB/s", "latency": "2 us"}},
+}
+COMPUTE: dict[str, dict[str, Any]] = {
+    "constant": {"kind": "constant", "time": "1 s"},
+    "random": {"kind": "lognormal", "median": "1 s", "sigma": 0.1},
+    "straggler": {"kind": "fixed_slow_set", "time": "1 s", "delay": "0.5 s", "ranks": [1]},
+}
+NETWORKS = ("star", "uneven", "two sites", "three sites", "fat tree")
+FAULTS = ("restart", "drop", "wait", "at step", "slow", "freeze", "change")
+
+
+def _topology(draws: random.Random, network: str, num_hosts: int) -> dict[str, Any]:
+    def rate(*choices: float) -> str:
+        return f"{draws.choice(choices)} Gbit/s"
+
+    local = {"bandwidth": rate(10, 25, 100), "latency": draws.choice(["5 us", "50 us"])}
+    match network:
+        case "uneven":
+            hosts = [f"host{i}" for i in range(num_hosts)]
+            links = [local | {"src": host, "dst": "switch", "bandwidth": rate(5, 10, 25)} for host in hosts]
+            return {"kind": "custom", "hosts": hosts, "switches": ["switch"], "links": links}
+        case "two sites":
+            return {"kind": "dumbbell", **local, "bottleneck_bandwidth": rate(2, 10), "bottleneck_latency": "5 ms"}
+        case "three sites":
+            return {
+                "kind": "wan",
+                "sites": ["a", "b", "c"],
+                "hosts_per_site": -(-num_hosts // 3),
+                "bandwidth": [[rate(2, 5, 10) for _ in range(3)] for _ in range(3)],
+                "latency": [[f"{2 + 3 * (i + j)} ms" for j in range(3)] for i in range(3)],
+                **{f"local_{key}": value for key, value in local.items()},
+            }
+        case "fat tree":
+            k = next(k for k in range(4, 73, 2) if k**3 >= 4 * num_hosts)
+            return {"kind": "fat_tree", "k": k, **local, "oversubscription": draws.choice([1, 2])}
+    return {"kind": "star", **local}
+
+
+def _disturbance(draws: random.Random, fault: str, num: int) -> dict[str, Any]:
+    where = {"rank": draws.randrange(num), "at": f"{draws.uniform(0.5, 3.9):.4f} s"}
+    saved = {"checkpoint": {"every": "2 steps", "write_rate": "5 GB/s", "read_rate": "5 GB/s"}}
+    match fault:
+        case "restart" | "drop" | "wait":
+            return saved | {"faults": [{"kind": "crash", **where, "restart_after": "0.7 s"}]}
+        case "at step":
+            return saved | {"faults": [{"kind": "crash", "rank": where["rank"], "at_step": 4, "restart_after": "1 s"}]}
+        case "slow":
+            return {"faults": [{"kind": "slow", **where, "for": "1.5 s", "factor": 2}]}
+        case "freeze":
+            return {"faults": [{"kind": "freeze", **where, "for": "0.8 s"}]}
+        case "change":
+            rows = [[where["at"], "*host1*", "3 Gbit/s"], ["4 s", "*host1*", "10 Gbit/s"]]
+            return {"changes": [{"kind": "bandwidth_trace", "rows": rows}]}
+    return {}
+
+
+def job(seed: int, num: int, **chosen: str) -> tuple[dict[str, str], dict[str, Any]]:
+    """Return the choices and the scenario of a job with `num` ranks, a multiple of 4; some choices may be given."""
+    draws = random.Random(seed)
+    choices = {
+        "strategy": list(STRATEGIES)[seed % len(STRATEGIES)],
+        "network": draws.choice(NETWORKS),
+        "hosts": draws.choice(["single", *HOSTS]),
+        "compute": draws.choice(["random", *COMPUTE]),
+        "tcp": draws.choice(["none"] * 4 + ["linux", "nccl", "cm02"]),
+        "fault": draws.choice(["none"] * 6 + [*FAULTS]),
+    } | chosen
+    strategy = STRATEGIES[choices["strategy"]]
+    if choices["fault"] in ("drop", "wait") and choices["strategy"] != "fsdp":
+        strategy = strategy | {"on_peer_loss": choices["fault"]}
+    hosts = HOSTS[choices["hosts"]]
+    scenario = {
+        "name": "drawn",
+        "seed": seed,
+        "world_size": num,
+        "batch_size": 1,
+        "max_steps": 4,
+        "model": {"kind": "sized", "parameters": 150_000_000, "dtype": "bfloat16", "layers": 3, "width": 1000},
+        "data": {"kind": "none"},
+        "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+        "strategy": strategy,
+        "codec": {"kind": "block_quantize", "bits": 8} if choices["strategy"] == "8 bits" else {"kind": "identity"},
+        "topology": _topology(draws, choices["network"], num // hosts.get("ranks_per_host", 1)),
+        "hosts": hosts,
+        "compute": COMPUTE[choices["compute"]],
+        "network": {"tcp": choices["tcp"]},
+        "trace": "steps",
+    }
+    return choices, scenario | _disturbance(draws, choices["fault"], num)
+
+
+def by_messages(scenario: dict[str, Any], *, has_shortcuts: bool = False) -> Outcome:
+    """Return the outcome of every rank's program, with every message."""
+    experiment = build(from_dict(scenario))
+    return Simulation(experiment, values=Shapes(), has_shortcuts=has_shortcuts, may_skip=False).run()
+
+
+def by_group_clock(scenario: dict[str, Any], on_estimate: OnEstimate = lambda _: None) -> Outcome:
+    """Return the outcome on the group clock, with estimates for any number of ranks."""
+    return ArrayRun(build(from_dict(scenario)), on_estimate=on_estimate).run()
