@@ -17,6 +17,7 @@ from psgdsim.core.task import TrainState
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.node.sim_node import SimNode
+from psgdsim.sim.recovery.saving import Both
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Digests, numbers
 from psgdsim.strategies import Recovery, Strategy
@@ -77,12 +78,13 @@ class _ObservedNode(SimNode):
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         seen, place = self._observed, (self.rank, step)
-        parts = jax.tree.leaves(state, is_leaf=lambda part: isinstance(part, TrainState))
+        own = state.small if isinstance(state, Both) else state  # the large model of `timed_as` has no values
+        parts = jax.tree.leaves(own, is_leaf=lambda part: isinstance(part, TrainState))
         seen.ends.append(place)
         seen.models[place], seen.batches[place] = Digests().of(models), self._batch
         seen.updates[place] = tuple(int(numbers(part.step)) for part in parts if isinstance(part, TrainState))
-        if self._recovery.invariant is not None and not seen.breaches:
-            self._hold(self._recovery.invariant, step, state)
+        if self._recovery.invariant is not None and own is not None and not seen.breaches:
+            self._hold(self._recovery.invariant, step, own)
         return await super().checkpoint(step, models, state)
 
     def _hold(self, invariant: Callable[[Sequence[Any]], str | None], step: int, state: Any) -> None:

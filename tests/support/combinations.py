@@ -315,9 +315,12 @@ class Draw:
 
     def _add_group_churn(self) -> None:
         """Lose one of several groups, which the separate draws of `shard` and of churn would rarely give."""
+        if any(fault["kind"] == "byzantine" for fault in self.scenario.get("faults", [])):
+            return  # one lying rank makes the whole models of a sharded island differ
         size = self._random.choice([2, self._world_size // 2])
         groups: list[Settings] = [{"strategy.shard": {"group": size}}, {"strategy.replicas": size}]
         if self._world_size >= 4 and self._grow(self._shuffled(groups)):
+            self._grow([{"strategy.fragments": 1}])  # with faults, both models of `timed_as` need an array for each
             self._add_churn()
 
     def _add_checkpoint(self) -> None:

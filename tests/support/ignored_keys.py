@@ -36,9 +36,10 @@ PROBLEM: dict[str, Any] = {
     "evaluate": {"every": None},
     "execution": "exact",
 }
+CRASH = {"faults": [{"kind": "crash", "rank": 1, "at": "15 ms", "restart_after": "100 ms"}]}
 SITUATIONS: list[dict[str, Any]] = [
     {},
-    {"faults": [{"kind": "crash", "rank": 1, "at": "15 ms", "restart_after": "100 ms"}]},
+    CRASH,
     {
         "timed_as": LARGE,
         "optimizer": {"kind": "adam", "learning_rate": 0.1},
@@ -47,6 +48,7 @@ SITUATIONS: list[dict[str, Any]] = [
     {"timed_as": LARGE, "network": {"tcp": "nccl"}, "topology": PROBLEM["topology"] | {"latency": "100 ms"}},
     {"batch_size": 30, "max_steps": 25},
     {"world_size": 8, "compute": {"kind": "fixed_slow_set", "time": "1 ms", "delay": "50 ms", "ranks": [1]}},
+    *({"timed_as": LARGE, "world_size": size, **CRASH} for size in (4, 6, 12)),  # the loss of a group
 ]
 VALUES: dict[str, list[Any]] = {
     "boolean": [False, True],

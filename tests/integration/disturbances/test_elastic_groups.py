@@ -8,6 +8,7 @@ from churn import PAIRS, scenario, spec, views
 import psgdsim
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.sim.run import run_sim
 from psgdsim.testing import search_faults
 from psgdsim.testing.faults import churn_scenario
@@ -74,4 +75,10 @@ def test_a_run_resumes_while_a_group_is_broken(tmp_path):
 
 
 def test_the_search_for_faults_finds_no_flaw():
-    assert search_faults([churn_scenario(ISLANDS, 4)], 12) is None
+    sharded = churn_scenario(spec("diloco", **PAIRS), 4) | {"timed_as": {"parameters": 4, "layers": 1}}
+    assert search_faults([sharded], 6) is None
+
+
+def test_a_min_workers_that_one_group_meets_gets_a_warning():
+    experiment = build(from_dict(scenario(ISLANDS | {"min_workers": 2})))
+    assert any("the size of a group, 2, because it counts ranks" in line for line in warnings_before(experiment))

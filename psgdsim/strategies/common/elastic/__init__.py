@@ -88,6 +88,8 @@ def elastic(
     recovery = replace(strategy.recovery, elasticity=elasticity, survives_loss=True)
     steps = replace(strategy.steps, depends_on_time=True)
     idle = {"min_workers": "with on_peer_loss: wait, which needs all workers"} if elasticity.waits else {}
+    if 1 < min_workers <= groups.size:
+        idle.setdefault("min_workers", f"up to the size of a group, {groups.size}, because it counts ranks")
     needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **idle})
     program = marked_like(strategy.worker, worker)
     return replace(
