@@ -1,4 +1,4 @@
-"""The scenarios of large jobs that `many_ranks.py` and `group_clock_accuracy.py` share."""
+"""The scenarios of large jobs for `many_ranks.py`."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def topology(network: str, num_hosts: int) -> dict[str, Any]:
     }
 
 
-def job(method: str, network: str, num_ranks: int, **changes: Any) -> dict[str, Any]:
+def job(method: str, network: str, num_ranks: int, /, **changes: Any) -> dict[str, Any]:
     """Return one step or round of 1.2 billion parameters in 24 layers, with random compute times."""
     scenario = {
         "name": "large-job",

@@ -19,7 +19,7 @@ from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.progress import is_emulated
-from psgdsim.scenario.experiment import MAX_FULL, build, network
+from psgdsim.scenario.experiment import build, network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import Objects, WithObjects
@@ -106,8 +106,6 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
     source = WithObjects(_as_written(run, changes), objects)
     changes = [*old_overrides(run.folder), *changes]
     changed = scenario.read(source, changes)
-    if changed.trace is None and changed.num_ranks <= MAX_FULL:
-        changed = scenario.read(source, [*changes, "trace=full"])
     experiment = build(changed, clock=time.perf_counter)
     outcome = run_clock(experiment)
     if outcome.error is not None:

@@ -56,11 +56,13 @@ class Books:
     Attributes:
         sent: each rank's total of frames and of the tensors in them [byte].
         seconds: its time in each activity except waiting, which is the rest.
+        samples: the samples of its finished gradients.
     """
 
     def __init__(self, num: int, num_traced: int) -> None:
         self.sent = np.zeros((num, 2), np.int64)
         self.seconds = np.zeros((len(ACTIVITIES) - 1, num))
+        self.samples = np.zeros(num, np.int64)
         self._num_traced = num_traced
         zeros = np.zeros(num, np.int64)
         none = _Rows(np.arange(num), zeros, np.zeros(num), zeros, np.zeros((len(ACTIVITIES), num)), zeros, zeros, zeros)
@@ -78,8 +80,8 @@ class Books:
         """Return the fastest index of some ranks."""
         return slice(None) if len(ranks) == len(self.sent) else ranks
 
-    def close(self, step: int, ranks: Ints, times: Floats, samples: Ints, incarnations: Ints, recorded: Row) -> None:
-        """End a step on some ranks at these times [s]; `samples` and `incarnations` are by rank."""
+    def close(self, step: int, ranks: Ints, times: Floats, incarnations: Ints, recorded: Row) -> None:
+        """End a step on some ranks at these times [s]; `incarnations` are by rank."""
         index = self.index(ranks)
         ended = self._ended
         last = ended.last
@@ -91,12 +93,12 @@ class Books:
         last.step[index] = step
         last.time[index] = times
         last.nbytes[index] = self.sent[index, 0]
-        last.samples[index] = samples[index]
+        last.samples[index] = self.samples[index] - ended.samples[index]
         last.incarnation[index] = incarnations[index]
         last.recorded[index] = len(self._recorded) - 1
         ended.seconds[:, index] = self.seconds[:, index]
-        ended.samples[index] += samples[index]
-        ended.staleness.setdefault(recorded.get("staleness", 0), np.zeros_like(samples))[index] += 1
+        ended.samples[index] = self.samples[index]
+        ended.staleness.setdefault(recorded.get("staleness", 0), np.zeros_like(self.samples))[index] += 1
         self._kept.append(last.at(ranks[: np.searchsorted(ranks, self._num_traced)]))
 
     def mark(self) -> Mark:
@@ -106,6 +108,7 @@ class Books:
     def rewind(self, mark: Mark) -> None:
         """Drop the steps since a mark; their time goes to the next row, and their bytes stay."""
         self._ended = copy.deepcopy(mark.ended)
+        self.samples = mark.ended.samples.copy()
         del self._kept[mark.num_kept :]
 
     def repeat(self, mark: Mark, num: int, seconds: float) -> None:
@@ -129,7 +132,9 @@ class Books:
         worked = num * (ended.seconds - mark.ended.seconds)
         self.seconds += worked
         ended.seconds += worked
-        ended.samples += num * (ended.samples - mark.ended.samples)
+        samples = num * (ended.samples - mark.ended.samples)
+        self.samples += samples
+        ended.samples += samples
         for staleness, counts in ended.staleness.items():
             counts += num * (counts - mark.ended.staleness.get(staleness, 0))  # noqa: PLW2901 - in place
 

@@ -196,6 +196,7 @@ class Views(Members):
         """Stop a step that needs a vote: at the loss, or for members that are still in local steps, at its start."""
         workers = self.workers
         began = workers.began
+        self._cluster.on_estimate(None)  # the messages of this step would still occupy their links for a while
         self._lacking.difference_update(workers.ranks[times <= loss.deadline].tolist())
         self._tried = None if is_copy or began.min() > loss.deadline else began
         workers.stops = np.minimum(workers.stops, loss.deadline)

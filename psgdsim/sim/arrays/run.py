@@ -6,7 +6,6 @@ from dataclasses import replace
 from typing import Any, Final
 
 from psgdsim.base.errors import Interrupted, RankFailed
-from psgdsim.base.log import logger
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.signals import signals_to
 from psgdsim.core.trace import Journal, Outcome, Progress
@@ -30,8 +29,8 @@ FEW_IN_ALL_TO_ALL: Final = 64
 """Estimates of all-to-alls are the least accurate, so up to this many workers send their messages instead."""
 
 ESTIMATED: Final = (
-    "the times of collectives on shared or changing links are estimates, mostly within 2 %; execution: exact simulates "
-    "their messages, but is slower"
+    "the times of collectives that meet other traffic, slow starts or faults are estimates, mostly within 2 %; "
+    "execution: exact simulates their messages, but is slower"
 )
 
 
@@ -69,8 +68,6 @@ class ArrayRun:
                 while isinstance(self._failure.error, Stopped) and self._restart(self._failure.error):
                     self._train()
             outcome = self._outcome(keeps_series=keeps_series)
-        if self._has_estimates and self._journal is not None:
-            logger.info(ESTIMATED)
         is_resumable = experiment.task.schedule.is_saved and isinstance(outcome.error, Interrupted | None)
         if self._journal is not None and is_resumable and (step := self._cluster.books.last_step):
             self._journal.save(without_state(step))
@@ -140,6 +137,8 @@ class ArrayRun:
             outcome.link_bins = cluster.usage.bins(end)
         if experiment.may_restart or self._restarts.log.done:
             outcome.restarts = self._restarts.log.done
+        if self._has_estimates:
+            outcome.warnings.append(ESTIMATED)
         if outcome.error is None and self._stopped_at is None:
             outcome.time = experiment.end_time(reports)
         elif outcome.error is None:

@@ -111,10 +111,9 @@ class Steps:
     def _close(self, step: int, times: Floats, recorded: Row) -> Counter[Price]:
         cluster = self._cluster
         workers = self._members.workers
-        samples = np.rint(workers.samples * cluster.draws.shares).astype(np.int64)
         performed = workers.book(times)
         ended = times <= workers.stops
-        cluster.books.close(step, workers.ranks[ended], times[ended], samples, cluster.outages.incarnations, recorded)
+        cluster.books.close(step, workers.ranks[ended], times[ended], cluster.outages.incarnations, recorded)
         self.step = step
         cluster.timeline.step = step + 1
         return performed

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -23,6 +23,8 @@ from psgdsim.sim.arrays.fabric import Fabric, Pricing
 from psgdsim.sim.arrays.prices.base import Passage, Price
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.ranks.coroutines import wait
+
+_TRANSFER: Final = ACTIVITIES.index("transfer")
 
 MAX_OPEN: Final = 256
 """The most collectives that are kept for a later fault while some are in flight across the ends of steps."""
@@ -39,13 +41,21 @@ class _Sent:
     booked: Ints
 
 
+class _Work(NamedTuple):
+    """A kernel of the current step; if it has drawn a time, `samples` are those of the first worker."""
+
+    activity: Activity
+    begins: Floats
+    ends: Floats
+    samples: int | None
+
+
 class Workers:
     """Some `ranks` from a time on [s]. Arrays have an entry for each of them, and are never changed in place.
 
     Attributes:
         began: when each has begun its current step [s].
         stops: when a fault stops each one [s]; infinite for those that continue.
-        samples: the samples of the first worker in the current step.
     """
 
     def __init__(self, cluster: Cluster, ranks: Ints, start: float) -> None:
@@ -53,7 +63,6 @@ class Workers:
         self.fabric = Fabric(cluster.env, cluster.links, cluster.begin(ranks, start))
         self.began: Floats = np.full(len(ranks), start)
         self.stops: Floats = np.full(len(ranks), math.inf)
-        self.samples = 0
         self._performed: list[Price] = []
         self._cluster = cluster
         self._exactness = Exactness(cluster.on_estimate)
@@ -61,7 +70,7 @@ class Workers:
         self._free = self.began  # when each CPU is free
         self._gradient = np.zeros(len(ranks))  # the time of the whole gradient, of which kernels take shares
         self._seconds = np.zeros((len(ACTIVITIES) - 1, len(ranks)))
-        self._drawn_at: list[Floats] = []
+        self._worked: list[_Work] = []
         self._sent: list[_Sent] = []
         self._transfers: list[Passage] = []  # not yet counted in `_seconds`
 
@@ -89,7 +98,7 @@ class Workers:
             return times
         ends = times
         if not is_free:
-            ends = self._work(kernel, times, self._seconds_of(kernel, arguments, result, times))
+            ends = self._work(kernel, arguments, result, times)
             # It has the turn that the slowest worker gives it; faster ones have computed on meanwhile.
             self._free = self._free + (ends - times) if is_queued else ends
         await self.reach(ends)
@@ -104,13 +113,12 @@ class Workers:
             )
             return seconds
         if not kernel.continues:
-            self.samples += int(kernel.rows(*arguments))
             self._gradient = cluster.draws.take(self.ranks, begins, amount) / self._speeds
-            self._drawn_at.append(begins)
         return self._gradient if share is None else self._gradient * share
 
-    def _work(self, kernel: Kernel, begins: Floats, seconds: Floats) -> Floats:
+    def _work(self, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree, begins: Floats) -> Floats:
         cluster = self._cluster
+        seconds = self._seconds_of(kernel, arguments, result, begins)
         ends = begins + seconds
         if cluster.slowdowns.are_due(ends):
             ends = cluster.slowdowns.stretch(self.ranks, begins, ends)
@@ -118,6 +126,8 @@ class Workers:
         activity: Activity = "encode" if kernel.kind == "codec" else "compute"
         self._count_transfers(begins)
         self._seconds[ACTIVITIES.index(activity)] += seconds
+        samples = None if kernel.rows is None or kernel.continues else int(kernel.rows(*arguments))
+        self._worked.append(_Work(activity, begins, ends, samples))
         cluster.timeline.add(activity, kernel.name, self.ranks, begins, ends)
         return ends
 
@@ -135,7 +145,7 @@ class Workers:
                 in_flight.append(np.clip(each.ends - self._free, 0.0, each.transfer))
         self._transfers = pending
         if in_flight:
-            self._seconds[ACTIVITIES.index("transfer")] += np.clip(until - self._free, 0.0, sum(in_flight))
+            self._seconds[_TRANSFER] += np.clip(until - self._free, 0.0, sum(in_flight))
 
     async def pause(self, times: Floats, seconds: float | Floats, name: str) -> Floats:
         """Let time pass, under a name on the timeline, and return the new times [s]."""
@@ -188,14 +198,17 @@ class Workers:
         performed = Counter(self._performed)
         for price, num in performed.items():
             books.sent[index] += num * price.sent
+        for work in self._worked:
+            if work.samples:
+                samples = np.rint(work.samples * self._cluster.draws.shares[index]).astype(np.int64)
+                books.samples[index] += samples * (work.ends <= self.stops)
         self._count_transfers(times)
         if self.stops.min() < math.inf:
             self._take_back()
         books.seconds[:, index] += self._seconds
         self._seconds = np.zeros_like(self._seconds)
-        self._drawn_at = []
+        self._worked = []
         self._performed = []
-        self.samples = 0
         self.began = times
         self._free = np.maximum(self._free, times)
         if not self.fabric.is_busy:
@@ -206,8 +219,10 @@ class Workers:
 
     def _take_back(self) -> None:
         cluster = self._cluster
-        for begins in self._drawn_at:
-            cluster.draws.put_back(self.ranks[begins > self.stops])
+        for work in self._worked:
+            self._seconds[ACTIVITIES.index(work.activity)] -= work.ends - np.clip(self.stops, work.begins, work.ends)
+            if work.samples is not None:
+                cluster.draws.put_back(self.ranks[work.begins > self.stops])
         for sent in self._sent:
             if sent.end > self.stops.min():
                 # A worker that has stopped never enters, and so holds up those that continue.
@@ -215,9 +230,8 @@ class Workers:
                 before = sent.price.sent_before(starts, np.minimum(self.stops, sent.end))
                 cluster.books.sent[self.ranks] += before - sent.booked
                 sent.booked = before
-        # The activities of a step come roughly in the order of their rows.
-        worked = np.minimum(np.cumsum(self._seconds, axis=0), np.maximum(self.stops - self.began, 0.0))
-        self._seconds = np.diff(worked, axis=0, prepend=0.0)
+        idle = self.stops - self.began - self._seconds[:_TRANSFER].sum(axis=0)
+        self._seconds[_TRANSFER] = np.clip(idle, 0.0, self._seconds[_TRANSFER])
         cluster.timeline.cut(self.ranks, self.stops)
 
     def _book_links(self, num: int | None = None) -> None:
