@@ -102,7 +102,7 @@ def test_candidates_inherit_what_they_can_of_the_scenarios_own_method(tiny):
     ]
     assert [survival[each] for each in ("all-reduce", "top-k", "gossip")] == ["wait"] * 3
     assert len(survival) == len({each.method for each in found.variants})
-    assert found.left_out == dict.fromkeys(["SparseLoCo", "DeMo"], "it has no strategy.on_peer_loss")
+    assert found.left_out == {"DeMo": "it has no strategy.on_peer_loss"}
 
 
 def test_a_large_model_has_buckets_dozens_of_rounds_and_a_rank_that_follows_its_width(tiny):
