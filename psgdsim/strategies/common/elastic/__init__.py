@@ -87,14 +87,19 @@ def elastic(
     elasticity = Elasticity(min_workers, waits=on_peer_loss == "wait", groups=groups)
     recovery = replace(strategy.recovery, elasticity=elasticity, survives_loss=True)
     steps = replace(strategy.steps, depends_on_time=True)
-    idle = {"min_workers": "with on_peer_loss: wait, which needs all workers"} if elasticity.waits else {}
-    if 1 < min_workers <= groups.size:
-        idle.setdefault("min_workers", f"up to the size of a group, {groups.size}, because it counts ranks")
-    needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **idle})
+    needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **_idle_keys(elasticity)})
     program = marked_like(strategy.worker, worker)
     return replace(
         strategy, worker=program, check=check, recovery=recovery, steps=steps, needs=needs, engines=Engines()
     )
+
+
+def _idle_keys(elasticity: Elasticity) -> dict[str, str]:
+    if elasticity.waits:
+        return {"min_workers": "with on_peer_loss: wait, which needs all workers"}
+    if 1 < elasticity.min_workers <= elasticity.groups.size:
+        return {"min_workers": f"up to the size of a group, {elasticity.groups.size}, because it counts ranks"}
+    return {}
 
 
 def _groups_of(strategy: Strategy) -> Groups:
