@@ -1,22 +1,26 @@
 """The cost of simulating thousands of ranks without values.
 
     python benchmarks/many_ranks.py table     one step or round of five methods on three networks, up to 16,384 ranks
+    python benchmarks/many_ranks.py simgrid   the plain ring, beside SimGrid
+    python benchmarks/many_ranks.py errors    the estimates among those times, against single messages
     python benchmarks/many_ranks.py cliffs    one key more, against the run without it
     python benchmarks/many_ranks.py long      1,000 steps of HSDP on 16,384 ranks, with three crashes
     python benchmarks/many_ranks.py week      a week of failures on 16,384 ranks, beside a calculation by hand
 
-Each figure is a whole `psgdsim.run`, with its run folder, in a process of its own whose imports are not counted.
+Each cost is a whole `psgdsim.run`, with its run folder, in a process of its own whose imports are not counted.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import math
 import multiprocessing
 import resource
 import subprocess
 import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -66,15 +70,14 @@ def cost(scenario: Any, overrides: dict[str, Any] | None = None) -> Cost:
         return pool.apply(_measure, (scenario, overrides or {}))
 
 
-def table() -> None:
-    """Print CPU seconds and memory for each method, network and size; then SimGrid's for the plain ring."""
-    print("method", "network", *SIZES, sep=" | ")
-    for method in METHODS:
+def table(sizes: Sequence[int] = SIZES, methods: Sequence[str] = tuple(METHODS)) -> None:
+    """Print CPU seconds and memory for each method, network and size."""
+    print("method", "network", *sizes, sep=" | ")
+    for method in methods:
         for network in NETWORKS:
-            costs = [cost(job(method, network, size)) for size in SIZES]
+            costs = [cost(job(method, network, size)) for size in sizes]
             cells = [f"{each.seconds:.1f} s" for each in costs]
             print(method, network, *cells, f"{costs[-1].gigabytes:.2f} GB", sep=" | ", flush=True)
-    simgrid()
 
 
 def simgrid() -> None:
@@ -82,7 +85,7 @@ def simgrid() -> None:
     for size in SIZES[:2]:
         ours = cost(job("plain ring", "star", size, compute={"kind": "constant", "time": "0 s"}))
         frame = ours.summary["bytes"]["sent"][0] // (2 * (size - 1))
-        command = ["/usr/bin/python3", str(HERE / "peers" / "ring_in_simgrid.py"), str(size), str(frame)]
+        command = ["/usr/bin/python3", str(HERE / "peers" / "with_simgrid.py"), str(size), str(frame)]
         theirs = subprocess.run(command, capture_output=True, text=True, check=False)
         if theirs.returncode:
             print("SimGrid did not run:", theirs.stderr.strip().rpartition("\n")[2])
@@ -135,14 +138,25 @@ def week() -> None:
 
 
 def _print_week(name: str, run: Cost, num_failures: int, by_hand: float) -> None:
-    print(f"{name}: {num_failures} interruptions, {run.summary['steps']} steps", end=", ")
-    print(
-        f"efficiency {run.summary['efficiency']:.4f}, by hand {by_hand:.4f}; {run.seconds:.0f} s, {run.gigabytes:.2f} GB"
-    )
+    figures = f"efficiency {run.summary['efficiency']:.4f}, by hand {by_hand:.4f}"
+    costs = f"{run.seconds:.0f} s, {run.gigabytes:.2f} GB"
+    print(f"{name}: {num_failures} interruptions, {run.summary['steps']} steps, {figures}; {costs}")
+
+
+def errors(sizes: Sequence[int] = (128,), methods: Sequence[str] = tuple(METHODS)) -> None:
+    """Print the error of each time in the table, against the same run with `execution: exact`."""
+    for method, network, size in itertools.product(methods, NETWORKS, sizes):
+        quick, exact = (_measure(job(method, network, size), {"execution": each}) for each in ("batched", "exact"))
+        error = quick.summary["time_s"] / exact.summary["time_s"] - 1
+        found = "no estimate" if "group clock" in exact.summary["ways"] else f"{error:+.3%}"
+        print(method, network, size, found, sep=" | ", flush=True)
 
 
 if __name__ == "__main__":
-    parts = {part.__name__: part for part in (table, simgrid, cliffs, long, week)}
+    parts = {part.__name__: part for part in (table, simgrid, cliffs, long, week, errors)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("part", choices=parts)
-    parts[parser.parse_args().part]()
+    parser.add_argument("--sizes", type=int, nargs="+", default=argparse.SUPPRESS, help="for table and errors")
+    parser.add_argument("--methods", choices=METHODS, nargs="+", default=argparse.SUPPRESS, help="likewise")
+    arguments = vars(parser.parse_args())
+    parts[arguments.pop("part")](**arguments)

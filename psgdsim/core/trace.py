@@ -46,6 +46,9 @@ MAX_EVENTS = 2_000_000
 class Event(NamedTuple):
     """One thing that took time on one rank, or happened to the network.
 
+    A collective without single messages has two events on each member, which begin at the last entry: a `send` of all
+    its bytes over its slowest route, and a `receive` without a peer that lasts until the member has finished.
+
     Attributes:
         kind: `compute`, `encode`, `send`, `receive`, `pause`, `fault` or `change`.
         name: the kernel, the message's tag, or a description of the event.

@@ -390,11 +390,14 @@ class Scenario(Section):
     )
     execution: Literal["exact", "batched"] = key(
         "values",
-        "how a simulation computes: batched, many workers at once; exact, bit for bit as real mode",
+        "how a simulation computes: batched, many workers at once; exact, bit for bit as real mode, and with no "
+        "estimated times",
         default="batched",
     )
     trace: Level | None = key(
-        "values", "how much is recorded; null is full up to 64 ranks, and steps beyond", default=None
+        "values",
+        "how much is recorded; null is full up to 64 ranks (without values, for the first rounds), and steps beyond",
+        default=None,
     )
     plugins: Annotated[tuple[Annotated[str, BeforeValidator(_read_module)], ...], Strict(strict=False)] = key(
         "values", "modules with your own parts", default=()

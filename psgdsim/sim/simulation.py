@@ -132,6 +132,8 @@ class Simulation:
             self.members = ElasticMembers(self.cluster, self.faults, self.nodes, self.programs.fail)
         self.steps = StepEnds(self, progress, self._journal, verdict)
         self.barrier = Barrier(self.env, experiment, self.members, self.steps.evaluate, self.programs.fail)
+        if isinstance(self.members, ElasticMembers):
+            self.members.on_leave = self.barrier.crash
         self.saving = Saving(self)
         self.restarts = Restarts(self)
 

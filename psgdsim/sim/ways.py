@@ -1,7 +1,8 @@
 """The ways of simulating beside plain events, and the conditions of each.
 
-A way changes what a run costs, never its times, bytes or parameters. Whatever chooses a way asks `Way.applies`, so this
-table is the only place that lists conditions. `tests/property/test_ways.py` holds each way against plain events.
+A way changes what a run costs, not its times, bytes or parameters; only the group clock may estimate, and then says so.
+Whatever chooses a way asks `Way.applies`, so this table is the only place that lists conditions.
+`tests/property/test_ways.py` holds each way against plain events.
 """
 
 from __future__ import annotations

@@ -40,6 +40,10 @@ def distant_coordinator(text):
     assert re.search(r"all_reduce, drop \| [\d.]+ \| 150.2 \|", text)
 
 
+def many_ranks(text):
+    assert "plain ring | four sites | 20 | no estimate" in text
+
+
 def notices(text):
     assert "'status': 'completed', 'steps': 3000, 'lost_steps': 0" in text
 
@@ -123,6 +127,7 @@ TINY = {
     "crash_cost.py": ("--workers 3 --turns 1", crash_cost),
     "engines.py": ("--workers 40 --gradients 80 --models softmax", engines),
     "large_tables.py": ("--rows 100 --columns 3", large_tables),
+    "many_ranks.py": ("errors --sizes 20 --methods 'plain ring'", many_ranks),
     # The gate does not install FedJAX, pfl-research and Flower (3 GB), so only psgdsim's side runs.
     "peers/run.py": ("fedjax --without-peers --clients 2 --pairs 1 --rounds 2", peers),
     "plan_quality.py": ("digits --variant 'local SGD 4' --seeds 1 --rates 1 --target 0.5 --emulate 1", plan_quality),
@@ -170,4 +175,4 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
     command = [bin_folder / "python", "-c", AS_SCRIPT, FOLDER / script, *shlex.split(arguments)]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stderr
-    check(ended.stdout if check in (notices, distant_coordinator) else json.loads(ended.stdout)["results"])
+    check(ended.stdout if check in (notices, distant_coordinator, many_ranks) else json.loads(ended.stdout)["results"])

@@ -115,7 +115,7 @@ def test_one_message_per_rank_takes_as_long_as_the_recurrence(latency: str, chun
     overrides = [f"topology.latency={latency}", f"strategy.chunk={chunk}"]
     exact, streamed = (
         psgdsim.run(SIZED | changes, out=tmp_path / str(i), overrides=overrides).summary
-        for i, changes in enumerate([{}, LATER])
+        for i, changes in enumerate([{}, {"changes": [{"kind": "jitter", "mean": "0.001 ns"}]}])
     )
     assert streamed["time_s"] == pytest.approx(exact["time_s"])
     assert streamed["bytes"] == exact["bytes"]

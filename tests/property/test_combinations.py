@@ -17,11 +17,14 @@ from typing import Any
 import numpy as np
 import pytest
 from combinations import draw, plain_scenario
+from drawn_jobs import by_group_clock, by_messages
 from ignored_keys import OF_SCENARIO, ignored_keys
 from run_folders import assert_same_results, retimed
 from survival import may_fail
 
 import psgdsim
+from psgdsim.base.errors import RankFailed, ScenarioError
+from psgdsim.base.per_rank import Parted
 from psgdsim.cli import main
 from psgdsim.report.explain import what_if
 from psgdsim.runs.retiming import is_time_free
@@ -31,7 +34,11 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.reading.objects import WithObjects
 from psgdsim.sim import run as engines
+from psgdsim.sim import ways
 from psgdsim.strategies import Postprocessor, postprocessed
+
+SIZED = {"model": {"kind": "sized", "parameters": 3072, "layers": 3, "width": 32}, "data": {"kind": "none"}}
+OF_VALUES = {"timed_as", "target", "target_accuracy", "evaluate"}
 
 
 class Case:
@@ -96,12 +103,32 @@ def _check_engines(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(engines, "pays_off", lambda *_: True)
         quick = case.run("quick", execution="batched")
+    if "group clock" in quick.summary["ways"]:
+        return  # `_check_group_clock` holds it to its own law
     _assert_same_course(quick, case.plain)
     is_smooth = "codec" not in case.scenario and case.scenario["optimizer"]["kind"] in ("sgd", "momentum")
     if is_smooth and case.plain.summary["params_sha256"] is not None:
         for name, array in case.plain.params.items():
             tolerance = 1e-4 if array.dtype == np.float32 and "dtype" not in case.scenario["model"] else 2e-2
             np.testing.assert_allclose(np.float32(quick.params[name]), np.float32(array), tolerance, tolerance)
+
+
+def _check_group_clock(case: Case) -> None:
+    """With the model `sized`, the group clock refuses a run or completes it, exactly unless it says otherwise."""
+    kept = {key: value for key, value in case.scenario.items() if key not in OF_VALUES}
+    scenario = kept | SIZED | {"execution": "batched", "trace": "steps"}
+    estimates = []
+    try:
+        if ways.GROUP_CLOCK.obstacle(build(from_dict(scenario))):
+            return
+        quick = by_group_clock(scenario, estimates.append)
+    except (ScenarioError, Parted):
+        return
+    assert isinstance(quick.error, RankFailed | None), quick.error
+    if not (estimates or scenario.get("faults") or scenario.get("changes")):
+        plain = by_messages(scenario, has_shortcuts=True)
+        assert quick.time == pytest.approx(plain.time, rel=1e-6)
+        assert [each.sent_nbytes for each in quick.reports] == [each.sent_nbytes for each in plain.reports]
 
 
 def _check_resume(case: Case) -> None:
@@ -150,7 +177,7 @@ def _check_hook(case: Case) -> None:
     is_only_timed = "shard" in case.scenario["strategy"] and case.plain.summary["params_sha256"] is None
     assert calls or is_only_timed or is_silent  # no client was drawn, or lazy workers had nothing to send
     assert (hooked.time, [each.digest for each in hooked.reports]) == (
-        plain.time,
+        pytest.approx(plain.time, rel=1e-6) if "group clock" in plain.ways else plain.time,
         [each.digest for each in plain.reports],
     )
 
@@ -215,6 +242,7 @@ def _check_python(case: Case) -> None:
 def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     _check_recording(case)
     _check_engines(case, monkeypatch)
+    _check_group_clock(case)
     _check_resume(case)
     _check_what_if(case)
     _check_retiming(case)

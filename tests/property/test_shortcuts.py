@@ -20,6 +20,7 @@ from psgdsim.core import collectives
 from psgdsim.core.collectives import direct
 from psgdsim.core.node import Kernel
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.sim.collectives import meetings
 from psgdsim.sim.network import ring_model as ring
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import numbers
@@ -220,6 +221,39 @@ def test_what_is_told_apart_in_time_is_bounded_and_what_is_carried_is_not(monkey
     assert series(coarse)[1][..., 0].sum(axis=0).tolist() == [link.nbytes for link in exact.links]
 
 
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("operation", [collectives.ring_all_reduce, collectives.direct_all_reduce])
+def test_a_collective_that_is_cut_at_any_time_ends_as_its_messages_do(operation, seed):
+    inner = sums(5, 2000, seed, operation=operation)
+
+    async def disturb(node):
+        await node.sleep(0.007 + 0.043 * seed)
+        await node.send(3, np.zeros(500, np.float32), tag="other")
+
+    async def program(node):
+        if node.rank == 0:
+            node.spawn(disturb(node))
+        return await inner(node)
+
+    (values, slow, _), (twins, quick, num) = (run(program, 5, even_star(5, seed), trace=t) for t in ("full", "steps"))
+    assert num > 0
+    for (vector, ends), (twin, times) in zip(values, twins, strict=True):
+        assert (twin.tobytes(), times) == (vector.tobytes(), pytest.approx(ends, rel=1e-9))
+    assert [link.nbytes for link in quick.links] == [link.nbytes for link in slow.links]
+    assert [each.sent_nbytes for each in quick.reports] == [each.sent_nbytes for each in slow.reports]
+
+
+def test_reduce_scatters_and_all_gathers_of_several_groups_at_once(monkeypatch):
+    monkeypatch.setattr(meetings, "FEW_MEMBERS", 2)
+
+    async def in_groups(node, vector, *, tag):
+        ranks = [5, 0, 3] if node.rank in (0, 3, 5) else [1, 2, 4, 6]
+        part = await collectives.ring_reduce_scatter(node, vector, tag=tag, ranks=ranks)
+        return await node.compute(collectives.JOIN, await collectives.ring_all_gather(node, part, tag=tag, ranks=ranks))
+
+    assert compare(sums(7, 101, 3, operation=in_groups), 7, star(7, 3)) == 8
+
+
 # --- where it cannot be -------------------------------------------------------------------------------------------
 
 
@@ -251,7 +285,7 @@ async def total(node, tag="sum", length=100):
 
 
 @pytest.mark.parametrize("delay", [0.0, 0.001], ids=["before", "during"])
-def test_a_message_beside_a_collective_is_simulated_with_all_its_messages(delay):
+def test_a_message_beside_a_collective_turns_the_rest_of_it_into_messages(delay):
     async def gossip(node):
         if node.rank == 0:
             await node.sleep(delay)

@@ -1,4 +1,4 @@
-"""The laws of the simulator's nine ways, over a grid of strategies and disturbances.
+"""The laws of the simulator's ways, over a grid of strategies and disturbances.
 
 `pytest tests/property/test_ways.py -k "chunks and crash"` runs one cell.
 """
@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import itertools
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
+from drawn_jobs import by_group_clock
 from run_folders import assert_same_results, retimed
 
 import psgdsim
@@ -160,6 +162,18 @@ def test_every_way_gives_the_time_bytes_and_parameters_of_plain_events(strategy,
         assert clock["time_s"] == pytest.approx(plain["time_s"], rel=1e-9)
 
 
+@grid(without=("gossip", "server", "dropping_server", "async_server", "fedavg"))
+def test_the_group_clock_has_the_times_of_plain_events_unless_it_says_that_it_estimates(strategy, disturbance):
+    scenario = cell(strategy, disturbance, **SIZED)
+    estimates = []
+    quick = simulated(scenario, run=lambda _: replace(by_group_clock(scenario, estimates.append), engine="time only"))
+    plain = simulated(scenario, only=set())
+    error = 0.08 if strategy == "direct" else 0.02  # docs/many_ranks.md says why all-to-alls are less accurate
+    assert quick["time_s"] == pytest.approx(plain["time_s"], rel=error if estimates else 1e-6)
+    for key in ("steps", "lost_steps", "samples", "bytes"):
+        assert quick.get(key) == plain.get(key), key
+
+
 @pytest.mark.parametrize(("way", "strategy"), USED.items(), ids=[way.name for way in USED])
 def test_the_grid_has_each_way_and_the_summary_names_it(way, strategy):
     run = engines.run_clock if way is ways.SKIPPING else engines.run_sim
@@ -185,10 +199,7 @@ def test_a_retimed_run_equals_one_that_trains(strategy, disturbance, tmp_path):
 
 
 @grid("calm", "stragglers", "shared_hosts", "max_time")
-def test_a_fault_that_never_happens_changes_nothing(strategy, disturbance, request):
-    if strategy == "chunks":
-        reason = "the presence of a fault selects another model of the ring in chunks"
-        request.applymarker(pytest.mark.xfail(reason=reason))
+def test_a_fault_that_never_happens_changes_nothing(strategy, disturbance):
     scenario = cell(strategy, disturbance, execution="exact")
     calm = simulated(scenario)
     idle = simulated(scenario | {"faults": [NEVER], "checkpoint": {"every": "100 steps"}})

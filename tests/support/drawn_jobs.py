@@ -1,8 +1,14 @@
-"""Jobs without values, drawn from a seed, that hold the group clock against single messages."""
+"""Jobs without values, drawn from a seed, that hold the group clock against single messages.
+
+`python tests/support/drawn_jobs.py RANKS JOBS` prints the errors of its times.
+"""
 
 from __future__ import annotations
 
 import random
+import statistics
+import sys
+from collections import defaultdict
 from typing import Any
 
 from psgdsim.core.trace import Outcome
@@ -29,6 +35,11 @@ STRATEGIES: dict[str, dict[str, Any]] = {
     "streaming": {"kind": "streaming_diloco", "period": 2, "fragments": 2, "delay": 1},
     "sparse": {"kind": "sparse_loco", "period": 2},
     "hierarchical": {"kind": "all_reduce", "algorithm": "hierarchical", "group_size": 4},
+}
+FAMILIES = {
+    **dict.fromkeys(["fsdp", "hsdp", "islands"], "shards"),
+    **dict.fromkeys(["direct", "8 bits", "sparse"], "all-to-alls"),
+    **dict.fromkeys(["replicas", "hierarchical"], "rings in two levels"),
 }
 HOSTS: dict[str, dict[str, Any]] = {
     "single": {},
@@ -133,3 +144,24 @@ def by_messages(scenario: dict[str, Any], *, has_shortcuts: bool = False) -> Out
 def by_group_clock(scenario: dict[str, Any], on_estimate: OnEstimate = lambda _: None) -> Outcome:
     """Return the outcome on the group clock, with estimates for any number of ranks."""
     return ArrayRun(build(from_dict(scenario)), on_estimate=on_estimate).run()
+
+
+def print_errors(num_ranks: int, num_jobs: int) -> None:
+    """Print a table of the errors of the runs' times, and of their bytes."""
+    errors = defaultdict(list)
+    for seed in range(num_jobs):
+        choices, scenario = job(seed, num_ranks)
+        estimates = []
+        quick, plain = by_group_clock(scenario, estimates.append), by_messages(scenario)
+        nbytes = [sum(report.sent_nbytes for report in outcome.reports) for outcome in (quick, plain)]
+        kind = FAMILIES.get(choices["strategy"], "rings") if estimates else "no estimate"
+        errors[kind].append((abs(quick.time / plain.time - 1), abs(nbytes[0] / nbytes[1] - 1)))
+    print("kind | jobs | within 2 % | median | largest | with other bytes | largest")
+    for kind, pairs in errors.items():
+        times, sizes = zip(*pairs, strict=True)
+        cells = [len(times), sum(each <= 0.02 for each in times), statistics.median(times), max(times)]
+        print(kind, *(f"{each:.3g}" for each in [*cells, sum(map(bool, sizes)), max(sizes)]), sep=" | ")
+
+
+if __name__ == "__main__":
+    print_errors(*map(int, sys.argv[1:]))

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from psgdsim.core.trace import Event
+from psgdsim.core.trace import HOPS, Event
 
 TICK: Final = 1
 """Timeline times are rounded, so times this close count as equal [ns]."""
@@ -92,13 +92,23 @@ class CriticalPath:
     def __init__(self, events: Mapping[int, Sequence[Event]]) -> None:
         self._ranks = {rank: _Rank(each) for rank, each in events.items()}
         self._sent: defaultdict[tuple[int, int, str], list[int]] = defaultdict(list)
+        self._slowest: dict[tuple[str, int], list[Piece]] = {}  # the longest messages of each tag and start
         for rank, each in events.items():
             for event in each:
                 if event.kind == "send":
-                    self._sent[rank, event.peer, event.name].append(nanoseconds(event.start))
+                    self._add_send(rank, event)
         for starts in self._sent.values():
             starts.sort()
         self._blamed: defaultdict[tuple[bool, int], int] = defaultdict(int)
+
+    def _add_send(self, rank: int, event: Event) -> None:
+        piece = Piece(nanoseconds(event.start), nanoseconds(event.end), rank, event, event.peer)
+        self._sent[rank, event.peer, event.name].append(piece.start)
+        slowest = self._slowest.setdefault((event.name, piece.start), [])
+        if slowest and piece.end > slowest[0].end + TICK:
+            slowest.clear()
+        if not slowest or piece.end >= slowest[0].end - TICK:
+            slowest.append(piece)
 
     def until(self, rank: int, time: float) -> list[Piece]:
         """Return the critical path that ends at `rank` at `time` [s], in chronological order and without gaps."""
@@ -116,20 +126,32 @@ class CriticalPath:
                 yield Piece(before, time, rank)
                 time = before
                 continue
-            pieces = [self._piece(rank, slot) for slot in found]
-            piece = min(pieces, key=lambda piece: self._blamed[piece.is_message, piece.rank])
+            piece = self._least_blamed([self._piece(rank, slot) for slot in found])
             start = max(0, min(piece.start, time - 1))
             self._blamed[piece.is_message, piece.rank] += time - start
             yield piece._replace(start=start, end=time)
             rank, time = piece.rank, start
 
+    def _least_blamed(self, pieces: Sequence[Piece]) -> Piece:
+        return min(pieces, key=lambda piece: self._blamed[piece.is_message, piece.rank])
+
     def _piece(self, rank: int, slot: _Slot) -> Piece:
         start, end, event = slot
         if event.kind == "send":
             return Piece(start, end, rank, event, event.peer)
+        if event.kind == "receive" and event.peer < 0:
+            return self._of_collective(rank, slot)
         if event.kind == "receive":
             return Piece(self._when_sent(rank, slot), end, event.peer, event, rank)
         return Piece(self._ranks[rank].begin(slot), end, rank, event)
+
+    def _of_collective(self, rank: int, slot: _Slot) -> Piece:
+        """Return what the member of a collective has waited for: the slowest member's bytes, and then the hops."""
+        sends = self._slowest.get((slot.event.name, slot.start))
+        slowest = self._least_blamed(sends) if sends else Piece(slot.start, slot.start, rank)
+        if slowest.end >= slot.end - TICK:
+            return slowest
+        return Piece(slowest.end, slot.end, slowest.rank, slot.event._replace(kind="pause", name=HOPS))
 
     def _when_sent(self, rank: int, slot: _Slot) -> int:
         """Return when a message was sent; for a copy of a multicast, that is before it left the relay."""

@@ -52,7 +52,7 @@ class _InFlight:
         return ends, np.minimum(self._entered + ends - groups.largest(self._starts), ends.max())
 
     def continue_with(self, seconds: Floats, now: float) -> None:
-        """Let the rest pass as if the whole collective took so many seconds."""
+        """Let the rest pass as if the whole collective took this long [s]."""
         if seconds is self._seconds:
             return
         ends, on_clock = self._undisturbed
@@ -95,10 +95,14 @@ class Fabric:
         ends = np.maximum(alone.ends + price.groups.spread(collective.delay), starts)
         return Passage(ends, np.maximum(alone.transfer + ends - alone.ends, 0.0))
 
+    def forget(self) -> None:
+        """Drop all prices."""
+        self.catalog.forget()
+        self._seconds_of.cache_clear()
+
     def _follow_links(self) -> None:
         if self._links.advance(self._env.now):
-            self.catalog.forget()
-            self._seconds_of.cache_clear()
+            self.forget()
             for each in self._in_flight:
                 each.price = each.pricing(self.catalog)
 
@@ -131,22 +135,27 @@ def _seconds_together(prices: tuple[Price, ...]) -> list[Floats]:
     """Return the `seconds` of several collectives whose connections share the links max-min fairly."""
     demands = [price.demand for price in prices]
     firsts = np.cumsum([0, *(len(price.seconds) for price in prices)])
-    alone = [price.demand.nbits / np.maximum(price.seconds, 1e-30) for price in prices]
-    # Groups of one collective end at different times, so their mean rates may add up to more than a link has.
-    num_links = len(prices[0].load.busy)
-    own = [
-        np.bincount(each.link, each.busy / each.nbits * rate[each.group], num_links)
-        for each, rate in zip(demands, alone, strict=True)
-    ]
+    alone = np.concatenate([price.demand.nbits / _durations(price) for price in prices])
     rates = levels(
-        capacity=np.max(own, axis=0, initial=1.0),
+        capacity=np.max([_utilisation(price) for price in prices], axis=0, initial=1.0),
         flow=np.concatenate([first + each.group for first, each in zip(firsts, demands, strict=False)]),
         link=np.concatenate([each.link for each in demands]),
         weight=np.concatenate([each.busy / each.nbits for each in demands]),
-        ceiling=np.concatenate(alone),
+        ceiling=alone,
     )
-    factors = np.split(np.concatenate(alone) / rates, firsts[1:-1])
+    factors = np.split(alone / rates, firsts[1:-1])
     return [
         price.seconds * factor if factor.max() > 1 + 1e-6 else price.seconds
         for price, factor in zip(prices, factors, strict=True)
     ]
+
+
+def _durations(price: Price) -> Floats:
+    """Return each group's seconds as a divisor; on unlimited links they are 0."""
+    return np.maximum(price.seconds, 1e-30)
+
+
+def _utilisation(price: Price) -> Floats:
+    """Return a collective's use of each link. Its groups end at different times, so their mean rates may exceed 1."""
+    group, link, busy, _ = price.demand
+    return np.bincount(link, busy / _durations(price)[group], len(price.load.busy)).astype(float)

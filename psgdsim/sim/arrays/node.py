@@ -60,14 +60,17 @@ class ArrayNode(Node):
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         self._cluster.census.num_kernels += 1
-        if kernel.forwards is not None:
-            result = tuple(arguments[place] for place in kernel.forwards)
-        else:
-            result = self._cluster.shapes.call(kernel, arguments)
-            if kernel.judge is not None:
-                result = result[0]
+        result = self._shapes_of(kernel, arguments)
         self.times = await self._members.workers.compute(self.times, kernel, arguments, result)
         return result
+
+    def _shapes_of(self, kernel: Kernel, arguments: tuple[Any, ...]) -> PyTree:
+        if kernel.forwards is not None:
+            return tuple(arguments[place] for place in kernel.forwards)
+        if kernel.is_weighted_sum:  # two terms give its shapes, and tracing thousands takes minutes
+            arguments = tuple(each[:2] for each in arguments)
+        result = self._cluster.shapes.call(kernel, arguments)
+        return result if kernel.judge is None else result[0]
 
     async def read(self, value: PyTree) -> Any:
         return self._cluster.shapes.read(value)

@@ -61,12 +61,12 @@ class ArrayRun:
     def run(self, *, keeps_series: bool = True) -> Outcome:
         """Return the outcome, or raise `Parted` if the workers need their own programs or messages."""
         experiment = self._experiment
-        with rare_collections(experiment.num_ranks):
-            with signals_to(self._failure.interrupt):
-                self._members.begin(set(range(experiment.world_size)), 0, 0.0)
+        with signals_to(self._failure.interrupt):
+            self._members.begin(set(range(experiment.world_size)), 0, 0.0)
+            self._train()
+            while isinstance(self._failure.error, Stopped) and self._restart(self._failure.error):
                 self._train()
-                while isinstance(self._failure.error, Stopped) and self._restart(self._failure.error):
-                    self._train()
+        with rare_collections(experiment.num_ranks):
             outcome = self._outcome(keeps_series=keeps_series)
         is_resumable = experiment.task.schedule.is_saved and isinstance(outcome.error, Interrupted | None)
         if self._journal is not None and is_resumable and (step := self._cluster.books.last_step):

@@ -40,21 +40,19 @@ class Timeline:
                 self._events[rank].append(Event(kind, name, start, end, self.step))
 
     def add_collective(self, tag: str, ranks: Ints, price: Price, starts: Floats, ends: Floats) -> None:
-        """Record a message over each member's slowest route, from the last entry on.
-
-        The slowest of all lasts as long as the collective, so that a critical path finds the bottleneck.
-        """
+        """Record a collective from each group's last entry on; see `Event` for the form."""
         if not self.is_kept:
             return
-        begins = np.minimum(price.groups.latest(starts), ends)
-        slowest = price.groups.latest(price.peer_seconds)
-        shares = np.divide(price.peer_seconds, slowest, out=np.ones_like(slowest), where=slowest > 0)
-        arrivals = begins + shares * (ends - begins)
-        columns = (ranks, ranks[price.peers], begins, arrivals, price.sent[:, 0])
-        for src, dst, begin, arrival, nbytes in zip(*(each.tolist() for each in columns), strict=True):
+        groups = price.groups
+        begins = groups.latest(starts)
+        whole = groups.spread(price.seconds)
+        shares = np.divide(price.peer_seconds, whole, out=np.ones_like(whole), where=whole > price.peer_seconds)
+        arrivals = begins + shares * (groups.latest(ends) - begins)
+        columns = (ranks, ranks[price.peers], begins, arrivals, np.maximum(ends, begins), price.sent[:, 0])
+        for rank, dst, begin, arrival, end, nbytes in zip(*(each.tolist() for each in columns), strict=True):
             if nbytes:
-                self._events[src].append(Event("send", tag, begin, arrival, self.step, dst, nbytes))
-                self._events[dst].append(Event("receive", tag, begin, arrival, self.step, src, nbytes))
+                self._events[rank].append(Event("send", tag, begin, arrival, self.step, dst, nbytes))
+            self._events[rank].append(Event("receive", tag, begin, end, self.step))
 
     def cut(self, ranks: Ints, stops: Floats) -> None:
         """Drop the events that end after their ranks have stopped [s]."""

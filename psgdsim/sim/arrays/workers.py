@@ -127,9 +127,17 @@ class Workers:
         self._count_transfers(begins)
         self._seconds[ACTIVITIES.index(activity)] += seconds
         samples = None if kernel.rows is None or kernel.continues else int(kernel.rows(*arguments))
-        self._worked.append(_Work(activity, begins, ends, samples))
+        self._note(_Work(activity, begins, ends, samples))
         cluster.timeline.add(activity, kernel.name, self.ranks, begins, ends)
         return ends
+
+    def _note(self, work: _Work) -> None:
+        """Keep a kernel until the step is booked; the decodings of thousands of payloads in a row count as one."""
+        last = self._worked[-1] if self._worked else None
+        if last is not None and last.ends is work.begins and last.activity == work.activity == "encode":
+            self._worked[-1] = last._replace(ends=work.ends)
+        else:
+            self._worked.append(work)
 
     def _count_transfers(self, until: Floats) -> None:
         """Count the idle time up to now as transfer, as far as the collectives that all have ended were in flight."""
@@ -252,6 +260,7 @@ class Workers:
             self.stops = np.minimum(self.stops, self.began)
             self._take_back()
         self._book_links()
+        self.fabric.forget()  # cycles of references would keep the prices of all restarts for long
 
     def skip(self, seconds: float) -> None:
         """Move all workers ahead, at the end of a step."""

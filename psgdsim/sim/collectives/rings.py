@@ -147,19 +147,21 @@ class ChunkedRingMeeting(_AnyRing):
     def _count(self, member: Member, course: Course, sent: Ints) -> None:
         super()._count(member, course, sent)
         if member.node.log.has_timeline:
-            self._add_events(member, min(self._env.now, float(course.ends.min())))
+            self._add_events(member)
 
-    def _add_events(self, member: Member, first_end: float) -> None:
-        """Show a member's parts on the timeline as a stream, and the rest of the ring as its hops."""
-        seconds = self._ways.delay + 8.0 * self._sent[:, 0] * self._ways.pace
-        ends = np.minimum(self._full_at + seconds, first_end).tolist()
+    @cached_property
+    def _alone(self) -> Floats:
+        """The time of each member's stream without other traffic [s]."""
+        seconds: Floats = self._ways.delay + 8.0 * self._sent[:, 0] * self._ways.pace
+        return seconds
+
+    def _add_events(self, member: Member) -> None:
         log = member.node.log
         place = member.place
-        for kind, src, peer in (("send", place, (place + 1) % self._num), ("receive", place - 1, place - 1)):
-            nbytes = int(self._sent[src, 0])
-            log.add_event(kind, self.tag, self._full_at, end=ends[src], peer=self.exchange.ranks[peer], nbytes=nbytes)
-        if self._env.now > max(ends) * (1 + ROUNDING):
-            log.add_event("pause", HOPS, max(ends))
+        end = min(self._full_at + float(self._alone[place]), self._env.now if self.is_cut else self._end)
+        successor = self.exchange.ranks[(place + 1) % self._num]
+        log.add_event("send", self.tag, self._full_at, end=end, peer=successor, nbytes=int(self._sent[place, 0]))
+        log.add_event("receive", self.tag, self._full_at)
 
     def _hand_over(self, unfinished: Sequence[Member]) -> tuple[Course, Ints] | None:
         if self._begins is None:
@@ -173,8 +175,7 @@ class ChunkedRingMeeting(_AnyRing):
                 delay = max(0.0, float(self._begins[place] + self._ways.delay[place]) - now)
                 rest = Rest(delay, float(state.unsent[place]))
                 self._take_over(member, place + 1, self.tag, int(self._sent[place, 0]), rest)
-        alone = self._ways.delay + 8.0 * self._sent[:, 0] * self._ways.pace
-        self._hops_end = min(self._end, self._full_at + self._chain(alone))
+        self._hops_end = min(self._end, self._full_at + self._chain(self._alone))
         return state.course, np.zeros_like(self._sent)
 
     async def _send_rest(self, member: Member) -> None:

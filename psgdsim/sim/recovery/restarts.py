@@ -59,8 +59,6 @@ class Restarts:
         self._has_loss = False
         self._num_left = 0  # the ranks that were up when training stopped
         self._ready = run.env.event()
-        if isinstance(run.members, ElasticMembers):
-            run.members.on_leave = run.barrier.crash
 
     @property
     def is_pending(self) -> bool:

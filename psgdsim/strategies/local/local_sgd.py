@@ -116,7 +116,7 @@ class Rounds:
             return unequal("outer states or starts of the round", ((each["synced"], each["base"]) for each in states))
 
         strategy = replace(strategy, recovery=replace(strategy.recovery, invariant=invariant))
-        if self.inner is local_step and isinstance(self.reducer, Reducer):
+        if self.inner is local_step:
             strategy = replace(strategy, steps=replace(strategy.steps, repeats_from=self.post_local + 1))
         if self.buffers == "average":
             strategy = replace(strategy, updates=replace(strategy.updates, sends_state=True))

@@ -244,5 +244,5 @@ class _Plan:
         if self.bucket_size is None:
             await node.collective(self.reducer.total, extra, tag=f"extra {step}")
         else:
-            # A `collective` needs the network to itself, and the first ranks to leave it send their buckets.
+            # No rank may send beside a `collective`, and the first ones to leave this sum send their buckets.
             await self.reducer.total(node, extra, tag=f"extra {step}")

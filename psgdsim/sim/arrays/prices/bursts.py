@@ -59,6 +59,15 @@ class Burst:
         self._queue_on(bundles.of_link[link], self._work * (imbalance / bundles.width)[link])
         self.load = Load(*map(bundles.evened, vars(self.load).values()))
 
+    @property
+    def sampling_error(self) -> float:
+        """The share by which the busiest queue changes if each worker keeps only half of its receivers."""
+        num_peers = len(self.nbits) // len(self.sent)
+        is_kept = self.flows.flow < num_peers // 2 * len(self.sent)
+        of_half = np.bincount(self._queue, self._work * is_kept).max(initial=0) * num_peers / (num_peers // 2)
+        of_all = np.bincount(self._queue, self._work).max(initial=0)
+        return float(abs(of_half / of_all - 1)) if of_all else 0.0
+
     def arrivals(self, starts: Floats, windows: Windows | None) -> Floats:
         """Return when each message arrives at the latest [s], given when each worker sends its own."""
         flows = self.flows

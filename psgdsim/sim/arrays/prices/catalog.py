@@ -14,7 +14,7 @@ from psgdsim.core.fast_paths import Exchange, Pattern
 from psgdsim.sim.arrays.prices.base import Groups, Price
 from psgdsim.sim.arrays.prices.bursts import Burst, Rounds
 from psgdsim.sim.arrays.prices.flows import Flows
-from psgdsim.sim.arrays.prices.pairs import Bundles, pairs_of
+from psgdsim.sim.arrays.prices.pairs import MAX_SAMPLING_ERROR, Bundles, pairs_of
 from psgdsim.sim.arrays.prices.rings import Hops, PlainRing, RingInChunks, Streams
 from psgdsim.sim.arrays.prices.windows import Windows
 from psgdsim.sim.collectives.frames import Stage, first_frames, frames_of, part_lengths, stages_of
@@ -50,7 +50,7 @@ class Catalog:
         self._prices: dict[Hashable, Price] = {}
 
     def forget(self) -> None:
-        """Drop all prices, because a link has changed."""
+        """Drop all prices."""
         self._flows.clear()
         self._prices.clear()
 
@@ -171,6 +171,8 @@ class Catalog:
         burst = Burst(*self._connect(places[src].ravel(), places[dst].ravel()), nbits, sent, weight)
         if weight > 1 and self._network.topology.twins:
             burst.spread(self._bundles, self._flows_per_route(groups))
+        if weight > 1 and burst.sampling_error > MAX_SAMPLING_ERROR:  # as in a torus or a full mesh
+            raise Parted("topology")
         return burst
 
     def _flows_per_route(self, groups: Groups) -> float:

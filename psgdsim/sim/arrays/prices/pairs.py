@@ -19,6 +19,9 @@ MAX_PAIRS: Final = 2**16
 MIN_PEERS: Final = 4
 """The fewest receivers of each sender in a sample."""
 
+MAX_SAMPLING_ERROR: Final = 0.04
+"""The largest share by which half of a sample may miss the load that the whole gives the bottleneck."""
+
 _GOLDEN: Final = (math.sqrt(5) - 1) / 2
 
 

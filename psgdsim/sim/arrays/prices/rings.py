@@ -178,8 +178,8 @@ class PlainRing(_Recurrence):
         self._visit = self._delay + self._nbits.max(axis=0) * self._pace
         self._stay = self._delay + self._nbits.mean(axis=0) * self._pace
         self.seconds = self._num_phases * self._stay.max(axis=0)
-        self.peer_seconds = self.groups.flat(self._num_phases * self._stay)
-        self.slack = (self.groups.spread(self.seconds) - self.peer_seconds) / 2  # the parts that queue for a slower hop
+        # The parts of half of the phases can queue in front of a slower hop.
+        self.slack = self.groups.flat(self.seconds - self._num_phases * self._stay) / 2
 
     def _phases(self, starts: Floats, windows: Windows | None) -> Iterator[tuple[Floats, Floats]]:
         for nbits in self._parts():
@@ -216,12 +216,21 @@ class PlainRing(_Recurrence):
         if self._windows is None:
             return False
         ready = starts + self._ramp(copy.copy(self._windows), starts)
-        behind_last = (ready.argmax(axis=0) + np.arange(1, len(starts))[:, None]) % len(starts)
-        # A member runs dry when the latest of those between it and the last one does.
-        dry = np.maximum.accumulate(np.take_along_axis(ready, behind_last, axis=0), axis=0)
-        ramps = np.take_along_axis(self._cold_ramp, behind_last, axis=0)
-        lost = (ramps * (ready.max(axis=0) - dry > IDLE)).sum(axis=0).max()
-        return bool(lost > NEGLIGIBLE * (self.seconds.max() + np.ptp(starts)))
+        bearable = ready.max(axis=0) + NEGLIGIBLE * (self.seconds + np.ptp(starts))
+        # Follow each member's first part while it finds idle connections, each of which delays it further.
+        # A member runs dry when the latest of those between it and that part's origin does.
+        place, ring = np.indices(ready.shape).reshape(2, -1)
+        front: Floats = ready.ravel()
+        dry = np.zeros_like(front)
+        for _ in range(len(ready) - 1):
+            place = (place + 1) % len(ready)
+            dry = np.maximum(dry, ready[place, ring])
+            is_idle = front - dry > IDLE
+            place, ring, dry = place[is_idle], ring[is_idle], dry[is_idle]
+            front = front[is_idle] + self._cold_ramp[place, ring]
+            if not len(front) or (front > bearable[ring]).any():
+                break
+        return bool((front > bearable[ring]).any())
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
         """Return `sent` if each worker begins no further message from its time in `stops` on [s]."""

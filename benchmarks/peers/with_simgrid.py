@@ -1,4 +1,4 @@
-"""A ring all-reduce on a star in SimGrid, for `many_ranks.py`: `ring_in_simgrid.py RANKS BYTES_PER_MESSAGE`.
+"""A ring all-reduce on a star in SimGrid, for `many_ranks.py`: `with_simgrid.py RANKS BYTES_PER_MESSAGE`.
 
 It prints the simulated seconds and the CPU seconds. Run it with the Python for which SimGrid is installed.
 """

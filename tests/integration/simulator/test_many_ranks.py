@@ -1,0 +1,143 @@
+"""Runs of many ranks without values: which take the group clock, what they say, and what the tools make of them."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+import psgdsim
+from psgdsim.base.errors import RankFailed
+from psgdsim.report.explain.timeline import read_timeline
+from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
+from psgdsim.sim import ways
+from psgdsim.sim.forecast import forecast
+
+JOB = {
+    "name": "many",
+    "world_size": 40,
+    "batch_size": 1,
+    "max_steps": 3,
+    "model": {"kind": "sized", "parameters": 120_000_000, "layers": 2},
+    "data": {"kind": "none"},
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce"},
+    "topology": {"kind": "star", "bandwidth": "100 Gbit/s", "latency": "5 us"},
+    "compute": {"kind": "lognormal", "median": "1 s", "sigma": 0.05},
+}
+TWO_SITES = JOB["topology"] | {"kind": "dumbbell", "bottleneck_bandwidth": "5 Gbit/s", "bottleneck_latency": "5 ms"}
+LOOPBACK = {"hosts": {"ranks_per_host": 8, "loopback": {"bandwidth": "10 GB/s"}}}
+HSDP = {"strategy": {"kind": "all_reduce", "shard": {"group": 4}}}
+TRAINED = {"model": {"kind": "quadratic", "dim": 100}}
+
+
+@pytest.fixture(autouse=True)
+def _in_a_new_folder(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+
+
+def run(out="run", **changes):
+    return psgdsim.run(JOB | changes, out=out, quiet=True)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"strategy": {"kind": "all_reduce", "bucket_size": "25 MiB"}},
+        {"strategy": {"kind": "all_reduce", "double_buffer": True}},
+        {"strategy": {"kind": "streaming_diloco", "period": 2, "fragments": 2, "delay": 1}},
+        {"codec": {"kind": "block_quantize"}},
+        {"network": {"tcp": "linux"}},
+        {"changes": [{"kind": "bandwidth_trace", "rows": [["1.1 s", "host3.up", "10 Gbit/s"]]}]},
+        {"topology": {"kind": "star", "bandwidth": None, "latency": "0 s"}} | HSDP,
+        LOOPBACK,
+    ],
+)
+def test_ordinary_keys_keep_the_group_clock(changes):
+    assert run(**changes).summary["ways"] == ["no values", "group clock"]
+
+
+def test_estimates_are_named_and_neither_small_nor_exact_runs_have_any():
+    assert "are estimates" in run(**HSDP, max_steps=1).summary["remarks"][-1]
+    for i, changes in enumerate([{"execution": "exact"}, {"world_size": 20}]):
+        summary = run(str(i), **HSDP, **changes, max_steps=1).summary
+        assert (summary["ways"], summary.get("remarks")) == (["no values"], None)
+
+
+@pytest.mark.parametrize("world_size", [8, 40])
+@pytest.mark.parametrize("fault", [{"kind": "crash", "rank": 3}, {"kind": "cut", "ranks": [3]}])
+def test_a_fault_that_never_happens_changes_nothing_for_chunks_behind_a_straggler(world_size, fault):
+    changes = {
+        "world_size": world_size,
+        "strategy": {"kind": "all_reduce", "channels": 2, "chunk": "1 MiB"},
+        "topology": TWO_SITES,
+        "compute": {"kind": "fixed_slow_set", "time": "1 s", "delay": "1 s", "ranks": [0]},
+    }
+    idle = run("idle", **changes, faults=[fault | {"at": "9 h"}], checkpoint={"every": "100 steps"})
+    assert idle.summary["time_s"] == pytest.approx(run(**changes).summary["time_s"], rel=1e-9)
+
+
+@pytest.mark.parametrize("world_size", [3, 40])
+def test_the_timeline_has_the_first_rounds_and_the_run_says_so(world_size):
+    result = run(world_size=world_size, max_steps=30)
+    events, is_cut = read_timeline(result.folder)
+    assert (max(event.step for event in events[0]), is_cut) == (12, True)
+    assert "the timeline ends after step 12" in (result.folder / "log.txt").read_text(encoding="utf-8")
+    assert len(result.steps["step"]) == 30 * world_size
+
+
+def test_explain_finds_the_link_between_two_sites_and_what_if_agrees_with_a_run():
+    result = run(topology=TWO_SITES)
+    largest = str(result.explain()).splitlines()[2]
+    assert "left->right" in largest or "right->left" in largest
+    assert "pauses" not in str(result.explain())
+    faster = run("faster", topology=TWO_SITES | {"bottleneck_bandwidth": "50 Gbit/s"})
+    assert psgdsim.what_if(result, "topology.bottleneck_bandwidth=50 Gbit/s").seconds == faster.summary["time_s"]
+
+
+def test_explain_blames_none_of_equal_links():
+    assert "alike" in str(run(compute={"kind": "constant", "time": "1 ms"}, max_steps=12).explain()).splitlines()[2]
+
+
+def test_a_stopped_run_resumes_and_a_finished_one_is_extended():
+    def interrupt(_time, step, *_):
+        if step == 2:
+            signal.raise_signal(signal.SIGTERM)
+
+    saved = {"checkpoint": {"every": "2 steps"}}
+    stopped = psgdsim.run(JOB | saved, out="stopped", progress=interrupt, check=False)
+    assert (stopped.summary["status"], stopped.summary["steps"]) == ("stopped", 2)
+    extended = psgdsim.resume(psgdsim.resume(stopped), overrides={"max_steps": 5})
+    assert list(extended.steps["time"]) == list(run(**saved, max_steps=5).steps["time"])
+
+
+@pytest.mark.parametrize("saved", [None, {"every": "1 step"}])
+def test_a_rank_that_never_returns_ends_the_run_with_its_name(saved):
+    with pytest.raises(RankFailed, match=r"rank 7.*crashed at 1\.5 s"):
+        run(faults=[{"kind": "crash", "rank": 7, "at": "1.5 s"}], checkpoint=saved)
+
+
+@pytest.mark.parametrize(
+    ("changes", "key"),
+    [
+        ({"trace": "full"}, "trace: full"),
+        ({"network": {"model": "fifo"}}, "network.model"),
+        (TRAINED | {"network": {"tcp": "linux"}}, "network.tcp"),
+        (TRAINED | LOOPBACK, "hosts.loopback"),
+    ],
+)
+def test_a_run_of_single_messages_names_their_key_and_number(changes, key):
+    experiment = build(from_dict(JOB | {"world_size": 128, "max_steps": 100} | changes))
+    line = forecast(experiment, ways.GROUP_CLOCK.obstacle(experiment))
+    assert line.startswith(f"because of {key}, this run simulates some 3,000,000 single messages")  # 100 x 128 x 254
+    assert line.endswith(" minutes")
+
+
+def test_the_forecast_comes_before_the_first_step_and_only_in_slow_runs(monkeypatch):
+    assert forecast(build(from_dict(JOB | TRAINED | {"world_size": 128, "max_steps": 100})), "") is None
+    monkeypatch.setattr("psgdsim.sim.forecast.SLOW", 0.0)
+    said = []
+    tree = JOB | {"strategy": {"kind": "all_reduce", "algorithm": "tree"}, "max_steps": 1}
+    psgdsim.run(tree, out="run", announce=said.append, progress=lambda *_: said.append("a step"))
+    assert said[said.index("a step") - 1].startswith("because of strategy")
