@@ -233,7 +233,7 @@ class Simulation:
         if error is None and self.experiment.may_restart:
             last_rows = [row for node in self.nodes for row in node.log.rows[-1:]]
             self.resuming.save_unless_saved(self.experiment.num_steps(last_rows))
-        if not isinstance(error, Interrupted | None):
+        if not isinstance(error, Interrupted):
             self.resuming.refuse_if_astray()
         if isinstance(error, PeerLost) and self.cluster.partitions.has_parted:
             error.add_note("real.heartbeat_timeout says for how long links may carry nothing; a longer one waits")

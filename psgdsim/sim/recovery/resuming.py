@@ -117,7 +117,7 @@ class Resuming:
         return all(values.has_caught_up for values in self._ranks.values())
 
     def refuse_if_astray(self) -> None:
-        """Raise if the run failed before all ranks reached the checkpoint; its folder stays unchanged."""
+        """Raise unless all ranks have reached the checkpoint; the run's folder stays unchanged."""
         if not self.has_caught_up:
             raise ScenarioError(self._why)
 
@@ -149,6 +149,7 @@ class Resuming:
         """Save a checkpoint if one is due, after the counting rank has ended a step, possibly the last."""
         if not self.is_due(step, is_end=is_end):
             return
+        self.refuse_if_astray()
         ranks: dict[int, dict[str, Any]] = {node.ranks[0]: {"num_replaced": node.log.num_replaced} for node in nodes}
         for rank, values in self._ranks.items():
             ranks[rank] |= values.state()
