@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.report.large_models import model_rows
+from psgdsim.report.units import bytes_text, number_text
 
 MAX_SPANS: Final = 4
 """With more ranges of ranks, the summary only counts the devices."""
@@ -41,10 +42,16 @@ def summary_rows(summary: Mapping[str, Any], folder: object) -> dict[str, str]:
         **{name: _number(final.get(name), ".6g") for name in summary.get("metrics", ())},
         **_privacy(summary.get("privacy")),
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
-        "bytes sent": _number(sent.get("total"), ",d"),
+        "bytes sent": _nbytes(sent.get("total")),
         "folder": folder,
     }
     return {name: str(value) for name, value in rows.items() if value is not None}
+
+
+def _nbytes(nbytes: int | None) -> str | None:
+    if nbytes is None:
+        return None
+    return f"{nbytes:,d}" if nbytes < 10**15 else f"{nbytes:,d} ({bytes_text(nbytes)})"
 
 
 def _models(num: int | None) -> str | None:
@@ -83,9 +90,9 @@ def _membership(found: Mapping[str, Any] | None) -> dict[str, Any]:
     if found is None or not found["steps_committed"]:
         return {}
     return {
-        "workers": f"{found['mean_workers']:.3g} on average; changes of membership: {len(found['views']) - 1}",
+        "workers": f"{number_text(found['mean_workers'])} on average; changes of membership: {len(found['views']) - 1}",
         "steps repeated": found["steps_repeated"],
-        "time lost": f"{found['detect_s']:.3g} s detecting, {found['recover_s']:.3g} s recovering",
+        "time lost": f"{number_text(found['detect_s'])} s detecting, {number_text(found['recover_s'])} s recovering",
     }
 
 

@@ -15,6 +15,7 @@ from psgdsim.base.per_rank import Parted
 from psgdsim.core.fast_paths import Exchange, Pattern
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.trace import MAX_EVENTS
 from psgdsim.scenario.disturbances.changes import Background
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import ways
@@ -29,7 +30,7 @@ from psgdsim.sim.paired import needs_order
 from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.topologies.star import star
 
-PER_MESSAGE: Final = 7e-5
+PER_MESSAGE: Final = 1e-4
 PER_KERNEL: Final = 2e-5
 PER_ARRAY: Final = 6e-5
 """CPU seconds: of a message, of a call of a kernel, and of each array of the model in a step of a rank."""
@@ -57,6 +58,8 @@ def forecast(experiment: Experiment, obstacle: str) -> str | None:
     messages, num_kernels = _one_round(experiment)
     num_messages = rank_rounds * messages.total()
     seconds = PER_MESSAGE * num_messages
+    if experiment.timeline_steps == math.inf:  # writing a message's two events takes as long again
+        seconds += PER_MESSAGE * min(num_messages, MAX_EVENTS / 2)
     if not has_values:
         seconds += rank_rounds * (PER_KERNEL * num_kernels + PER_ARRAY * num_arrays * _unskipped(experiment))
     if seconds < SLOW:

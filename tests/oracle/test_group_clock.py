@@ -118,6 +118,23 @@ def test_skipped_steps_restarts_and_views_are_those_of_every_event(strategy, pol
     assert numbers(quick) == pytest.approx(numbers(plain), rel=1e-6)
 
 
+@pytest.mark.parametrize("outage", ["8 s", "30 s"])
+def test_local_steps_are_skipped_while_a_group_is_lost_or_waits_to_join(outage, monkeypatch):
+    scenario = scenario_of("islands", compute="constant", hosts="nvlink")
+    scenario |= {
+        "strategy": scenario["strategy"] | {"on_peer_loss": "drop", "period": 30},
+        "model": {"kind": "sized", "parameters": 1_000_000},
+        "faults": [{"kind": "crash", "rank": 0, "at": "5.2 s", "restart_after": outage}],
+        "max_steps": 70,
+    }
+    simulated = []
+    monkeypatch.setattr("psgdsim.sim.arrays.run.ArrayRun._report", lambda run: simulated.append(run.state()["steps"]))
+    quick, plain = by_group_clock(scenario), by_messages(scenario, has_shortcuts=True)
+    assert not {25, 55} & set(simulated)
+    assert sent(quick) == sent(plain)
+    assert numbers(quick) == pytest.approx(numbers(plain), rel=1e-6)
+
+
 @pytest.mark.parametrize(
     "compute",
     [

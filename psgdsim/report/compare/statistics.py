@@ -136,7 +136,7 @@ def waiting(result: RunResult) -> float:
     """Return the fraction of time that ranks spend waiting."""
     seconds = result.summary["seconds"]
     total = math.fsum(seconds.values())
-    return seconds["wait"] / total if total else math.nan
+    return round(seconds["wait"] / total, 12) if total else math.nan  # sums of times leave a rounding error
 
 
 def busiest_link(result: RunResult) -> float:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from psgdsim.base.display import Block, as_html, as_lines
 from psgdsim.models.base import Model
@@ -13,6 +13,7 @@ from psgdsim.report.explain.explanation import Bound as Bound
 from psgdsim.report.explain.explanation import Explanation as Explanation
 from psgdsim.report.explain.explanation import explain as explain_record
 from psgdsim.report.explain.records import Clock, record_of, simulate
+from psgdsim.report.units import number_text
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.read import objects_for
 from psgdsim.scenario.reading.objects import Data
@@ -40,7 +41,8 @@ class WhatIf(NamedTuple):
         step, before = self.seconds / max(1, self.steps), self.seconds_before / max(1, self.steps_before)
         change = f" ({100 * (step / before - 1):+.0f} %)" if before else ""
         yield f"a step takes {step:.4g} s instead of {before:.4g} s{change}"
-        yield f"{self.steps} steps take {self.seconds:.4g} s; {self.steps_before} took {self.seconds_before:.4g} s"
+        whole, whole_before = (number_text(each, 4) for each in (self.seconds, self.seconds_before))
+        yield f"{self.steps} steps take {whole} s; {self.steps_before} took {whole_before} s"
         if self.explanation is not None:
             yield self.explanation.table()
 
@@ -49,6 +51,17 @@ class WhatIf(NamedTuple):
 
     def _repr_html_(self) -> str:
         return as_html(self._blocks())
+
+
+class _OfElasticRun(WhatIf):
+    """Its steps have the samples of fewer workers. Further fields would break callers that unpack a `WhatIf`."""
+
+    workers: float
+    workers_before: float
+
+    def _blocks(self) -> Iterator[Block]:
+        yield f"{number_text(self.workers)} workers train on average instead of {number_text(self.workers_before)}"
+        yield from super()._blocks()
 
 
 def explain(folder: str | os.PathLike[str]) -> Explanation:
@@ -92,6 +105,16 @@ def what_if(
     run, objects = load_run(folder), objects_for(folder, model, data)
     now = simulate(run, objects, assignments_of(changes))
     is_known = run.summary["mode"] == "sim" and run.summary["status"] == "completed"
-    before = Clock(run.summary["time_s"], run.summary["steps"], None) if is_known else simulate(run, objects)
+    before = _clock_of(run.summary) if is_known else simulate(run, objects)
     explanation = None if now.record is None else explain_record(now.record)
-    return WhatIf(now.seconds, now.steps, before.seconds, before.steps, explanation)
+    found = WhatIf(now.seconds, now.steps, before.seconds, before.steps, explanation)
+    if all(each.mean_workers == each.world_size for each in (now, before)):
+        return found
+    elastic = _OfElasticRun(*found)
+    elastic.workers = now.mean_workers
+    elastic.workers_before = before.mean_workers
+    return elastic
+
+
+def _clock_of(summary: Mapping[str, Any]) -> Clock:
+    return Clock(summary["time_s"], summary["steps"], None, summary["world_size"], summary.get("membership"))

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import setting_advice
+from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.compat.settings import old_overrides
 from psgdsim.report.explain.causes import Network
 from psgdsim.report.explain.explanation import Record, Step
@@ -19,7 +19,7 @@ from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.progress import is_emulated
-from psgdsim.scenario.experiment import build, network
+from psgdsim.scenario.experiment import MAX_FULL, build, network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import Objects, WithObjects
@@ -37,11 +37,20 @@ class Clock(NamedTuple):
         seconds: the run's duration.
         steps: its number of steps.
         record: its events; None if there are too many ranks to record them.
+        world_size: its number of workers.
+        membership: as in `summary.json`; None unless the run is elastic.
     """
 
     seconds: float
     steps: int
     record: Record | None
+    world_size: int
+    membership: Mapping[str, Any] | None
+
+    @property
+    def mean_workers(self) -> float:
+        """The mean number of workers in a step."""
+        return (self.membership or {}).get("mean_workers") or self.world_size
 
 
 def record_of(run: RunResult) -> Record:
@@ -55,9 +64,11 @@ def record_of(run: RunResult) -> Record:
         raise PsgdsimError(f"{run.folder}: no step has ended; there is nothing to explain")
     events, is_cut = read_timeline(run.folder)
     if not events:
-        raise PsgdsimError(
-            f"{run.folder}: the run has no timeline; run it again with {setting_advice('trace', 'full')}"
-        )
+        advice = f"run it again with {setting_advice('trace', 'full')}"
+        if run.summary["world_size"] > MAX_FULL:
+            what_if = for_caller("--what-if", "what_if")
+            advice += f", which is slow, or with at most {MAX_FULL} ranks; {what_if} works without a timeline"
+        raise PsgdsimError(f"{run.folder}: the run has no timeline; {advice}")
     end, first_server = run.summary["time_s"], run.summary["world_size"]
     servers = range(first_server, first_server + run.summary.get("num_servers", 0))
     recoveries = _recoveries(run.summary.get("membership"), run.summary.get("restarts", ()))
@@ -120,7 +131,7 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
     num_steps = experiment.num_steps(outcome.rows)
     advisor = Advisor(changed.model_dump(mode="json"), links, outcome.time / max(1, num_steps))
     record = Record(events, steps, links, is_cut, 0.0, outcome.time, servers, recoveries, advisor.advice)
-    return Clock(outcome.time, num_steps, record if events else None)
+    return Clock(outcome.time, num_steps, record if events else None, experiment.world_size, membership)
 
 
 def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:

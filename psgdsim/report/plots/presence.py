@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -12,6 +13,9 @@ if TYPE_CHECKING:
 
 _UNITS: Final = {"days": 86400.0, "h": 3600.0, "min": 60.0}
 _STYLES: Final = {"training": COLOURS[0], "lost at a restart": COLOURS[3]}
+
+MAX_ROWS: Final = 64
+"""With more ranks, the gaps between single rows would look like outages."""
 
 _Span = tuple[float, float, Sequence[int]]
 
@@ -30,13 +34,27 @@ def draw_presence(axes: Axes, summary: Mapping[str, Any], until: float | None) -
         if start < each["time"] and each["time"] - each["lost_s"] < stop
     ]
     for colour, spans in zip(_STYLES.values(), (training, lost), strict=True):
-        for rank in range(size):
-            bars = [(start / scale, (stop - start) / scale) for start, stop, ranks in spans if rank in ranks]
-            axes.broken_barh(bars, (rank - 0.42, 0.84), facecolors=colour, linewidth=0)
+        for (first, num), times in _by_block(spans, size).items():
+            bars = [(start / scale, (stop - start) / scale) for start, stop in times]
+            axes.broken_barh(bars, (first - 0.42, num - 0.16), facecolors=colour, linewidth=0)
     handles = [Patch(color=colour, label=name) for name, colour in _STYLES.items()][: 1 + bool(lost)]
     axes.legend(handles=handles, loc="lower right", bbox_to_anchor=(1, 1), ncols=2, frameon=False)
     axes.set(xlim=(0, end / scale), ylim=(size - 0.5, -0.5), xlabel=f"time [{unit}]", ylabel="rank")
     axes.set_yticks(range(0, size, 1 + (size - 1) // 8))
+
+
+def _by_block(spans: Sequence[_Span], size: int) -> dict[tuple[int, int], list[tuple[float, float]]]:
+    """Return the times of each block of consecutive ranks [s], by its first rank and its number of ranks."""
+    if size <= MAX_ROWS:
+        return {(rank, 1): [(start, stop) for start, stop, ranks in spans if rank in ranks] for rank in range(size)}
+    blocks = defaultdict(list)
+    for start, stop, ranks in spans:
+        members = set(ranks)
+        firsts = sorted(rank for rank in members if rank - 1 not in members)
+        lasts = sorted(rank for rank in members if rank + 1 not in members)
+        for first, last in zip(firsts, lasts, strict=True):
+            blocks[first, last + 1 - first].append((start, stop))
+    return blocks
 
 
 def _training(summary: Mapping[str, Any]) -> Iterator[_Span]:

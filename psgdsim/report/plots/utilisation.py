@@ -9,12 +9,14 @@ from psgdsim.report.plots.colours import COLOURS
 from psgdsim.report.plots.curves import new_axes
 from psgdsim.report.plots.text import as_typed
 from psgdsim.report.series import link_utilisation
+from psgdsim.report.units import time_unit
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
     from psgdsim.runs.results import RunResult
 
+_LONG = 100.0  # shorter runs are drawn in the milliseconds of their timeline [s]
 _HEIGHT = 0.84
 _GREY = "0.45"
 
@@ -51,18 +53,20 @@ def plot_utilisation(
     rows = [(names[link], used[:, link], float(mean[link]), COLOURS[0]) for link in order[:num_links]]
     if others := order[num_links:]:
         rows.append((f"mean of {len(others)} others", used[:, others].mean(1), float(mean[others].mean()), _GREY))
+    end = edges[-1] if until is None else until
+    unit, scale = ("ms", 1e-3) if end < _LONG else time_unit(end)
     axes = new_axes(ax)
     full = max(1.0, *(float(values.max()) for _, values, _, _ in rows))  # the model `ideal` goes beyond a capacity
     for i, (_, values, average, colour) in enumerate(rows):
         bottom = i + _HEIGHT / 2
         axes.axhspan(bottom - _HEIGHT / full, bottom, facecolor="0.94", linewidth=0, zorder=0)
-        axes.stairs(bottom - _HEIGHT * values / full, edges * 1e3, baseline=bottom, fill=True, color=colour)
+        axes.stairs(bottom - _HEIGHT * values / full, edges / scale, baseline=bottom, fill=True, color=colour)
         axes.text(1.01, i, f"{average:.1%}", transform=axes.get_yaxis_transform(), va="center", fontsize=9)
     axes.text(1.01, 1.0, "mean", transform=axes.transAxes, va="bottom", fontsize=9, color=_GREY)
     axes.set_yticks(range(len(rows)), [as_typed(name) for name, _, _, _ in rows])
     axes.set_ylim(len(rows) - 0.5, -0.5)
-    axes.set_xlim(0, (edges[-1] if until is None else until) * 1e3)
-    axes.set_xlabel("time [ms]")
+    axes.set_xlim(0, end / scale)
+    axes.set_xlabel(f"time [{unit}]")
     axes.set_title(title or "", loc="left", fontsize="medium")
     axes.spines[["top", "right", "left"]].set_visible(False)
     axes.tick_params(axis="y", length=0)

@@ -144,7 +144,7 @@ def progress_line(
         parts.append(f"loss {loss:.4f}")
     if accuracy is not None:
         parts.append(f"accuracy {accuracy:.4f}")
-    parts.append(f"{nbytes / 1e6:.1f} MB sent")
+    parts.append(f"{nbytes / 1e6:.1f} MB sent" if nbytes < 1e12 else f"{nbytes / 1e12:,.1f} TB sent")
     if math.isfinite(left):
         parts.append(f"{left:.0f} s left")
     return "  ".join(parts)

@@ -372,6 +372,20 @@ def _after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
     return f"the run ended at {outcome.time:.6g} s, so {UNUSED}: {listed}{advice}"
 
 
+def _paused_past_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Warn if an elastic run has waited for workers so long that it cannot be compared with others of its length."""
+    limit = experiment.task.schedule.max_time
+    if limit is None or outcome.membership is None:
+        return None
+    pauses = (min(change.recover_s, change.time - limit) for change in outcome.membership.changes)
+    if max(pauses, default=0.0) <= limit / 10:
+        return None
+    return (
+        f"the run ended at {outcome.time:,.1f} s, long after max_time ({limit:,.1f} s), which does not end a wait for "
+        "workers; its efficiency includes all of that wait"
+    )
+
+
 def _dated(experiment: Experiment) -> Iterator[tuple[str, PartSpec, float]]:
     """Yield the path, spec and start time [s] of each part that starts at a given time."""
     scenario = experiment.scenario
@@ -440,6 +454,7 @@ CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     _unused_codec,
     _unused_codec_rate,
     _after_the_end,
+    _paused_past_the_end,
     _arriving_together,
     _renamed_columns,
     _estimated_codec_time,

@@ -78,6 +78,10 @@ class Members:
         """Return the first step after which the members may change without a further fault, and the first time [s]."""
         return (math.inf, math.inf) if self._loss is None else (0, 0.0)
 
+    def is_between_votes(self, _step: int, /) -> bool:
+        """Return whether a step had no vote, and further such steps have the same workers until the next fault."""
+        return False
+
     def skip(self, step: int, num_steps: int, seconds: float) -> None:
         """Record that the rounds after a step pass like the one that it has ended."""
 
@@ -264,6 +268,12 @@ class Views(Members):
     def next_change(self) -> tuple[float, float]:
         """Return the first step after which a new view may begin without a further fault, and the first time [s]."""
         return self._quorum.state.next_change()
+
+    def is_between_votes(self, step: int, /) -> bool:
+        """Return whether a step had no vote, and further such steps have the same workers until the next fault."""
+        workers = self.workers
+        will_stop = (workers.began <= workers.stops) & (workers.stops < math.inf)
+        return self._loss is None and self._quorum.state.committed < step and not will_stop.any()
 
     def skip(self, step: int, num_steps: int, seconds: float) -> None:
         """Record that the rounds after a step pass like the one that it has ended."""

@@ -65,7 +65,8 @@ class Repeats:
     def _limits(self, step: int) -> tuple[float, float]:
         cluster = self._cluster
         schedule = cluster.experiment.task.schedule
-        join_step, join_time = self._members.next_change()
+        is_local = self._period == 1 and self._members.is_between_votes(step)
+        join_step, join_time = (math.inf, math.inf) if is_local else self._members.next_change()
         fault_step = min(cluster.outages.strikes.next_step(step), cluster.slowdowns.strikes.next_step(step))
         next_step = min(schedule.last_step, self._restarts.next_step(step), fault_step - 1, join_step)
         fault_time = min(cluster.outages.next_time, cluster.slowdowns.next_time(self._members.workers.began.min()))

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
+from time import monotonic
 from typing import Any, Final
 
 from psgdsim.base.errors import Interrupted, RankFailed
+from psgdsim.base.log import logger
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.signals import signals_to
 from psgdsim.core.trace import Journal, Outcome, Progress
@@ -27,6 +30,10 @@ from psgdsim.sim.recovery.resuming import without_state
 
 FEW_IN_ALL_TO_ALL: Final = 64
 """Estimates of all-to-alls are the least accurate, so up to this many workers send their messages instead."""
+
+PATIENCE: Final = 15.0
+LONG_MINUTES: Final = 3
+"""After `PATIENCE` seconds, a run that will take at least this long says so."""
 
 ESTIMATED: Final = (
     "the times of collectives that meet other traffic, slow starts or faults are estimates, mostly within 2 %; "
@@ -51,6 +58,7 @@ class ArrayRun:
         self._cluster = Cluster(experiment, on_estimate or self._on_estimate)
         self.census = self._cluster.census
         self._has_estimates = False
+        self._began = monotonic()
         self._failure = Failure(self._cluster.env)
         is_elastic = experiment.strategy.recovery.elasticity is not None
         self._members = Views(self._cluster) if is_elastic else Members(self._cluster)
@@ -156,6 +164,19 @@ class ArrayRun:
             self._progress(state["time_s"], state["steps"], last_step, None, state["bytes"]["total"])
         if self._journal is not None and self._journal.is_due:
             self._journal.write(self)
+        if self._journal is not None and monotonic() - self._began > PATIENCE:
+            self._tell_if_long()
+
+    def _tell_if_long(self) -> None:
+        """Say once how long a run of many steps will take, judging by its first ones."""
+        schedule = self._experiment.task.schedule
+        by_steps = self._cluster.books.last_step / schedule.last_step
+        done = max(by_steps, self._cluster.env.now / (schedule.max_time or math.inf))
+        minutes = (monotonic() - self._began) / done / 60 if done else 0.0
+        self._began = math.inf
+        if minutes >= LONG_MINUTES:
+            why = "" if self._experiment.compute.is_steady else "because of compute, no step repeats another; "
+            logger.info(f"{why}this run takes about {minutes:,.0f} minutes")
 
     def state(self) -> dict[str, Any]:
         """Return the run's progress."""

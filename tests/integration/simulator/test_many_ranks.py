@@ -7,12 +7,16 @@ import signal
 import pytest
 
 import psgdsim
-from psgdsim.base.errors import RankFailed
+from psgdsim import collectives
+from psgdsim.base.errors import PsgdsimError, RankFailed
+from psgdsim.report import plot_timeline
 from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import ways
 from psgdsim.sim.forecast import forecast
+from psgdsim.testing.programs import sized, time_program
+from psgdsim.topologies import star
 
 JOB = {
     "name": "many",
@@ -141,3 +145,32 @@ def test_the_forecast_comes_before_the_first_step_and_only_in_slow_runs(monkeypa
     tree = JOB | {"strategy": {"kind": "all_reduce", "algorithm": "tree"}, "max_steps": 1}
     psgdsim.run(tree, out="run", announce=said.append, progress=lambda *_: said.append("a step"))
     assert said[said.index("a step") - 1].startswith("because of strategy")
+
+
+def test_a_long_run_of_random_steps_says_so_once(monkeypatch):
+    monkeypatch.setattr("psgdsim.sim.arrays.run.PATIENCE", 0.0)
+    monkeypatch.setattr("psgdsim.sim.arrays.run.LONG_MINUTES", 0)
+    log = (run(max_steps=None, max_time="5 s").folder / "log.txt").read_text(encoding="utf-8")
+    assert log.count("because of compute, no step repeats another; this run takes about") == 1
+
+
+def test_the_tools_show_a_lost_group_among_many():
+    elastic = HSDP["strategy"] | {"on_peer_loss": "drop"}
+    result = run(world_size=1200, strategy=elastic, faults=[{"kind": "crash", "rank": 9, "at": "0.1 s"}])
+    assert "1,196 on average" in str(result)
+    assert "1,192 workers train on average instead of 1,196" in str(psgdsim.what_if(result, "strategy.shard.group=8"))
+    bars = [path.get_extents() for each in plot_timeline(result).collections for path in each.get_paths()]
+    assert [(round(bar.y0), round(bar.y1)) for bar in bars] == [(0, 1199), (0, 7), (12, 1199)]
+    with pytest.raises(PsgdsimError, match="or with at most 64 ranks"):
+        result.explain()
+
+
+def test_a_wait_far_past_max_time_is_named():
+    crash = {"kind": "crash", "rank": 9, "at": "1.5 s", "restart_after": "100 s"}
+    result = run(strategy={"kind": "all_reduce", "on_peer_loss": "wait"}, faults=[crash], max_time="3 s")
+    assert "long after max_time (3.0 s)" in " ".join(result.summary["remarks"])
+
+
+def test_a_tree_in_place_of_a_vector_gets_advice():
+    with pytest.raises(PsgdsimError, match=r"expected one vector; got a dict.*RAVEL"):
+        time_program(lambda node: collectives.ring_all_reduce(node, {"w": sized(8)}, tag="sum"), 3, star(1e9, 0.0))
