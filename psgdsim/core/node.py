@@ -67,6 +67,8 @@ class Kernel:
         donating: the same bits as `function`, but it may overwrite arguments that the program never uses again, except
             the models of a checkpoint. Real mode calls it unless it keeps earlier states, to save or repeat a step.
             A copy of the kernel with another `function` must replace this too.
+        is_reduction: whether its first two arguments are lists with an entry for each worker, whose length does not
+            affect the shapes of its result; a weighted sum is.
     """
 
     name: str
@@ -87,6 +89,7 @@ class Kernel:
     has_template: bool = False
     chained: Callable[..., Any] | None = None
     donating: Callable[..., Any] | None = None
+    is_reduction: bool = False
 
 
 @dataclass(frozen=True)

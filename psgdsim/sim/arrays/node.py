@@ -67,8 +67,8 @@ class ArrayNode(Node):
     def _shapes_of(self, kernel: Kernel, arguments: tuple[Any, ...]) -> PyTree:
         if kernel.forwards is not None:
             return tuple(arguments[place] for place in kernel.forwards)
-        if kernel.is_weighted_sum:  # two terms give its shapes, and tracing thousands takes minutes
-            arguments = tuple(each[:2] for each in arguments)
+        if kernel.is_weighted_sum or kernel.is_reduction:  # tracing thousands of terms would take minutes
+            arguments = (arguments[0][:2], arguments[1][:2], *arguments[2:])
         result = self._cluster.shapes.call(kernel, arguments)
         return result if kernel.judge is None else result[0]
 

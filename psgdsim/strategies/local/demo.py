@@ -192,7 +192,8 @@ class _SparseMean(Stateful):
 
 @functools.lru_cache(maxsize=16)
 def _kernels(top: TopOfChunks) -> tuple[Kernel, Kernel]:
-    return Kernel("extract", lazy_jit(top.extract), "codec"), Kernel("merge", lazy_jit(top.merge), "codec")
+    extract = Kernel("extract", lazy_jit(top.extract), "codec")
+    return extract, Kernel("merge", lazy_jit(top.merge), "codec", is_reduction=True)
 
 
 def _first_residual(like: PyTree) -> Any:
