@@ -193,7 +193,11 @@ class SimJob:
         self._num_waiters = 0
         self._unheard: BaseException | None = None
         siblings[self] = None
-        self._running = Running(env, coroutine, self._on_end)
+        try:
+            self._running = Running(env, coroutine, self._on_end)
+        except BaseException:  # such as `Parted`, which leaves nothing to cancel
+            siblings.pop(self, None)
+            raise
 
     def _on_end(self, running: Running) -> None:
         self._siblings.pop(self, None)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import signal
+from typing import get_args
 
 import pytest
+from drawn_jobs import by_messages
 
 import psgdsim
 from psgdsim import collectives
@@ -15,6 +17,8 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import ways
 from psgdsim.sim.forecast import forecast
+from psgdsim.sim.run import run_sim
+from psgdsim.strategies.common.averaging import Algorithm
 from psgdsim.testing.programs import sized, time_program
 from psgdsim.topologies import star
 
@@ -60,6 +64,14 @@ def run(out="run", **changes):
 )
 def test_ordinary_keys_keep_the_group_clock(changes):
     assert run(**changes).summary["ways"] == ["no values", "group clock"]
+
+
+@pytest.mark.parametrize("algorithm", get_args(Algorithm))
+def test_every_algorithm_has_the_time_of_its_messages_with_or_without_a_price(algorithm):
+    settings = {"hierarchical": {"group_size": 4}, "leaders": {"group_size": 4}, "pipelined_tree": {"segments": 1}}
+    strategy = {"kind": "all_reduce", "algorithm": algorithm, **settings.get(algorithm, {})}
+    scenario = JOB | {"world_size": 20, "max_steps": 1, "strategy": strategy}
+    assert run_sim(build(from_dict(scenario))).time == pytest.approx(by_messages(scenario).time, rel=1e-6)
 
 
 def test_estimates_are_named_and_neither_small_nor_exact_runs_have_any():
