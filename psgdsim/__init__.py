@@ -22,6 +22,7 @@ __all__ = [
     "explain",
     "load_run",
     "load_sweep",
+    "log",
     "plan",
     "plot",
     "register_aggregation",
@@ -66,6 +67,7 @@ if _typing.TYPE_CHECKING:
     from psgdsim.runs.resume import resume as resume
     from psgdsim.runs.run import run as run
     from psgdsim.scenario import Scenario as Scenario
+    from psgdsim.scripts.metrics import log as log
     from psgdsim.strategies.base import register_strategy as register_strategy
     from psgdsim.strategies.common.aggregation import register_aggregation as register_aggregation
     from psgdsim.strategies.common.attacks import register_attack as register_attack
@@ -82,6 +84,7 @@ else:
         "explain": "explanations",
         "load_run": "runs.results",
         "load_sweep": "sweeps",
+        "log": "scripts.metrics",
         "plan": "planning",
         "plot": "comparisons",
         "register_aggregation": "strategies.common.aggregation",

@@ -33,8 +33,11 @@ def place_of(top: str) -> Path | None:
 def source_files(top: str) -> dict[str, Path]:
     """Return the source files of a top-level module and of the siblings that it imports, by their relative paths."""
     place = place_of(top)
-    if place is None:
-        return {}
+    return {} if place is None else files_around(place)
+
+
+def files_around(place: Path) -> dict[str, Path]:
+    """Return the same as `source_files`, given the module's file or the package's folder."""
     home = place.parent
     siblings = _siblings(home)
     todo, found = [place], dict[str, Path]()

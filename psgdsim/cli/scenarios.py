@@ -100,6 +100,7 @@ def _search_faults(file: Path, scenario: Scenario, num_scripts: int) -> None:
 
 def _check(file: Path, overrides: Sequence[str]) -> Scenario:
     from psgdsim.runs import dry_run
+    from psgdsim.runs.preflight import check_script
     from psgdsim.scenario import load
     from psgdsim.scenario.building.memory import check_memory
     from psgdsim.scenario.experiment import read_files
@@ -107,6 +108,12 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
 
     scenario = load(file, overrides)
     read_files(scenario)
+    if scenario.script is not None:
+        check_script(scenario, "sim")
+        typer.echo(
+            f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.script.name}, which was not run"
+        )
+        return scenario
     check_memory(scenario)
     if dry_run.is_needed(scenario):
         experiment = dry_run.dry_run(scenario.model_copy(update={"sweep": None}))

@@ -19,6 +19,7 @@ from psgdsim.core.trace import Outcome, Progress, Watcher
 from psgdsim.real.launchers import devices
 from psgdsim.runs.folder import Start, create, discard, record_device, write_results
 from psgdsim.runs.judge import check_divergence, judge
+from psgdsim.runs.of_scripts.execute import execute_script
 from psgdsim.runs.preflight import Mode, refuse_if_ended
 from psgdsim.runs.restarts import Attempts
 from psgdsim.runs.results import RunResult
@@ -73,6 +74,8 @@ def execute(
 
     See `psgdsim.run` for the arguments. The folder is announced unless the user has named it.
     """
+    if resolved.script is not None:
+        return execute_script(resolved, mode, folder, start, machines, progress, stage, is_named=is_named)
     prepared = prepare(resolved, mode, start, stage)
     refuse_if_ended(folder, replace(prepared.experiment, resumed=start.state))
     return execute_prepared(prepared, folder, start, machines, progress, stage, is_named=is_named)

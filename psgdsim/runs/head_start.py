@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results.identity import CODE, Identity, settings_of
@@ -18,9 +18,13 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
 from psgdsim.scenario.schema import TIME_KEYS
+from psgdsim.scripts import files
 
 if TYPE_CHECKING:
     from psgdsim.sim.values.shapes import Shapes
+
+_OF_EXECUTION: Final = ("world_size", "seed", "max_steps", "target", "target_accuracy")
+"""With `script`, the only keys that a script's execution depends on."""
 
 
 class HeadStart(NamedTuple):
@@ -102,13 +106,18 @@ def _untimed_settings(scenario: Scenario) -> dict[str, Any]:
 
 def can_share_values(scenario: Scenario) -> bool:
     """Whether a scenario's simulation has values that also serve the scenarios that differ only in their clock."""
+    if scenario.script is not None:
+        return scenario.max_time is None and scenario.script.record is None
     return scenario.checkpoint is None and scenario.model.build().has_values and is_time_free(scenario)
 
 
 def values_key(scenario: Scenario, identity: Identity) -> str:
     """Return the key of a run without its clock, and without the files that only the clock reads."""
     untimed = _untimed_settings(scenario)
+    if scenario.script is not None:
+        untimed = {name: value for name, value in untimed.items() if name in _OF_EXECUTION}
+        untimed["script"] = scenario.script.model_dump(mode="json", exclude={"backend"})
     text = json.dumps(untimed)
-    is_read = {name: name.startswith(CODE) or json.dumps(name) in text for name in identity.inputs}
+    is_read = {name: name.startswith((*CODE, files.PREFIX)) or json.dumps(name) in text for name in identity.inputs}
     inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}
     return replace(identity, settings=untimed, inputs=inputs).key

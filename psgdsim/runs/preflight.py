@@ -17,6 +17,7 @@ from psgdsim.scenario.building.privacy import ends_at_epsilon
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.experiment import Experiment, limit_key
+from psgdsim.scripts import files, record, recording
 
 Mode = Literal["sim", "real"]
 
@@ -28,10 +29,28 @@ def check(
     hosts: str | os.PathLike[str] | Hosts | None = None,
 ) -> tuple[Path, Hosts | None]:
     """Validate a new run; return its folder and its machines. See `psgdsim.run` for the arguments."""
+    if resolved.script is not None:
+        check_script(resolved, mode, has_hosts=hosts is not None)
     if mode == "real":
         _refuse_simulation_only(resolved)
     machines = read_hosts(hosts, mode, resolved)
     return _choose_folder(resolved.name, mode, out), machines
+
+
+def check_script(resolved: Scenario, mode: Mode, *, has_hosts: bool = False) -> None:
+    """Raise `ScenarioError` if a scenario's script cannot be started, or its record does not fit; run nothing."""
+    script = resolved.script
+    assert script is not None
+    files.check(script)
+    if mode == "real" and (script.record is not None or not script.values):
+        key = "record" if script.values else "values"
+        raise ScenarioError(f"script.{key}: real mode runs the script, with values: use {for_simulation()}")
+    if script.record is not None:
+        num = record.read(Path(script.record)).world_size
+        if num != resolved.world_size:
+            raise ScenarioError(f"world_size: expected {num}, as in {script.name}; got {resolved.world_size}")
+    elif script.values and not has_hosts:
+        recording.check_memory(resolved.world_size)
 
 
 def read_hosts(path: str | os.PathLike[str] | Hosts | None, mode: Mode, resolved: Scenario) -> Hosts | None:
@@ -79,7 +98,7 @@ def _refuse_simulation_only(resolved: Scenario) -> None:
                 f"{key}: real mode cannot carry these out; got {len(getattr(resolved, key))} in scenario "
                 f"{resolved.name!r}: use {emulation}, {for_simulation()}, or {setting_advice(key, '[]')}"
             )
-    if not resolved.model.build().has_values:
+    if resolved.script is None and not resolved.model.build().has_values:
         raise ScenarioError(
             f"model: {resolved.model.kind!r} has no values that could be trained for real: use {for_simulation()}"
         )

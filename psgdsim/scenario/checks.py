@@ -34,7 +34,7 @@ def _broken_row_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
     rows, global_rows, ranks = (values.get(key) for key in ("batch_size", "global_batch_size", "world_size"))
     if rows is not None and global_rows is not None:
         yield ("global_batch_size",), "expected either batch_size or global_batch_size; got both"
-    if rows is None and global_rows is None:
+    if rows is None and global_rows is None and values.get("script") is None:
         yield (
             ("batch_size",),
             "required: samples per rank and step (or global_batch_size: samples per step over all ranks)",
@@ -44,7 +44,7 @@ def _broken_row_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
 
 
 def _broken_stop_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
-    has_stop = any(values.get(key) is not None for key in ("epochs", "max_steps", "max_time"))
+    has_stop = any(values.get(key) is not None for key in ("epochs", "max_steps", "max_time", "script"))
     targets = [key for key in ("target_accuracy", "target") if values.get(key) is not None]
     evaluate = values.get("evaluate")
     every = evaluate.get("every", "") if isinstance(evaluate, Mapping) else getattr(evaluate, "every", "")

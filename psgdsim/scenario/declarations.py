@@ -26,6 +26,7 @@ class Key:
         is_planned: whether `plan` chooses its value, so that it cannot be the key of `--over`.
         in_real_mode: if real mode sets the key to null, what holds there instead, for a warning. Simulations that are
             compared with real runs then set it to null too.
+        with_script: if a scenario with a `script` must leave the key at its default, the reason.
     """
 
     affects: Affects
@@ -34,6 +35,7 @@ class Key:
     sets_batch_time: bool = False
     is_planned: bool = False
     in_real_mode: str | None = None
+    with_script: str | None = None
 
 
 def key(affects: Affects, description: str, default: Any = PydanticUndefined, **traits: Any) -> Any:

@@ -9,6 +9,7 @@ from pydantic.json_schema import GenerateJsonSchema
 from psgdsim.base.registry import Part
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.script import STAND_INS
 from psgdsim.scenario.spec import FAMILY_KEY, PartSpec, parameters_model
 
 DIALECT = "https://json-schema.org/draft/2020-12/schema"
@@ -26,6 +27,8 @@ def json_schema() -> dict[str, Any]:
     schema = Scenario.model_json_schema(schema_generator=_Generator)
     files = {"type": ["string", "array", "null"], "items": {"type": "string"}}
     schema["properties"]["include"] = {"description": "files whose keys replace those above this line", **files}
+    schema["required"] = [key for key in schema["required"] if key not in STAND_INS]
+    schema["anyOf"] = [{"required": list(STAND_INS)}, {"required": ["script"]}]
     definitions = schema.pop("$defs", {})
     for family in FAMILIES.values():
         definitions[_key(family.name)] = {

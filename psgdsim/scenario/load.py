@@ -25,7 +25,9 @@ from psgdsim.scenario.reading.diagnostics import Problem, problems_of, scenario_
 from psgdsim.scenario.reading.objects import WithObjects, held_objects, homes, known
 from psgdsim.scenario.reading.overrides import apply_overrides
 from psgdsim.scenario.reading.own_parts import is_current
+from psgdsim.scenario.reading.script_text import read_script_as_written
 from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.script import broken_script_rules
 from psgdsim.scenario.yaml.document import Document
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse
 from psgdsim.scenario.yaml.writer import without_numpy, write
@@ -37,6 +39,8 @@ INCLUDE: Final = "include"
 
 MAX_INCLUDED: Final = 64
 """The maximum total number of included files; this also stops circular includes."""
+
+_NUMBER: Final = re.compile(r"[-+.\d][\w.+-]*")
 
 Source = Scenario | Mapping[str, Any] | str | os.PathLike[str]
 
@@ -225,12 +229,15 @@ def _resolve(
     with known(document.data, given.objects):
         apply_overrides(document, [change for change in changes if change not in of_plugins])
     given.complete(document.data)
+    read_script_as_written(document, folder)
     with known(document.data, given.objects):  # an override may have named another object
         return _validated(document)
 
 
 def _validated(document: Document) -> Scenario:
     _keep_labels(document)
+    if problems := [Problem(path, message, is_key=True) for path, message in broken_script_rules(document.data)]:
+        raise scenario_error(problems, document)
     try:
         return Scenario.model_validate(document.data)
     except ValidationError as error:
@@ -248,10 +255,8 @@ def _keep_labels(document: Document) -> None:
     for label, entries in lists.items():
         for i, entry in enumerate(entries if isinstance(entries, list) else ()):
             if isinstance(entry, dict) and type(entry.get("name")) in (int, float):
-                mark = document.place(("sweep", "settings", *label, i, "name"), is_key=False)[1]
-                line = "" if mark is None else (mark.text or document.text).splitlines()[mark.line - 1]
-                written = mark and re.match(r"[-+.\d][\w.+-]*", line[mark.column - 1 :])
-                entry["name"] = written[0] if written else entry["name"]
+                written = document.word_at(("sweep", "settings", *label, i, "name"), _NUMBER)
+                entry["name"] = written or entry["name"]
 
 
 def _include(document: Document, folder: Path, count: Iterator[int] | None = None) -> None:

@@ -15,8 +15,10 @@ from pydantic import (
     Field,
     PlainSerializer,
     PlainValidator,
+    SerializerFunctionWrapHandler,
     Strict,
     WithJsonSchema,
+    model_serializer,
     model_validator,
 )
 from pydantic_core import InitErrorDetails, ValidationError
@@ -34,6 +36,7 @@ from psgdsim.scenario.declarations import declarations_of, declared, key
 from psgdsim.scenario.disturbances.changes import Change
 from psgdsim.scenario.disturbances.faults import Fault
 from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.script import STAND_INS, Script, misfits_of_script, with_stand_ins
 from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, blame, custom, read_spec
 from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.scenario.yaml.document import Path
@@ -287,6 +290,12 @@ class Scenario(Section):
     world_size: Annotated[int, Field(ge=1, le=MAX_WORLD_SIZE)] = key(
         "values", "number of workers", is_condition=True, sets_batch_time=True
     )
+    script: Script | None = key(
+        "values",
+        "a program for torchrun, in place of model, data, optimizer and strategy",
+        default=None,
+        sets_batch_time=True,
+    )
     model: Annotated[PartSpec, SpecOf(FAMILIES["models"])] = key("values", "the model", sets_batch_time=True)
     data: Annotated[DataSpec, SpecOf(FAMILIES["datasets"])] = key(
         "values", "the data set, and how its samples are divided among the workers", sets_batch_time=True
@@ -309,6 +318,7 @@ class Scenario(Section):
         "how updates are compressed for the network",
         default=read_spec(FAMILIES["codecs"], {"kind": "identity"}),
         is_planned=True,
+        with_script="it compresses by itself, as with a DDP hook",
     )
     topology: Annotated[PartSpec, SpecOf(FAMILIES["topologies"])] = key("clock", "the network")
     hosts: Hosts = key("clock", "machines, and the ranks on each", default=Hosts())
@@ -333,11 +343,13 @@ class Scenario(Section):
         "simulated speed of encoding and decoding, by the larger of input and output; null for the time on the "
         "device of compute (see flops), or else for no time",
         default=None,
+        with_script="compute covers all its operations",
     )
     server_rate: Annotated[Throughput, Field(gt=0)] | None = key(
         "clock",
         "simulated speed of a server's sums and updates, by the bytes that they read; null for no time",
         default=None,
+        with_script="compute covers all its operations",
     )
     timed_as: TimedAs | None = key(
         "values",
@@ -346,15 +358,22 @@ class Scenario(Section):
         is_condition=True,
         sets_batch_time=True,
         in_real_mode="times and bytes are those of the model that is trained",
+        with_script="script.values: false times a model of any size",
     )
     on_nonfinite: Literal["fail", "skip"] | None = key(
         "values",
         "what to do with updates that contain NaN or infinity: fail ends the run; skip sends zeros "
         "instead; null is fail, but with codec identity the run only reports it at the end",
         default=None,
+        with_script="psgdsim changes none of its values",
     )
     epochs: Count | None = key(
-        "values", "stop after this many passes over the data", default=None, on_resume="stop rule", is_planned=True
+        "values",
+        "stop after this many passes over the data",
+        default=None,
+        on_resume="stop rule",
+        is_planned=True,
+        with_script="its epochs are unknown; use max_steps, or its own arguments",
     )
     max_steps: Annotated[int, Field(ge=0)] | None = key(
         "values",
@@ -387,6 +406,7 @@ class Scenario(Section):
         default=None,
         on_resume="free",
         is_planned=True,
+        with_script="it cannot be resumed; it may save its own checkpoints",
     )
     execution: Literal["exact", "batched"] = key(
         "values",
@@ -430,6 +450,16 @@ class Scenario(Section):
         """The number of workers and servers."""
         return self.world_size + self.num_servers
 
+    @model_validator(mode="before")
+    @classmethod
+    def _completed(cls, data: Any) -> Any:
+        return with_stand_ins(data)
+
+    @model_serializer(mode="wrap")
+    def _as_written(self, write_all: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        left_out = () if self.script is None else STAND_INS
+        return {name: value for name, value in write_all(self).items() if name not in left_out}
+
     @model_validator(mode="after")
     def _fits_together(self) -> Scenario:
         problems = broken_rules({name: getattr(self, name) for name in type(self).model_fields})
@@ -437,10 +467,10 @@ class Scenario(Section):
             try:
                 self._choose_automatic_parameters()
                 self.strategy.build().check(self.world_size, self.codec.build())
-                problems = list(misfits(self))
+                problems = list(misfits(self) if self.script is None else misfits_of_script(self))
             except (ValueError, PsgdsimError) as error:
                 problems = [blame(str(error), ("strategy",), self.strategy, type(self).model_fields)]
-            if self.codec.build().pack is not None and not self.model.build().has_values:
+            if self.codec.build().pack is not None and not (self.script or self.model.build().has_values):
                 size = f"expected messages of one size with model {self.model.kind!r}, which has no values"
                 problems.append((("codec",), f"{size}; got {self.codec.kind!r}, whose messages depend on them"))
             problems += list(self._broken_machine_rules()) or self._broken_event_rules()

@@ -19,6 +19,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.reading.own_parts import specs_of, unlisted_modules
 from psgdsim.scenario.spec import DataSpec, PartSpec
+from psgdsim.scripts.files import files_of
 
 SETTLED: Final = 2.0
 """Seconds after which another change to a file is sure to change its time stamps, on any file system."""
@@ -33,6 +34,7 @@ def input_files(scenario: Scenario) -> dict[str, Files]:
     specs = specs_of(scenario)
     paths = {path: _files(path) for spec in specs for path in _paths(spec)}
     paths |= {name: named(name, files) for name, files in model_files(scenario).items()}
+    paths |= {} if scenario.script is None else files_of(scenario.script)
     return {**dict(sorted(paths.items())), **_plugin_files(scenario, specs)}
 
 

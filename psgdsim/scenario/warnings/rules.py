@@ -382,7 +382,7 @@ def _unused_codec_rate(experiment: Experiment, outcome: Outcome) -> str | None:
     return None if has_coded else "codec_rate has no effect without a codec: nothing was encoded"
 
 
-def _after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
+def after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn about events scheduled after the end of the run, such as a trace with absolute timestamps."""
     late = [
         f"{place} ({spec.kind}) {'has no row that holds' if math.isinf(begin) else f'begins at {begin:.12g} s'}"
@@ -477,7 +477,7 @@ CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     has_not_learnt,
     _unused_codec,
     _unused_codec_rate,
-    _after_the_end,
+    after_the_end,
     skipped_faults,
     paused_past_the_end,
     _arriving_together,

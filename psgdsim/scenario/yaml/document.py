@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -58,6 +59,13 @@ class Document:
             if mark is not None:
                 return self.source, mark
         return self.source, None
+
+    def word_at(self, path: Path, word: re.Pattern[str]) -> str | None:
+        """Return the beginning of a value as it is written; None if that is unknown, or does not match."""
+        mark = self.place(path, is_key=False)[1]
+        line = "" if mark is None else (mark.text or self.text).splitlines()[mark.line - 1]
+        found = mark and word.match(line, mark.column - 1)
+        return found[0] if found else None
 
 
 def quote(text: str, mark: Mark) -> str:

@@ -1,0 +1,107 @@
+"""Simulate a script's record on a scenario's network."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.units import horizon
+from psgdsim.core.compute_times.devices import FLOPS_PER_BYTE, Accelerator
+from psgdsim.core.trace import Outcome, Progress
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.schema import Evaluation
+from psgdsim.scenario.script import Backend
+from psgdsim.scenario.spec import read_spec
+from psgdsim.scripts.record import Line, Record
+
+FLOPS_PER_BYTE_OF_CPU: Final = 5
+"""The operations that one core computes in the time in which it moves a byte, roughly."""
+
+
+class Timed(NamedTuple):
+    """A simulation, and the time for which a rank has waited for each line of the script, on average [s]."""
+
+    experiment: Experiment
+    outcome: Outcome
+    waited: Counter[Line]
+
+
+def backend_of(scenario: Scenario) -> Backend:
+    """Return the library whose algorithms and streams a simulation has."""
+    assert scenario.script is not None
+    return scenario.script.backend or ("gloo" if scenario.compute.build().is_measured else "nccl")
+
+
+def without_steps(scenario: Scenario) -> Experiment:
+    """Return the experiment of a scenario's stand-ins, for what is known of a run before its script has run."""
+    experiment = build(_for_clock(scenario, scenario.max_steps), is_timed=False)
+    return replace(experiment, scenario=scenario)
+
+
+def _for_clock(scenario: Scenario, num_steps: int | None) -> Scenario:
+    """Return a scenario in which each rank has one sample, and only a number of steps ends the run."""
+    ends = {"max_steps": num_steps, "max_time": None, "target": None, "target_accuracy": None}
+    samples = {"batch_size": 1, "global_batch_size": None, "evaluate": Evaluation(every=None)}
+    assert scenario.script is not None
+    script = scenario.script.model_copy(update={"backend": backend_of(scenario)})
+    return scenario.model_copy(update={**ends, **samples, "script": script})
+
+
+def simulate(scenario: Scenario, record: Record, num_steps: int, progress: Progress | None = None) -> Timed:
+    """Simulate the first steps of a record, or fewer if `max_time` is over before."""
+    if scenario.trace == "off" and record.has_values:  # the rows of `evals.csv` need the time of their steps
+        scenario = scenario.model_copy(update={"trace": "steps"})
+    if scenario.max_time is not None:
+        # The clock cannot stop by itself: a rank may need a message of its peer's next step.
+        ends = step_ends(_simulate(scenario.model_copy(update={"trace": "steps"}), record, num_steps, None).outcome)
+        num_steps = next((step for step, time in ends.items() if horizon(time) >= scenario.max_time), num_steps)
+    return _simulate(scenario, record, num_steps, progress)
+
+
+def step_ends(outcome: Outcome) -> dict[int, float]:
+    """Return when the last rank has ended each step [s], in the order of the steps."""
+    ends: dict[int, float] = {}
+    for row in outcome.rows:
+        ends[row["step"]] = max(row["time"], ends.get(row["step"], 0.0))
+    return dict(sorted(ends.items()))
+
+
+def _simulate(scenario: Scenario, record: Record, num_steps: int, progress: Progress | None) -> Timed:
+    from psgdsim.scripts.timing import backends
+    from psgdsim.scripts.timing.program import Replay
+    from psgdsim.scripts.timing.work import Work
+    from psgdsim.sim.run import run_sim
+    from psgdsim.sim.ways import has_fluid_messages
+
+    work = Work(record, _device(scenario, record))
+    experiment = build(_with_known_compute(_for_clock(scenario, num_steps), work.usual))
+    is_gloo = backend_of(scenario) == "gloo"
+    backend = backends.gloo() if is_gloo else backends.nccl(has_chunks=has_fluid_messages(experiment))
+    replay = Replay(record, num_steps, work, backend)
+    experiment = replace(experiment, strategy=replay.strategy())
+    outcome = run_sim(experiment, progress)
+    total = sum(replay.waited.values(), Counter[Line]())
+    return Timed(experiment, outcome, Counter({line: each / len(replay.waited) for line, each in total.items()}))
+
+
+def _device(scenario: Scenario, record: Record) -> Accelerator | None:
+    """Return the device that gives the computations their times or their proportions; None for those measured."""
+    compute = scenario.compute.build()
+    if compute.is_measured:
+        if not record.has_values or any(own.device not in ("cpu", "") for own in record.ranks):
+            raise ScenarioError("compute: expected flops or a given time, as only a CPU's times are measured")
+        return None
+    ratio = FLOPS_PER_BYTE_OF_CPU if backend_of(scenario) == "gloo" else FLOPS_PER_BYTE
+    return compute.device or Accelerator.model_construct(rate=ratio, memory_bandwidth=1, memory=None, launch_time=0)
+
+
+def _with_known_compute(scenario: Scenario, seconds: float) -> Scenario:
+    """Replace `flops` and `measured` by the time that they give a usual step [s]."""
+    compute = scenario.compute.build()
+    if compute.resolve is None:
+        return scenario
+    return scenario.model_copy(update={"compute": read_spec(FAMILIES["compute"], compute.as_constant(seconds, 1))})

@@ -1,0 +1,69 @@
+"""What the user should know about a script's run: what was assumed, guessed or left out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from psgdsim.base.errors import listed
+from psgdsim.runs.of_scripts.clock import Timed, backend_of
+from psgdsim.runs.of_scripts.ending import unknown_target
+from psgdsim.runs.preflight import Mode
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.warnings.rules import after_the_end
+from psgdsim.scenario.warnings.skipped_faults import skipped_faults
+from psgdsim.scripts import tables
+from psgdsim.scripts.record import Record
+
+REAL_CLOCKS: Final = "the script's own clocks and timers show this machine's time, not the simulated one"
+MEASURED: Final = "script: times are measured while it is watched; bytes are counted by the back end's algorithms"
+
+
+def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> Iterator[str]:
+    """Yield one line for each."""
+    yield from (f"script: {note}" for note in dict.fromkeys(note for own in record.ranks for note in own.notes))
+    yield from [MEASURED] if mode == "real" else _on_time(scenario, timed)
+    yield from _on_ranks(record)
+    yield from _on_memory(scenario, record)
+    if not scenario.global_rows:
+        yield (
+            f"samples: {tables.guess_samples(record):,} per step are assumed, from the first dimension of the model's "
+            "input; otherwise set global_batch_size"
+        )
+    late = (check(timed.experiment, timed.outcome) for check in (after_the_end, skipped_faults))
+    yield from filter(None, [unknown_target(scenario, timed.outcome.evals), *late])
+
+
+def _on_time(scenario: Scenario, timed: Timed) -> Iterator[str]:
+    library = {"nccl": "NCCL on GPUs", "gloo": "gloo on CPUs"}[backend_of(scenario)]
+    yield f"script: its calls are timed as with {library} (script.backend); {REAL_CLOCKS}"
+    compute, seconds = scenario.compute.build(), timed.experiment.compute.mean
+    if compute.is_measured:
+        yield f"compute: a step takes {seconds:.3g} s of this machine's CPU, the watcher included"
+    elif compute.flop_rate is not None:
+        device = compute.device
+        yield (
+            f"compute: a step takes {seconds:.3g} s: products at {device.rate / 1e12:.3g} TFLOP/s whatever their "
+            f"type, memory at {device.memory_bandwidth / 1e9:.4g} GB/s, {device.launch_time * 1e6:g} us per kernel"
+        )
+    elif seconds == 0:
+        yield "compute: steps take no time; give one, or a device, such as compute: {kind: flops, device: a100}"
+
+
+def _on_ranks(record: Record) -> Iterator[str]:
+    longest = max(len(own.steps) for own in record.ranks)
+    if longest > record.num_steps + 1:  # one more can come of a stop
+        yield f"script: its ranks made {record.num_steps} to {longest} steps; the run has those that all have made"
+    if len(record.ranks) < record.world_size:
+        ranks = listed([str(own.rank) for own in record.ranks])
+        yield f"script.values: the other ranks are taken for copies of rank{'s' * (len(record.ranks) > 1)} {ranks}"
+    alone = not any(own.groups for own in record.ranks)
+    if alone and record.world_size > 1:
+        yield f"script: its {record.world_size} ranks never communicate; does it call init_process_group?"
+
+
+def _on_memory(scenario: Scenario, record: Record) -> Iterator[str]:
+    device = scenario.compute.build().device
+    peak = max(own.peak_nbytes or 0 for own in record.ranks)
+    if device is not None and device.memory is not None and peak > device.memory:
+        yield f"compute: the script's tensors take {peak / 1e9:,.4g} GB per device, which has {device.memory / 1e9:.4g}"

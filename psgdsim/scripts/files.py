@@ -1,0 +1,68 @@
+"""The files that a script consists of, found without running it."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.io.hashes import Files
+from psgdsim.base.sources import files_around, place_of, top_of
+from psgdsim.scenario.script import Script
+from psgdsim.scripts import record
+
+PREFIX: Final = "script "
+"""How the names of a script's files begin among the inputs of a run."""
+
+SETTINGS: Final = (".py", ".yaml", ".yml", ".toml", ".json", ".gin", ".ini", ".cfg")
+"""An argument that names a file with one of these endings is part of the script."""
+
+_QUOTED_SOURCE: Final = re.compile(rb"""["']([\w./-]+\.py)["']""")
+
+
+def check(script: Script) -> None:
+    """Raise `ScenarioError` if a script cannot be started, or its record cannot be read."""
+    if script.record is not None:
+        return
+    if importlib.util.find_spec("torch") is None:
+        raise ScenarioError('script: needs PyTorch: pip install -e ".[torch]"')
+    if script.path is not None and not os.path.isfile(script.path):  # noqa: PTH113 - any text, without an error
+        path = Path(script.path)
+        others = [file.name for file in path.parent.glob("*.py")]
+        hint = f"; {nearest(path.name, others)}" if others else ""
+        raise ScenarioError(f"script.path: expected a file, here or beside the scenario's; got {script.path!r}{hint}")
+    if _home(script) is None:
+        raise ScenarioError(f"script.module: expected a module that is installed, or here; got {script.module!r}")
+
+
+def files_of(script: Script) -> dict[str, Files]:
+    """Return by name its code with the local modules that it imports, and the files of settings among its arguments."""
+    if script.record is not None:
+        path = Path(script.record)
+        return {f"{PREFIX}record": {"": path / record.FILE if path.is_dir() else path}}
+    home = _home(script)
+    code = {} if home is None else files_around(home) | {str(file): file for file in _executed_by(home)}
+    return {PREFIX + script.name: code} | {PREFIX + str(file): {"": file} for file in _named_files(script)}
+
+
+def _home(script: Script) -> Path | None:
+    """Return the file of a script, or the file or folder of its top-level module."""
+    if script.module is None:
+        return Path(script.path or "")
+    top = top_of(script.module)
+    return next((place for place in (Path(top), Path(f"{top}.py")) if place.exists()), None) or place_of(top)
+
+
+def _executed_by(home: Path) -> Iterator[Path]:
+    """Yield the source files that a script names in quotation marks, as for `exec`."""
+    names = _QUOTED_SOURCE.findall(home.read_bytes()) if home.is_file() else []
+    return filter(Path.is_file, (Path(name.decode()) for name in names))
+
+
+def _named_files(script: Script) -> Iterator[Path]:
+    names = (argument.rpartition("=")[2] for argument in script.args)
+    return (Path(name) for name in names if name.endswith(SETTINGS) and os.path.isfile(name))  # noqa: PTH113 - as above

@@ -1,0 +1,302 @@
+"""The record of a script's execution: what each rank has computed, sent and waited for, in the order of its program.
+
+It has no time of a network, so it can be timed on any. docs/run_folder.md describes the file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta, Struct
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.io.atomic import write_whole
+
+FILE: Final = "record.json"
+FORMAT: Final = 1
+
+MAIN: Final = 0
+"""The stream on which a script computes unless it chooses another."""
+
+Op = Literal[
+    "all_reduce",
+    "all_gather",
+    "reduce_scatter",
+    "all_to_all",
+    "broadcast",
+    "reduce",
+    "gather",
+    "scatter",
+    "barrier",
+    "send",
+    "recv",
+]
+
+Whole = Annotated[int, Meta(ge=0)]
+Back = Annotated[int, Meta(ge=1)]
+Number = float | Literal["nan", "inf", "-inf"]
+"""A value of the script; JSON has no numbers for the last three."""
+
+
+class _Entry(Struct, frozen=True, array_like=True, tag=str.lower):
+    """One thing that a rank does."""
+
+
+class Compute(_Entry, frozen=True):
+    """Consecutive operations on tensors.
+
+    Attributes:
+        flops: the floating-point operations of matrix products, convolutions and attention.
+        product_nbytes: the memory that these read and write [byte].
+        other_nbytes: the same for all other operations [byte].
+        launches: the number of kernels that a GPU would be given.
+    """
+
+    flops: Whole
+    product_nbytes: Whole
+    other_nbytes: Whole
+    launches: Whole
+
+
+class Call(_Entry, frozen=True):
+    """The start of a collective or of a point-to-point call.
+
+    Attributes:
+        op: what it does.
+        group: an index into the rank's `groups`.
+        nbytes: the size of the whole vector, of which each member may give or get only a part [byte].
+        itemsize: that of one of its elements [byte].
+        line: an index into the rank's `lines`.
+        stream: the stream on which it was called.
+        peer: the root or the other end, by its place in the group.
+        tag: that of a point-to-point call.
+        parts: for an all-to-all, the amount for each member [byte].
+    """
+
+    op: Op
+    group: Whole
+    nbytes: Whole
+    itemsize: Annotated[int, Meta(ge=1)]
+    line: Whole
+    stream: Whole = MAIN
+    peer: Whole = 0
+    tag: int = 0
+    parts: tuple[Whole, ...] = ()
+
+
+class Callback(_Entry, frozen=True):
+    """The start of a function that runs beside the script, as the callbacks of a DDP hook do."""
+
+    entries: tuple[Entry, ...]
+
+
+class Wait(_Entry, frozen=True):
+    """A stream waits for an earlier `Call` or `Callback`, counted backwards: 1 is the latest."""
+
+    back: Back
+    stream: Whole = MAIN
+
+
+class Mark(_Entry, frozen=True):
+    """A point in a stream that others can wait for, as a CUDA event is."""
+
+    stream: Whole
+
+
+class Follow(_Entry, frozen=True):
+    """A stream waits for an earlier `Mark`, counted backwards."""
+
+    back: Back
+    stream: Whole
+
+
+Entry = Compute | Call | Callback | Wait | Mark | Follow
+Pattern = tuple[Entry, ...]
+
+
+class Group(Struct, frozen=True):
+    """A process group; all its members know it by the same name."""
+
+    name: str
+    ranks: tuple[Whole, ...]
+
+
+class Line(Struct, frozen=True):
+    """A line of the script that communicates.
+
+    Attributes:
+        op: what it does.
+        place: such as `train.py:42`.
+        text: its source code.
+        through: the library module that makes the call; empty if the line itself does.
+    """
+
+    op: Op
+    place: str
+    text: str
+    through: str = ""
+
+
+class Step(Struct, omit_defaults=True):
+    """One step of one rank.
+
+    Attributes:
+        pattern: an index into the rank's `patterns`.
+        time: its end, on the clock of the machine that executed it [s].
+        seconds: the CPU time of each `Compute` in it [s].
+        losses: the loss of each optimizer that has stepped; None where there was none.
+        samples: the size of the model's input, added up over the micro-batches.
+        blocked: by index into `lines`, the time for which the process has waited [s].
+    """
+
+    pattern: Whole
+    time: float
+    seconds: list[float]
+    losses: list[Number | None] = []
+    samples: Whole = 0
+    blocked: dict[int, float] = {}
+
+
+class Logged(Struct):
+    """The values of a call of `psgdsim.log`, and the number of steps before it."""
+
+    step: Whole
+    values: dict[str, Number]
+
+
+class RankRecord(Struct, omit_defaults=True):
+    """All that one rank has done, or what it has done since it last reported.
+
+    Attributes:
+        rank: the rank.
+        groups: the process groups that it has used.
+        lines: the lines that have communicated.
+        patterns: the different lists of entries; most steps repeat one.
+        setup: the entries before the first step, which are not timed.
+        steps: its steps.
+        logged: the calls of `psgdsim.log`.
+        notes: what the user should know about the execution.
+        device: the device of its parameters.
+        peak_nbytes: the most memory that its tensors took at once, if that was tracked [byte].
+    """
+
+    rank: Whole
+    groups: list[Group] = []
+    lines: list[Line] = []
+    patterns: list[Pattern] = []
+    setup: list[Entry] = []
+    steps: list[Step] = []
+    logged: list[Logged] = []
+    notes: list[str] = []
+    device: str = ""
+    peak_nbytes: Whole | None = None
+
+    def extend(self, news: RankRecord) -> None:
+        """Add a later report of the same rank."""
+        for name in ("groups", "lines", "patterns", "setup", "steps", "logged", "notes"):
+            getattr(self, name).extend(getattr(news, name))
+        self.device = news.device or self.device
+        self.peak_nbytes = news.peak_nbytes or self.peak_nbytes
+
+
+class Record(Struct, kw_only=True):
+    """The content of `record.json`.
+
+    Attributes:
+        format: the version of this layout.
+        world_size: the number of ranks.
+        has_values: false if the script ran on fake tensors.
+        torch: the version of PyTorch.
+        ranks: the ranks that were executed.
+        copies: for each rank, an index into `ranks`: its own record, or the one that it is a shifted copy of.
+    """
+
+    format: int = FORMAT
+    world_size: Annotated[int, Meta(ge=1)]
+    has_values: bool
+    torch: str
+    ranks: Annotated[list[RankRecord], Meta(min_length=1)]
+    copies: list[Whole]
+
+    @property
+    def num_steps(self) -> int:
+        """The number of steps that all ranks have ended."""
+        return min(len(each.steps) for each in self.ranks)
+
+
+def flattened(entries: Iterable[Entry]) -> Iterator[Entry]:
+    """Yield some entries, with those of each callback after it."""
+    for entry in entries:
+        yield entry
+        if isinstance(entry, Callback):
+            yield from flattened(entry.entries)
+
+
+def as_number(value: float) -> Number:
+    """Return a value as the record keeps it; `float` reverses that."""
+    if value != value:  # noqa: PLR0124 - NaN
+        return "nan"
+    names: dict[float, Number] = {float("inf"): "inf", float("-inf"): "-inf"}
+    return names.get(value, value)
+
+
+def write(record: Record, folder: Path) -> None:
+    """Write a record to a run folder."""
+    write_whole(folder / FILE, lambda file: file.write(msgspec.json.encode(record) + b"\n"))
+
+
+class _Header(Struct):
+    format: int
+
+
+def read(path: Path) -> Record:
+    """Return the record in a file or in a run folder.
+
+    Raises:
+        ScenarioError: there is none, or it is damaged or of a later release.
+    """
+    file = path / FILE if path.is_dir() else path
+    try:
+        text = file.read_bytes().removeprefix(b"\xef\xbb\xbf")
+        found = msgspec.json.decode(text, type=_Header).format
+        if found != FORMAT:
+            raise ScenarioError(f"{file}: expected a record of format {FORMAT}; got {found}; a later psgdsim reads it")
+        record = msgspec.json.decode(text, type=Record)
+        _check(record)
+    except OSError as error:
+        raise ScenarioError(f"{file}: {error.strerror}; expected the folder of a script's run, or its {FILE}") from None
+    except (ValueError, RecursionError) as error:
+        raise ScenarioError(f"{file}: expected the {FILE} of a script's run; {error}") from None
+    return record
+
+
+def _check(record: Record) -> None:
+    """Raise `ValueError` if an index points nowhere."""
+    if len(record.copies) != record.world_size or max(record.copies) >= len(record.ranks):
+        raise ValueError(f"copies: expected an index into ranks for each of {record.world_size} ranks")
+    for own in record.ranks:
+        if problem := next(_problems(own, record.world_size), None):
+            raise ValueError(f"rank {own.rank}: {problem}")
+
+
+def _problems(own: RankRecord, world_size: int) -> Iterator[str]:
+    if any(own.rank not in group.ranks or max(group.ranks) >= world_size for group in own.groups):
+        yield "a group lacks this rank, or has one that does not exist"
+    patterns = [list(flattened(entries)) for entries in own.patterns]
+    for call in (entry for entries in (*patterns, flattened(own.setup)) for entry in entries):
+        if isinstance(call, Call) and not _fits(call, own):
+            yield f"a call of {call.op} names a group, a peer or a line that does not exist"
+    computes = [sum(isinstance(entry, Compute) for entry in entries) for entries in patterns]
+    for number, step in enumerate(own.steps, 1):
+        if step.pattern >= len(patterns) or len(step.seconds) != computes[step.pattern]:
+            yield f"step {number} does not fit its pattern"
+
+
+def _fits(call: Call, own: RankRecord) -> bool:
+    if call.group >= len(own.groups) or call.line >= len(own.lines):
+        return False
+    size = len(own.groups[call.group].ranks)
+    return call.peer < size and len(call.parts) == (size if call.op == "all_to_all" else 0)

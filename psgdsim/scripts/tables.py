@@ -1,0 +1,92 @@
+"""The losses and the metrics of a record, as columns of `steps.csv` and rows of `evals.csv`."""
+
+from __future__ import annotations
+
+import math
+import re
+import statistics
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from psgdsim.core.metrics.base import GOALS, Goal
+from psgdsim.scripts.record import Record, Step
+
+MAX_ROWS: Final = 100
+"""By default, a script that logs nothing gets at most this many rows in `evals.csv`."""
+
+_SMALLER_IS_BETTER: Final = re.compile(r"loss|error|perplexity|ppl", re.IGNORECASE)
+
+
+def goal_of(name: str) -> Goal:
+    """Return whether a logged metric should rise or fall, judged by its name.
+
+    Example:
+        >>> goal_of("val_loss"), goal_of("bleu")
+        ('min', 'max')
+    """
+    return "min" if _SMALLER_IS_BETTER.search(name) else "max"
+
+
+def goals_of(record: Record) -> dict[str, Goal]:
+    """Return the logged metrics other than the three that every run has."""
+    names = dict.fromkeys(name for own in record.ranks for logged in own.logged for name in logged.values)
+    return {name: goal_of(name) for name in names if name not in GOALS}
+
+
+def loss_columns(step: Step) -> dict[str, float]:
+    """Return a step's `loss`; if several optimizers have one, it is the sum of `loss_1`, `loss_2` and so on."""
+    parts = {f"loss_{i}": float(loss) for i, loss in enumerate(step.losses, 1) if loss is not None}
+    if not parts:
+        return {}
+    return {"loss": sum(parts.values()), **(parts if len(parts) > 1 else {})}
+
+
+def mean_loss(record: Record, steps: Iterable[int]) -> float | None:
+    """Return the mean loss of some steps, over the ranks that have one."""
+    columns = (loss_columns(own.steps[step - 1]) for step in steps for own in record.ranks)
+    return _mean([each["loss"] for each in columns if each])
+
+
+def _mean(values: list[float]) -> float | None:
+    return sum(values) / len(values) if values else None
+
+
+def _logged(record: Record, num_steps: int) -> dict[int, dict[str, float | None]]:
+    """Return by step the mean over the ranks of the last value that each has logged under a name."""
+    found: dict[int, dict[str, dict[int, float]]] = defaultdict(lambda: defaultdict(dict))
+    for own in record.ranks:
+        for logged in (each for each in own.logged if each.step <= num_steps):
+            for name, value in logged.values.items():
+                found[logged.step][name][own.rank] = float(value)
+    return {step: {name: _mean([*each.values()]) for name, each in names.items()} for step, names in found.items()}
+
+
+def evaluations(record: Record, num_steps: int, every: int | None) -> list[dict[str, Any]]:
+    """Return the rows of `evals.csv` for a record's first steps, without their times.
+
+    There is one for each step with logged values, for the last, and for one in `every`. Unless it is logged,
+    `train_loss` is the mean loss of the steps since the row before.
+    """
+    logged = _logged(record, num_steps)
+    every = every or (num_steps if logged else math.ceil(num_steps / MAX_ROWS))
+    empty = dict.fromkeys([*GOALS, *goals_of(record)])
+    rows, before = [], 0
+    for step in sorted({*logged, *range(every, num_steps, every), num_steps}) if record.has_values else ():
+        loss = mean_loss(record, range(before + 1, step + 1))
+        rows.append({"step": step, "model": 0, **empty, "train_loss": loss, **logged.get(step, {})})
+        before = step
+    return rows
+
+
+def latest(rows: Iterable[Mapping[str, Any]], names: Iterable[str]) -> dict[str, float | None]:
+    """Return the last value that each metric has in some rows."""
+    backwards = list(rows)[::-1]
+    return {name: next((row[name] for row in backwards if row.get(name) is not None), None) for name in names}
+
+
+def guess_samples(record: Record) -> int:
+    """Return the samples of a usual step: the inputs of the ranks that have a loss, or else of all."""
+    usual = [statistics.median_low(step.samples for step in own.steps) for own in record.ranks]
+    has_loss = [any(step.losses for step in own.steps) for own in record.ranks]
+    return sum(usual[index] for index in record.copies if has_loss[index] or not any(has_loss))

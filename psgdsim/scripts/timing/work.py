@@ -1,0 +1,58 @@
+"""The time of a record's computations: from their operations and memory traffic, or as measured."""
+
+from __future__ import annotations
+
+import statistics
+from collections import Counter
+from collections.abc import Sequence
+from functools import cache
+
+from psgdsim.core.compute_times.devices import Accelerator
+from psgdsim.scripts.record import Compute, Record, Step, flattened
+
+
+def roofline(computes: Sequence[Compute], device: Accelerator) -> list[float]:
+    """Return the time of each computation of one step on a device [s].
+
+    A product takes the time of its operations or of its memory traffic, whichever is longer; any other operation takes
+    that of its traffic. The CPU launches kernels ahead of the device, so it sets the pace only if it is slower over the
+    whole step.
+    """
+    bandwidth = device.memory_bandwidth
+    on_device = [
+        max(each.flops / device.rate, each.product_nbytes / bandwidth) + each.other_nbytes / bandwidth
+        for each in computes
+    ]
+    launching = [each.launches * device.launch_time for each in computes]
+    return max(on_device, launching, key=sum)
+
+
+class Work:
+    """The times of all computations of a record, on a device or, without one, as they were measured.
+
+    Attributes:
+        usual: the time of a usual step [s]: the mean over the ranks of their medians.
+    """
+
+    def __init__(self, record: Record, device: Accelerator | None) -> None:
+        self._record = record
+        self._device = device
+        self._of_pattern = cache(self._on_device)
+        medians = [
+            statistics.median(sum(self.seconds(index, step)) for step in own.steps)
+            for index, own in enumerate(record.ranks)
+        ]
+        self.usual = sum(medians[index] * num for index, num in Counter(record.copies).items()) / record.world_size
+
+    def seconds(self, index: int, step: Step) -> Sequence[float]:
+        """Return the time of each `Compute` in a step of an executed rank [s]."""
+        return step.seconds if self._device is None else self._of_pattern(index, step.pattern)
+
+    def shares(self, index: int, step: Step) -> list[float]:
+        """Return those times as multiples of `usual`."""
+        return [seconds / (self.usual or 1.0) for seconds in self.seconds(index, step)]
+
+    def _on_device(self, index: int, pattern: int) -> list[float]:
+        assert self._device is not None
+        entries = flattened(self._record.ranks[index].patterns[pattern])
+        return roofline([entry for entry in entries if isinstance(entry, Compute)], self._device)

@@ -1,0 +1,105 @@
+"""The entry point of a rank's process: it installs the watcher, and runs the script as `python` would."""
+
+from __future__ import annotations
+
+import os
+import runpy
+import socket
+import sys
+import traceback
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from psgdsim.scripts.messages import Ending, Job
+from psgdsim.scripts.watcher.lines import is_watchers
+from psgdsim.scripts.watcher.reporter import Refusal, Reporter
+
+if TYPE_CHECKING:
+    from psgdsim.scripts.watcher.steps import Steps
+
+
+def main() -> int:
+    """Run the job from standard input, and return the exit code."""
+    reporter = Reporter()
+    try:
+        # PyTorch is imported last: it reads the variables, and meanwhile the other ranks can start.
+        steps = _install(reporter, None if "MASTER_PORT" in reporter.job.variables else _listen(reporter))
+    except Exception as error:
+        reporter.send(Ending("failed", "".join(traceback.format_exception(error))))
+        return 1
+    ending = _run(reporter.job)
+    if ending.message:
+        sys.stderr.write(f"{ending.message}\n")
+    if not ending.message:
+        steps.finish()
+    reporter.send(ending)
+    return int(bool(ending.message))
+
+
+def _listen(reporter: Reporter) -> socket.socket:
+    """Open the port of the rendezvous at its address alone; PyTorch would listen on all interfaces."""
+    family, _, _, _, address = socket.getaddrinfo(os.environ["MASTER_ADDR"], 0, type=socket.SOCK_STREAM)[0]
+    listening = socket.create_server(address, family=family, backlog=socket.SOMAXCONN)
+    os.environ["MASTER_PORT"] = str(listening.getsockname()[1])
+    reporter.send(port=listening.getsockname()[1])
+    return listening
+
+
+def _install(reporter: Reporter, listening: socket.socket | None) -> Steps:
+    from psgdsim.scripts.watcher import surroundings, without_cuda
+    from psgdsim.scripts.watcher.dispatch import Watch
+    from psgdsim.scripts.watcher.steps import Steps
+    from psgdsim.scripts.watcher.streams import Streams
+    from psgdsim.scripts.watcher.waits import watch_waits
+
+    engine = reporter.job.engine
+    surroundings.install(reporter, listening)
+    if engine != "own":
+        without_cuda.install(reporter)
+    if engine == "fake":
+        from psgdsim.scripts.watcher import without_values
+
+        without_values.install(reporter)
+    watch = Watch(reporter)
+    watch_waits(watch, is_ordered=engine != "own")
+    Streams(watch)
+    steps = Steps(watch, reporter)
+    steps.install()
+    watch.__enter__()
+    return steps
+
+
+def _run(job: Job) -> Ending:
+    from psgdsim.scripts.watcher.steps import Stop
+
+    sys.argv = [job.target, *job.args]
+    sys.path.insert(0, str(Path.cwd() if job.is_module else Path(job.target).resolve().parent))
+    try:
+        if job.is_module:
+            runpy.run_module(job.target, run_name="__main__", alter_sys=True)
+        else:
+            runpy.run_path(job.target, run_name="__main__")
+    except Stop:
+        return Ending("stopped")
+    except SystemExit as stop:
+        if stop.code not in (None, 0):
+            return Ending("failed", f"sys.exit({stop.code!r})")
+    except Refusal as refusal:
+        return Ending("refused", str(refusal))
+    except BaseException as error:
+        return Ending("failed", _traceback(error))
+    return Ending("finished")
+
+
+def _traceback(error: BaseException) -> str:
+    """Return an error's traceback without the watcher's frames."""
+    whole = traceback.TracebackException.from_exception(error)
+    part: traceback.TracebackException | None = whole
+    while part is not None:
+        part.stack[:] = [frame for frame in part.stack if not is_watchers(frame.filename)]
+        part = part.__cause__ or part.__context__
+    return "".join(whole.format()).rstrip()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,83 @@
+"""The rank's end of the pipes to psgdsim: it sends the record in pieces, and listens for the request to stop."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+from collections.abc import Hashable
+from typing import BinaryIO
+
+import msgspec
+
+from psgdsim.base.processes import reserve_stdout
+from psgdsim.scripts.messages import Ending, Job, Report
+from psgdsim.scripts.record import Group, Line, Pattern, RankRecord
+
+
+class Refusal(BaseException):
+    """The script does something that cannot be timed. It is no `Exception`, which the script might catch."""
+
+
+class Reporter:
+    """Takes over standard input and output; the script prints to standard error's file, and reads nothing.
+
+    Attributes:
+        job: what to run.
+        news: what is to be reported next.
+        must_stop: whether psgdsim needs no further step.
+    """
+
+    def __init__(self) -> None:
+        self._pipe = reserve_stdout()
+        orders = os.fdopen(os.dup(0), "rb", buffering=0)  # a buffer's lock would stall forks and the exit
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        self.job = msgspec.json.decode(orders.readline(), type=Job)
+        os.environ.update(self.job.variables)
+        self.news = RankRecord(int(os.environ["RANK"]))
+        self.must_stop = False
+        self._indices: dict[type, dict[Hashable, int]] = {Group: {}, Line: {}, tuple: {}}
+        self._noted: set[str] = set()
+        self._lock = threading.Lock()  # callbacks may run in other threads
+        self._pid = os.getpid()
+        threading.Thread(target=self._listen, args=(orders,), daemon=True).start()
+
+    def _listen(self, orders: BinaryIO) -> None:
+        while orders.readline():
+            self.must_stop = True
+        if os.getpgrp() == self._pid:
+            os.killpg(self._pid, signal.SIGKILL)  # with the workers of its data loaders
+        os._exit(1)
+
+    def index_of(self, item: Group | Line | Pattern) -> int:
+        """Return the index of a group, a line or a pattern in the record, and add it if it is new."""
+        known = self._indices[type(item)]
+        with self._lock:
+            if item not in known:
+                known[item] = len(known)
+                self._add(item)
+        return known[item]
+
+    def _add(self, item: Group | Line | Pattern) -> None:
+        if isinstance(item, Group):
+            self.news.groups.append(item)
+        elif isinstance(item, Line):
+            self.news.lines.append(item)
+        else:
+            self.news.patterns.append(item)
+
+    def note(self, text: str) -> None:
+        """Tell the user something, once."""
+        if text not in self._noted:
+            self._noted.add(text)
+            self.news.notes.append(text)
+
+    def send(self, ending: Ending | None = None, port: int | None = None) -> None:
+        """Report the news."""
+        if os.getpid() != self._pid:  # a fork of the script's
+            return
+        with self._lock:
+            news, self.news = self.news, RankRecord(self.news.rank)
+        sys.stdout.flush()
+        self._pipe.write(msgspec.json.encode(Report(news, ending, port)).decode() + "\n")

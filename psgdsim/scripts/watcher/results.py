@@ -1,0 +1,70 @@
+"""The results that are in flight: the first operation that touches one must have waited for it.
+
+That is how a wait shows that C++ makes, such as DDP's at the end of the backward pass.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import torch
+from torch.multiprocessing.reductions import StorageWeakRef
+
+from psgdsim.scripts.watcher.lanes import Started
+
+
+class _Span(NamedTuple):
+    """A range of bytes in a storage. The weak reference keeps a new storage from getting the address of a freed one."""
+
+    storage: StorageWeakRef
+    start: int
+    stop: int
+    writer: Started
+
+
+def _range(tensor: torch.Tensor) -> tuple[int, int]:
+    first = tensor.storage_offset()
+    last = first + sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
+    return first * tensor.element_size(), (last + 1) * tensor.element_size()
+
+
+def _address(tensor: torch.Tensor) -> int | None:
+    return torch._C._storage_id(tensor) if tensor.layout is torch.strided else None
+
+
+class Results:
+    """The parts of storages that calls write, and that nothing has touched since.
+
+    Attributes:
+        spans: by the storage's address; empty most of the time.
+    """
+
+    def __init__(self) -> None:
+        self.spans: dict[int | None, list[_Span]] = {}
+
+    def add(self, tensors: Iterable[torch.Tensor], writer: Started) -> None:
+        """Note that a call or a callback writes some tensors."""
+        for tensor in tensors:
+            if (address := _address(tensor)) is not None and tensor.numel():
+                span = _Span(StorageWeakRef(tensor.untyped_storage()), *_range(tensor), writer)
+                self.spans.setdefault(address, []).append(span)
+
+    def touch(self, tensors: Iterable[torch.Tensor]) -> list[Started]:
+        """Return the writers of some tensors, and forget them."""
+        writers: dict[Started, None] = {}
+        for tensor in tensors:
+            if spans := self.spans.get(_address(tensor)):
+                start, stop = _range(tensor)
+                writers |= {span.writer: None for span in spans if span.start < stop and start < span.stop}
+        for writer in writers:
+            self.forget(writer)
+        return list(writers)
+
+    def forget(self, writer: Started) -> None:
+        """Drop the spans of a writer that was waited for, and those of freed storages."""
+        for address, spans in list(self.spans.items()):
+            if kept := [span for span in spans if span.writer is not writer and not span.storage.expired()]:
+                self.spans[address] = kept
+            else:
+                self.spans.pop(address, None)

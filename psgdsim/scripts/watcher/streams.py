@@ -1,0 +1,68 @@
+"""The streams and events with which code such as FSDP's lets its collectives run ahead of the computation.
+
+On the CPU they do nothing, and everything happens in line. They are noted all the same, so that the record can be
+timed as on a GPU.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import torch
+
+from psgdsim.scripts.record import MAIN
+from psgdsim.scripts.watcher.dispatch import Watch
+from psgdsim.scripts.watcher.lanes import Marked
+from psgdsim.scripts.watcher.patches import Wrapper, around
+
+
+class Streams:
+    """Numbers the streams of the CPU and of CUDA, and notes their events."""
+
+    def __init__(self, watch: Watch) -> None:
+        self._watch = watch
+        self._numbers: dict[Any, int] = {torch.cpu.current_stream(): MAIN}
+        self._marks = WeakKeyDictionary[Any, Marked]()
+        watch.current_stream = lambda: self._number(None)
+        _complete_cpu_streams()
+        for device in (torch.cpu, torch.cuda) if torch.cuda.is_available() else (torch.cpu,):
+            around(device.Event, "record")(self._record)
+            around(device.Event, "wait")(self._wait)
+
+    def _number(self, stream: Any) -> int:
+        if stream is None:
+            stream = (torch.cuda if torch.cuda.is_initialized() else torch.cpu).current_stream()
+        if getattr(stream, "cuda_stream", None) == 0:  # CUDA's default stream
+            return MAIN
+        return self._numbers.setdefault(stream, len(self._numbers))
+
+    def _record(self, original: Wrapper, event: Any, stream: Any = None) -> Any:
+        lanes = self._watch.lanes
+        if lanes.current is lanes.main:
+            self._marks[event] = Marked(self._number(stream))
+            lanes.main.add(self._marks[event])
+        return original(event, stream)
+
+    def _wait(self, original: Wrapper, event: Any, stream: Any = None) -> Any:
+        lanes = self._watch.lanes
+        if lanes.current is lanes.main and event in self._marks:
+            lanes.main.wait(self._marks[event], self._number(stream))
+        return original(event, stream)
+
+
+def _complete_cpu_streams() -> None:
+    """Define the methods of the CPU's streams by events, as CUDA's are."""
+
+    def record_event(stream: Any, event: Any = None) -> Any:
+        event = event or torch.cpu.Event()
+        event.record(stream)
+        return event
+
+    def wait_event(stream: Any, event: Any) -> None:
+        if event is not None:
+            event.wait(stream)
+
+    torch.cpu.Stream.record_event = record_event
+    torch.cpu.Stream.wait_event = wait_event
+    torch.cpu.Stream.wait_stream = lambda stream, other: stream.wait_event(other.record_event())
