@@ -101,4 +101,4 @@ class Enough:
         untraced = self._scenario.model_copy(update={"trace": "off", "max_time": None})
         seconds: float = clock.simulate(untraced, record, num_steps).outcome.time
         self._next_simulation = num_steps * min(4.0, limit / (seconds or limit / 4))
-        return seconds >= limit
+        return bool(seconds >= limit)
