@@ -57,6 +57,7 @@ def _plain(explanation: Explanation | None) -> dict[str, Any] | None:
     if explanation is None:
         return None
     found = asdict(explanation)
-    for key in ("marks", "folder", "subject", "is_full"):
+    for key in ("marks", "folder", "subject", "is_full", "waits"):
         del found[key]
+    found |= {"waits": [wait._asdict() for wait in explanation.waits]} if explanation.waits else {}
     return {**found, "bounds": [bound._asdict() for bound in explanation.bounds]}

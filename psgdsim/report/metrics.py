@@ -123,7 +123,7 @@ def own_target(results: Iterable[RunResult]) -> tuple[str, float] | None:
     found = set()
     for data in (scenario_data(result.folder) for result in results):
         target = data.get("target") or {"metric": "test_accuracy", "value": data.get("target_accuracy")}
-        is_budget = target["metric"] == EPSILON and data["strategy"].get("privacy") is not None
+        is_budget = target["metric"] == EPSILON and data.get("strategy", {}).get("privacy") is not None
         found.add(None if is_budget or target["value"] is None else (str(target["metric"]), float(target["value"])))
     return found.pop() if len(found) == 1 else None
 

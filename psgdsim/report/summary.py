@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from psgdsim.core.views.rules import listed
 from psgdsim.report.large_models import model_rows
+from psgdsim.report.scripts import script_rows
 from psgdsim.report.units import bytes_text, number_text
 
 MAX_SPANS: Final = 4
@@ -23,7 +24,7 @@ def summary_rows(summary: Mapping[str, Any], folder: object) -> dict[str, str]:
     rows = {
         "status": summary.get("status"),
         "mode": summary.get("mode"),
-        "engine": summary.get("engine"),
+        "engine": None if "script" in summary else summary.get("engine"),
         "devices": _devices(summary.get("devices") or [], is_by_rank=summary.get("mode") == "real"),
         "time": _seconds(summary.get("time_s")),
         "wall time": _seconds(summary.get("wall_s")),
@@ -36,6 +37,7 @@ def summary_rows(summary: Mapping[str, Any], folder: object) -> dict[str, str]:
         "ranks out": _ranks_out(summary),
         **_efficiency(summary),
         **model_rows(summary),
+        **script_rows(summary),
         "per device": _memory(summary.get("device_memory")),
         "test accuracy": _number(final.get("test_accuracy"), ".4f"),
         "test loss": _number(final.get("test_loss"), ".6g"),

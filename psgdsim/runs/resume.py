@@ -52,7 +52,7 @@ from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.objects import Data, Objects, WithObjects, is_of_object, objects_of
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
-from psgdsim.scenario.stored import scenario_data
+from psgdsim.scenario.stored import has_script, scenario_data
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write
 
@@ -114,6 +114,11 @@ def _resume(
     *,
     reuse: bool,
 ) -> RunResult:
+    if has_script(path):
+        raise PsgdsimError(
+            f"{path}: the run of a script cannot be resumed, because only the script knows its state; start a new "
+            "run, with the script's own argument for resuming if it has one"
+        )
     before = recovery.reopen(path)
     state, reached, damaged = _last_state(before)
     stored, resolved, start = _continuation(before, state, objects, overrides)

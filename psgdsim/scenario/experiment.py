@@ -255,6 +255,11 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         ScenarioError: the data is too small for the scenario, a file of a change is not valid, or a measurement needs
             a clock.
     """
+    if scenario.script is not None:
+        raise ScenarioError(
+            f"scenario {scenario.name!r}: expected a model and a strategy of psgdsim's for this; got a script, which "
+            "can only be run, swept and analysed"
+        )
     dataset = load_data(scenario)
     rows = len(dataset.train_inputs)
     strategy: Strategy = scenario.strategy.build()

@@ -26,6 +26,7 @@ class Job(Struct, frozen=True):
         max_steps: the step after which it is stopped; None to let it end by itself.
         seed: that of the global random generators, for a script that sets none.
         variables: its environment variables. Without `MASTER_PORT`, it hosts the rendezvous on a free port.
+        pretends_gpu: whether it is told from the start that it has a GPU, although the CPU computes.
     """
 
     target: str
@@ -35,6 +36,7 @@ class Job(Struct, frozen=True):
     max_steps: int | None
     seed: int
     variables: dict[str, str] = {}
+    pretends_gpu: bool = False
 
 
 class Ending(Struct, frozen=True):

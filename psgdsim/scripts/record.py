@@ -131,13 +131,11 @@ class Line(Struct, frozen=True):
         op: what it does.
         place: such as `train.py:42`.
         text: its source code.
-        through: the library module that makes the call; empty if the line itself does.
     """
 
     op: Op
     place: str
     text: str
-    through: str = ""
 
 
 class Step(Struct, omit_defaults=True):
@@ -180,6 +178,7 @@ class RankRecord(Struct, omit_defaults=True):
         logged: the calls of `psgdsim.log`.
         notes: what the user should know about the execution.
         device: the device of its parameters.
+        has_missed_gpu: whether it has asked for a GPU, and heard that there is none.
         peak_nbytes: the most memory that its tensors took at once, if that was tracked [byte].
     """
 
@@ -192,6 +191,7 @@ class RankRecord(Struct, omit_defaults=True):
     logged: list[Logged] = []
     notes: list[str] = []
     device: str = ""
+    has_missed_gpu: bool = False
     peak_nbytes: Whole | None = None
 
     def extend(self, news: RankRecord) -> None:
@@ -199,6 +199,7 @@ class RankRecord(Struct, omit_defaults=True):
         for name in ("groups", "lines", "patterns", "setup", "steps", "logged", "notes"):
             getattr(self, name).extend(getattr(news, name))
         self.device = news.device or self.device
+        self.has_missed_gpu |= news.has_missed_gpu
         self.peak_nbytes = news.peak_nbytes or self.peak_nbytes
 
 

@@ -9,7 +9,10 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
+from msgspec import structs
+
+from psgdsim.base.errors import Interrupted, PsgdsimError, RankFailed, ScenarioError
+from psgdsim.base.log import logger
 from psgdsim.base.signals import signals_to
 from psgdsim.scenario.building.memory import machine_memory
 from psgdsim.scripts import copies
@@ -42,6 +45,10 @@ def check_memory(num_ranks: int) -> None:
         )
 
 
+class NoStep(PsgdsimError):
+    """A script has ended without a step."""
+
+
 class Recording:
     """One execution of a script.
 
@@ -65,6 +72,7 @@ class Recording:
         self._launcher = launcher
         self._output = output
         self._is_enough = is_enough
+        self._latest: list[RankRecord] = []  # of the processes that were started last
         self._signum = 0
         self._num_steps = 0
         self._next_look = 0.0
@@ -76,10 +84,28 @@ class Recording:
             PsgdsimError: it has failed, was refused or interrupted, or has made no step.
         """
         with signals_to(self._interrupt):
-            if self._job.engine == "fake":
-                self.record = self._without_values()
-            else:
-                self._execute(range(self._world_size), self._follow)
+            try:
+                self._attempt()
+            except (RankFailed, NoStep) as error:
+                if not self._may_need_gpu():
+                    raise
+                self._attempt_with_gpu(error)
+
+    def _attempt(self) -> None:
+        if self._job.engine == "fake":
+            self.record = self._without_values()
+        else:
+            self._execute(range(self._world_size), self._follow)
+
+    def _may_need_gpu(self) -> bool:
+        """Return whether the script has ended before its first step, after it was told that there is no GPU."""
+        return any(own.has_missed_gpu for own in self._latest) and not any(own.steps for own in self._latest)
+
+    def _attempt_with_gpu(self, without: PsgdsimError) -> None:
+        logger.info(f"script: {self._job.target} makes no step without a GPU; it starts again, and is told of one")
+        logger.debug(f"without a GPU: {without}")
+        self._job = structs.replace(self._job, pretends_gpu=True)
+        self._attempt()
 
     def _interrupt(self, signum: int) -> None:
         self._signum = signum
@@ -87,7 +113,7 @@ class Recording:
     def _execute(self, ranks: Sequence[int], follow: Callable[[list[RankRecord]], bool]) -> list[RankRecord]:
         with Processes(self._job, self._world_size, self._launcher, self._output) as processes:
             processes.start(ranks)
-            records = [rank.record for rank in processes.ranks.values()]
+            records = self._latest = [rank.record for rank in processes.ranks.values()]
 
             def look() -> None:
                 self._check(processes)
@@ -96,7 +122,7 @@ class Recording:
 
             processes.wait(look)
         for own in (own for own in records if not own.steps):
-            raise PsgdsimError(
+            raise NoStep(
                 f"script {self._job.target}: rank {own.rank} has ended without a step; expected it to call an "
                 f"optimizer's step, or backward; its output is in {processes.ranks[own.rank].output}"
             )

@@ -78,7 +78,9 @@ def _fits(document: Any, alike: Sequence[Any]) -> bool:
     """
     every = [*alike, document]
     further = {*_varying(every)} - {*_varying(alike)}
-    objects = {key for key in ("model", "data") if all(is_of_object(each[key]["kind"]) for each in every)}
+    objects = {
+        key for key in ("model", "data") if all(key in each and is_of_object(each[key]["kind"]) for each in every)
+    }
     return all(_overlap(key, "real") for key in further - objects)
 
 

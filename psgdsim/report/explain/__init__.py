@@ -13,6 +13,8 @@ from psgdsim.report.explain.explanation import Bound as Bound
 from psgdsim.report.explain.explanation import Explanation as Explanation
 from psgdsim.report.explain.explanation import explain as explain_record
 from psgdsim.report.explain.records import Clock, record_of, simulate
+from psgdsim.report.explain.timeline import read_timeline
+from psgdsim.report.scripts import waits_of
 from psgdsim.report.units import number_text
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.read import objects_for
@@ -85,7 +87,12 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
     """
     run = load_run(folder)
     how = "simulated" if run.summary["mode"] == "sim" else "real"
-    return replace(explain_record(record_of(run)), folder=run.folder, subject=f"{run.summary['scenario']}, {how}")
+    waits = waits_of(run.summary)
+    if waits and not read_timeline(run.folder)[0]:
+        found = Explanation(run.summary["time_s"], run.summary["steps"], (), ())
+    else:
+        found = explain_record(record_of(run))
+    return replace(found, folder=run.folder, subject=f"{run.summary['scenario']}, {how}", waits=waits)
 
 
 def what_if(

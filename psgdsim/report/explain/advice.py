@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.report.compare.groups import Group
 from psgdsim.report.explain.causes import CODE_CHEAPLY, RECOVER_SOONER, SEND_LESS, SEND_LESS_OFTEN, SKIP_STRAGGLERS
 from psgdsim.report.explain.limits import limit_of
+from psgdsim.report.scripts import waits_of
 from psgdsim.runs.results import RunResult
 
 RISING: Final = 0.01
@@ -80,6 +82,8 @@ def _curves(run: RunResult, metric: str) -> dict[int, list[float]]:
 
 
 def _diverged(run: RunResult) -> _Symptom | None:
+    if "script" in run.summary:
+        return _script_diverged(run)
     curves = _curves(run, "train_loss")
     # Written as a negation, so that a loss of NaN counts as risen.
     risen = {model: losses for model, losses in curves.items() if len(losses) > 1 and not losses[-1] <= losses[0]}
@@ -92,6 +96,14 @@ def _diverged(run: RunResult) -> _Symptom | None:
     return _Symptom(losses[-1], f"The training loss {rise}", "Try a lower optimizer.learning_rate.")
 
 
+def _script_diverged(run: RunResult) -> _Symptom | None:
+    """Only a loss that is no longer finite counts: that of a few batches may rise by chance, and a GAN's by design."""
+    losses = _curves(run, "train_loss").get(0, [])
+    if not any(map(math.isfinite, losses)) or math.isfinite(losses[-1]):
+        return None
+    return _Symptom(math.inf, f"The training loss became {losses[-1]}", "Try a lower learning rate.")
+
+
 def _rising(run: RunResult) -> _Symptom | None:
     best = max(_curves(run, "test_accuracy").values(), key=lambda accuracies: accuracies[-1], default=[])
     gain = best[-1] - max(best[:-1]) if len(best) > 1 else 0.0  # the recovery from a dip is no gain
@@ -99,7 +111,9 @@ def _rising(run: RunResult) -> _Symptom | None:
     if not gain > RISING or ended_by in ("target_accuracy", "target", "patience"):
         return None
     what = f"Test accuracy still rose by {100 * gain:.1f} points in the last evaluation"
-    return _Symptom(gain, what, f"Train longer: raise {ended_by}." if ended_by else "Train longer.")
+    return _Symptom(
+        gain, what, f"Train longer: raise {ended_by}." if ended_by not in (None, "script") else "Train longer."
+    )
 
 
 def _limited(several: str, goal: str) -> _Kind:
@@ -110,6 +124,7 @@ def _limited(several: str, goal: str) -> _Kind:
         if limit is None or not limit.advice.startswith(goal):
             return None
         what = f"The run waits {100 * limit.part:.0f} % of its time for {limit.what}"
+        what += "".join(f", most of all in the {wait}" for wait in waits_of(run.summary)[:1])
         return _Symptom(limit.part, what, limit.advice)
 
     return _Kind(of, several)

@@ -150,4 +150,4 @@ def kind_of(activity: str, kernel: str) -> str:
     """Return the kind of cause that a computation is."""
     if activity == "encode":
         return CODING
-    return GRADIENTS if kernel in _OF_GRADIENTS or kernel.startswith(("forward ", "back ")) else kernel
+    return GRADIENTS if kernel in _OF_GRADIENTS or kernel.startswith(("forward ", "back ", "script ")) else kernel

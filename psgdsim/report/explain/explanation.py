@@ -42,6 +42,7 @@ from psgdsim.report.explain.causes import (
     with_recoveries,
 )
 from psgdsim.report.explain.critical_path import CriticalPath, Piece, nanoseconds
+from psgdsim.report.scripts import Wait, waits_table
 from psgdsim.report.units import number_text
 
 APART: Final = 0.25
@@ -152,6 +153,8 @@ class Explanation(Displayed):
         later_rounds: the number of rounds after the end of the timeline, which are not explained.
         later_seconds: their duration.
         is_full: whether `trace: full` would explain no more rounds.
+        waits: the lines of a script that the ranks have waited for, the longest first. If its run has no timeline,
+            they are all there is, and there are no bounds.
     """
 
     seconds: float
@@ -163,6 +166,7 @@ class Explanation(Displayed):
     later_rounds: int = 0
     later_seconds: float = 0.0
     is_full: bool = field(default=False, compare=False)
+    waits: tuple[Wait, ...] = ()
 
     def __fspath__(self) -> str:
         if self.folder is None:
@@ -172,7 +176,7 @@ class Explanation(Displayed):
     def _blocks(self) -> Iterator[Block]:
         length = self.extent() if self.later_rounds else f"{self.rounds} steps in {self.seconds:.4g} s"
         yield f"{self.subject}: {length}" if self.subject else length
-        yield self.table()
+        yield from self.tables()
         yield from self.caveats()
         if self.limit is not None:
             yield self.limit.advice
@@ -200,6 +204,13 @@ class Explanation(Displayed):
             yield f"To explain all steps, add {for_caller('--what-if trace=full', 'trace=full to the changes')}."
         else:
             yield f"To explain all steps, run it again with {setting_advice('trace', 'full')}."
+
+    def tables(self) -> Iterator[Table]:
+        """Yield the bounds, and for a script its lines."""
+        if self.bounds:
+            yield self.table()
+        if self.waits:
+            yield waits_table(self.waits)
 
     def table(self) -> Table:
         """Return the largest bounds as cells of text, and the sum of the others."""

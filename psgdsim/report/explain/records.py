@@ -15,14 +15,16 @@ from psgdsim.base.log import logger
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.compat.settings import old_overrides
 from psgdsim.compat.summaries import engine_of
+from psgdsim.core.trace import Outcome
 from psgdsim.report.explain.causes import Network
 from psgdsim.report.explain.explanation import Record, Step
 from psgdsim.report.explain.remedies import Advisor
 from psgdsim.report.explain.timeline import read_timeline
+from psgdsim.runs.of_scripts.again import timed_again
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.progress import is_emulated
-from psgdsim.scenario.experiment import MAX_FULL, build, network
+from psgdsim.scenario.experiment import MAX_FULL, Experiment, build, network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import Objects, WithObjects
@@ -91,7 +93,8 @@ def record_of(run: RunResult) -> Record:
 
 def _is_full(run: RunResult) -> bool:
     """Whether a simulated run has recorded all steps, up to the limit on the number of events."""
-    return engine_of(run.summary) != "time only" or scenario_data(run.folder).get("trace") == "full"
+    has_values = engine_of(run.summary) != "time only" or run.summary.get("script", {}).get("has_values")
+    return has_values or scenario_data(run.folder).get("trace") == "full"
 
 
 def advisor_of(run: RunResult) -> Advisor:
@@ -125,12 +128,9 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
         ScenarioError: a change is not valid.
         PsgdsimError: the simulation failed.
     """
-    from psgdsim.sim.run import run_clock
-
     source = WithObjects(_as_written(run, changes), objects)
     changed = scenario.read(source, [*old_overrides(run.folder), *changes])
-    experiment = build(changed, clock=time.perf_counter)
-    outcome = run_clock(experiment)
+    experiment, outcome = _clock_of(changed, run)
     if outcome.error is not None:
         raise outcome.error
     if changes and (warning := paused_past_the_end(experiment, outcome)):
@@ -149,6 +149,15 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
         events, steps, links, is_cut, 0.0, outcome.time, servers, recoveries, advisor.advice, num_steps, is_full
     )
     return Clock(outcome.time, num_steps, record if events else None, experiment.world_size, membership)
+
+
+def _clock_of(changed: scenario.Scenario, run: RunResult) -> tuple[Experiment, Outcome]:
+    from psgdsim.sim.run import run_clock
+
+    if changed.script is not None:
+        return timed_again(changed, run.folder)
+    experiment = build(changed, clock=time.perf_counter)
+    return experiment, run_clock(experiment)
 
 
 def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:

@@ -49,6 +49,13 @@ _FOR_MODELS: Final = ("{kind: cast}",)
 _FOR_UPDATES: Final = ("{kind: qsgd}", "{kind: error_feedback, codec: {kind: power_sgd}}", *_FOR_MODELS)
 """The codecs to recommend, of which the first that fits is named; parameters tolerate only small errors."""
 
+_ACCUMULATION: Final = "gradient accumulation under no_sync()"
+_IN_A_SCRIPT: Final = {
+    SEND_LESS: ("16-bit or compressed gradients (register_comm_hook)", _ACCUMULATION, "faster links"),
+    SEND_LESS_OFTEN: ("fewer and larger collectives (bucket_cap_mb)", _ACCUMULATION, "links with less latency"),
+}
+"""The remedies that a script's author has; its scenario cannot change the method."""
+
 
 class Remedy(NamedTuple):
     """Something to try, and the overrides that make it, such as `strategy.period=16`."""
@@ -85,6 +92,8 @@ class Advisor:
 
     def advice(self, goal: str) -> str:
         """Return a sentence on how to reach one of the goals in `causes`."""
+        if self._data.get("script"):
+            return advice_text(goal, _IN_A_SCRIPT.get(goal, ()))
         if goal not in self._known:
             remedies = _REMEDIES[goal](self._setup) if goal in _REMEDIES and self._setup is not None else ()
             self._known[goal] = advice_text(goal, list(map(str, remedies)))

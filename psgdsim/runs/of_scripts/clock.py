@@ -11,7 +11,7 @@ from psgdsim.base.units import horizon
 from psgdsim.core.compute_times.devices import FLOPS_PER_BYTE, Accelerator
 from psgdsim.core.trace import Outcome, Progress
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.experiment import MAX_FULL, Experiment, build
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.schema import Evaluation
 from psgdsim.scenario.script import Backend
@@ -38,7 +38,11 @@ def backend_of(scenario: Scenario) -> Backend:
 
 def without_steps(scenario: Scenario) -> Experiment:
     """Return the experiment of a scenario's stand-ins, for what is known of a run before its script has run."""
-    experiment = build(_for_clock(scenario, scenario.max_steps), is_timed=False)
+    return replace(_built(_for_clock(scenario, scenario.max_steps), is_timed=False), scenario=scenario)
+
+
+def _built(scenario: Scenario, *, is_timed: bool = True) -> Experiment:
+    experiment = build(scenario.model_copy(update={"script": None}), is_timed=is_timed)
     return replace(experiment, scenario=scenario)
 
 
@@ -53,8 +57,9 @@ def _for_clock(scenario: Scenario, num_steps: int | None) -> Scenario:
 
 def simulate(scenario: Scenario, record: Record, num_steps: int, progress: Progress | None = None) -> Timed:
     """Simulate the first steps of a record, or fewer if `max_time` is over before."""
-    if scenario.trace == "off" and record.has_values:  # the rows of `evals.csv` need the time of their steps
-        scenario = scenario.model_copy(update={"trace": "steps"})
+    if record.has_values:  # by default it has a whole timeline, and `evals.csv` always needs the times of its steps
+        is_full = scenario.trace == "full" or (scenario.trace is None and record.world_size <= MAX_FULL)
+        scenario = scenario.model_copy(update={"trace": "full" if is_full else "steps"})
     if scenario.max_time is not None:
         # The clock cannot stop by itself: a rank may need a message of its peer's next step.
         ends = step_ends(_simulate(scenario.model_copy(update={"trace": "steps"}), record, num_steps, None).outcome)
@@ -78,7 +83,7 @@ def _simulate(scenario: Scenario, record: Record, num_steps: int, progress: Prog
     from psgdsim.sim.ways import has_fluid_messages
 
     work = Work(record, _device(scenario, record))
-    experiment = build(_with_known_compute(_for_clock(scenario, num_steps), work.usual))
+    experiment = _built(_with_known_compute(_for_clock(scenario, num_steps), work.usual))
     is_gloo = backend_of(scenario) == "gloo"
     backend = backends.gloo() if is_gloo else backends.nccl(has_chunks=has_fluid_messages(experiment))
     replay = Replay(record, num_steps, work, backend)

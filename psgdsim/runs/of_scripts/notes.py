@@ -30,6 +30,8 @@ def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> It
             f"samples: {tables.guess_samples(record):,} per step are assumed, from the first dimension of the model's "
             "input; otherwise set global_batch_size"
         )
+    if any((row["test_accuracy"] or 0) > 1 for row in timed.outcome.evals):
+        yield "psgdsim.log: test_accuracy is above 1; the tools expect 0 to 1, not a percentage"
     late = (check(timed.experiment, timed.outcome) for check in (after_the_end, skipped_faults))
     yield from filter(None, [unknown_target(scenario, timed.outcome.evals), *late])
 

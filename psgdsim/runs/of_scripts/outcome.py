@@ -114,7 +114,7 @@ def _facts(scenario: Scenario, record: Record, timed: Timed) -> dict[str, Any]:
     device = scenario.compute.build().device
     peaks = [own.peak_nbytes for own in record.ranks if own.peak_nbytes is not None]
     waits = [
-        {"op": line.op, "place": line.place, "text": line.text, "through": line.through, "seconds": seconds}
+        {"op": line.op, "place": line.place, "text": line.text, "seconds": seconds}
         for line, seconds in timed.waited.most_common(MAX_LINES)
     ]
     return {

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import cache
 from typing import Final
 
 from psgdsim.core.collectives.base import Group
-from psgdsim.core.node import Job, Node
+from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.scripts import copies
 from psgdsim.scripts.record import Line, Record
@@ -21,10 +22,14 @@ from psgdsim.strategies.capabilities import Models, Recovery
 from psgdsim.strategies.common.ops import placeholder
 from psgdsim.strategies.symmetric import Symmetric
 
-_STEP: Final = replace(placeholder("step"), kind="gradient", rows=lambda _: 1, share=lambda _: 0.0)
-"""Draws the time of a usual step, of which each `_COMPUTE` takes its share."""
+_STEP: Final = replace(placeholder("gradients"), kind="gradient", rows=lambda _: 1, share=lambda _: 0.0)
+"""Draws the time of a usual step, of which each `_part` takes its share."""
 
-_COMPUTE: Final = replace(placeholder("compute"), kind="gradient", rows=lambda _: 0, share=float, continues=True)
+
+@cache
+def _part(name: str) -> Kernel:
+    """Return `(share) -> (share,)`; computations with one name are alike, so `explain` can tell a slow rank."""
+    return replace(placeholder(f"script {name}"), kind="gradient", rows=lambda _: 0, share=float, continues=True)
 
 
 class Replay:
@@ -55,20 +60,20 @@ class Replay:
             recovery=Recovery(needs_all="a script's record has no other course"),
         )
 
-    def plans(self, index: int) -> Iterator[list[Instruction]]:
-        """Yield the instructions of each step of an executed rank."""
+    def plans(self, index: int) -> Iterator[tuple[int, list[Instruction]]]:
+        """Yield the pattern and the instructions of each step of an executed rank."""
         own = self.record.ranks[index]
         planner = Planner(own, self.backend, self._timed)
         for step in own.steps[: self._num_steps]:
-            yield planner.plan(own.patterns[step.pattern], self._work.shares(index, step))
+            yield step.pattern, planner.plan(own.patterns[step.pattern], self._work.shares(index, step))
 
     async def _run(self, node: Node, _task: Task) -> None:
         index = self.record.copies[node.rank]
         rank = _Rank(self, node, index)
         self.waited[node.rank] = rank.waited
-        for step, instructions in enumerate(self.plans(index), 1):
+        for step, (pattern, instructions) in enumerate(self.plans(index), 1):
             await node.compute(_STEP, 0.0)
-            await rank.follow(instructions, is_script=True)
+            await rank.follow(instructions, str(pattern), is_script=True)
             if not await node.checkpoint(step, []):
                 return
 
@@ -83,40 +88,46 @@ class _Rank:
         self._own = replay.record.ranks[index]
         self._groups = [Group(node, copies.members(each, self._own.rank, node.rank)) for each in self._own.groups]
         self._jobs: dict[int, _Started] = {}  # those that the script has not waited for
+        self._idle_since = 0.0  # when its wait began, plus the time for which callbacks have computed since [s]
 
-    async def follow(self, instructions: Sequence[Instruction], *, is_script: bool) -> None:
-        for instruction in instructions:
+    async def follow(self, instructions: Sequence[Instruction], name: str, *, is_script: bool) -> None:
+        for number, instruction in enumerate(instructions):
             if isinstance(instruction, Busy):
-                await self._node.compute(_COMPUTE, instruction.share)
+                await self._compute(instruction, f"{name}.{number}")
             elif isinstance(instruction, Start):
-                self._start(instruction)
+                self._start(instruction, f"{name}.{number}")
             elif is_script:
                 await self._join(instruction)
             else:
                 await self._wait_for(instruction.job)
 
-    def _start(self, start: Start) -> None:
+    async def _compute(self, busy: Busy, name: str) -> None:
+        began = self._node.now
+        await self._node.compute(_part(name), busy.share)
+        self._idle_since += max(0.0, self._node.now - max(began, self._idle_since))
+
+    def _start(self, start: Start, name: str) -> None:
         body = start.body
         joined = () if isinstance(body, Transfer) else (each.job for each in body if isinstance(each, Join))
-        self._jobs[start.job] = self._node.spawn(self._job(start)), (*start.after, *joined)
+        self._jobs[start.job] = self._node.spawn(self._job(start, name)), (*start.after, *joined)
 
-    async def _job(self, start: Start) -> None:
+    async def _job(self, start: Start, name: str) -> None:
         for number in sorted(start.after):
             await self._wait_for(number)
         if isinstance(start.body, Transfer):
             await self._transfer(start.body)
         else:
-            await self.follow(start.body, is_script=False)
+            await self.follow(start.body, name, is_script=False)
 
     async def _wait_for(self, number: int) -> None:
         if number in self._jobs:
             await self._jobs[number][0].wait()
 
     async def _join(self, join: Join) -> None:
-        began = self._node.now
+        self._idle_since = self._node.now
         await self._wait_for(join.job)
-        if self._node.now > began:
-            self.waited[self._own.lines[join.line]] += self._node.now - began  # type: ignore[assignment]
+        if self._node.now > self._idle_since:
+            self.waited[self._own.lines[join.line]] += self._node.now - self._idle_since  # type: ignore[assignment]
         ended = [join.job]
         while ended:
             _, before = self._jobs.pop(ended.pop(), (None, ()))

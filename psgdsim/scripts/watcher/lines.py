@@ -1,10 +1,11 @@
-"""The line of the script that is running, and the library through which it acts."""
+"""The line of the script that is running, among the frames of libraries and of the watcher."""
 
 from __future__ import annotations
 
 import inspect
 import linecache
 import os
+import sys
 import sysconfig
 from collections.abc import Iterator
 from functools import cache
@@ -12,20 +13,13 @@ from pathlib import Path
 from types import FrameType
 from typing import Final
 
+from psgdsim.base.sources import top_of
 from psgdsim.scripts.record import Line, Op
+
+UNKNOWN: Final = "another thread"
 
 _OWN: Final = str(Path(__file__).parents[2]) + os.sep
 _STANDARD: Final = sysconfig.get_path("stdlib")
-_PLUMBING: Final = (
-    "torch.distributed.distributed_c10d",
-    "torch.distributed.c10d_logger",
-    "torch.distributed._functional_collectives",
-    "torch._",
-    "torch.overrides",
-    "torch.utils._",
-    "torch.futures",
-)
-"""Modules that only pass a call on."""
 
 
 def is_watchers(file: str) -> bool:
@@ -55,11 +49,25 @@ def is_called_by(package: str) -> bool:
     return any(_module(frame).startswith(package) for frame in _frames())
 
 
-def _scripts_frame(frames: list[FrameType]) -> FrameType | None:
-    """Return the innermost frame of the user's code; of an installed script, the innermost outside PyTorch."""
-    own = (frame for frame in frames if not _is_installed(frame.f_code.co_filename))
-    outside = (frame for frame in frames if _module(frame).partition(".")[0] not in ("torch", "contextlib"))
-    return next(own, None) or next(outside, None)
+def caller() -> FrameType:
+    """Return the frame that has called the watcher's code."""
+    return next(_frames(), sys._getframe())
+
+
+def package_of(frame: FrameType) -> str:
+    """Return the top-level package of a frame's code."""
+    return top_of(_module(frame))
+
+
+def is_scripts(frame: FrameType) -> bool:
+    """Return whether a frame has the user's own code, or that of the package which is run with `-m`."""
+    spec = getattr(sys.modules["__main__"], "__spec__", None)
+    packages = ("__main__",) if spec is None else ("__main__", top_of(spec.name))
+    return package_of(frame) in packages or not _is_installed(frame.f_code.co_filename)
+
+
+def _scripts_frame() -> FrameType | None:
+    return next(filter(is_scripts, _frames()), None)
 
 
 @cache
@@ -74,17 +82,13 @@ def _place(frame: FrameType) -> str:
 
 def current_place() -> str:
     """Return the file and the line of the script, such as `train.py:42`."""
-    frame = _scripts_frame(list(_frames()))
-    return "a callback" if frame is None else _place(frame)
+    frame = _scripts_frame()
+    return UNKNOWN if frame is None else _place(frame)
 
 
 def current_line(op: Op) -> Line:
     """Return the line of the script that makes a call."""
-    frames = list(_frames())
-    frame = _scripts_frame(frames)
-    inner = frames if frame is None else frames[: frames.index(frame)]
-    through = next((name for name in map(_module, inner) if not name.startswith(_PLUMBING)), "")
-    public = ".".join(through.partition("._")[0].split(".")[:3])
+    frame = _scripts_frame()
     if frame is None:
-        return Line(op, "a callback", "", public)
-    return Line(op, _place(frame), linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip(), public)
+        return Line(op, UNKNOWN, "")
+    return Line(op, _place(frame), linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip())

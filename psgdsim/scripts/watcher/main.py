@@ -7,8 +7,9 @@ import runpy
 import socket
 import sys
 import traceback
+from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from psgdsim.scripts.messages import Ending, Job
 from psgdsim.scripts.watcher.lines import is_watchers
@@ -17,15 +18,20 @@ from psgdsim.scripts.watcher.reporter import Refusal, Reporter
 if TYPE_CHECKING:
     from psgdsim.scripts.watcher.steps import Steps
 
+ON_THE_CPU: Final = {"CUDA_VISIBLE_DEVICES": "", "ACCELERATE_USE_CPU": "true"}
+"""Without the second, accelerate would let each rank train alone."""
+
 
 def main() -> int:
     """Run the job from standard input, and return the exit code."""
     reporter = Reporter()
     try:
+        if reporter.job.engine != "own":
+            os.environ |= ON_THE_CPU
         # PyTorch is imported last: it reads the variables, and meanwhile the other ranks can start.
         steps = _install(reporter, None if "MASTER_PORT" in reporter.job.variables else _listen(reporter))
     except Exception as error:
-        reporter.send(Ending("failed", "".join(traceback.format_exception(error))))
+        reporter.send(Ending("failed", _with_headline(error, traceback.format_exception(error))))
         return 1
     ending = _run(reporter.job)
     if ending.message:
@@ -46,6 +52,8 @@ def _listen(reporter: Reporter) -> socket.socket:
 
 
 def _install(reporter: Reporter, listening: socket.socket | None) -> Steps:
+    import torch
+
     from psgdsim.scripts.watcher import surroundings, without_cuda
     from psgdsim.scripts.watcher.dispatch import Watch
     from psgdsim.scripts.watcher.steps import Steps
@@ -62,7 +70,7 @@ def _install(reporter: Reporter, listening: socket.socket | None) -> Steps:
         without_values.install(reporter)
     watch = Watch(reporter)
     watch_waits(watch, is_ordered=engine != "own")
-    Streams(watch)
+    Streams(watch, has_cuda=engine == "own" and torch.cuda.is_available())
     steps = Steps(watch, reporter)
     steps.install()
     watch.__enter__()
@@ -98,7 +106,13 @@ def _traceback(error: BaseException) -> str:
     while part is not None:
         part.stack[:] = [frame for frame in part.stack if not is_watchers(frame.filename)]
         part = part.__cause__ or part.__context__
-    return "".join(whole.format()).rstrip()
+    return _with_headline(error, whole.format())
+
+
+def _with_headline(error: BaseException, lines: Iterable[str]) -> str:
+    """Put an error in one line before its traceback; tables show only that."""
+    headline = f"{type(error).__name__}: {error}".splitlines()[0].removesuffix(": ")
+    return f"{headline}\n{''.join(lines)}".rstrip()
 
 
 if __name__ == "__main__":

@@ -20,13 +20,13 @@ from psgdsim.scripts.watcher.patches import Wrapper, around
 class Streams:
     """Numbers the streams of the CPU and of CUDA, and notes their events."""
 
-    def __init__(self, watch: Watch) -> None:
+    def __init__(self, watch: Watch, *, has_cuda: bool) -> None:
         self._watch = watch
         self._numbers: dict[Any, int] = {torch.cpu.current_stream(): MAIN}
         self._marks = WeakKeyDictionary[Any, Marked]()
         watch.current_stream = lambda: self._number(None)
         _complete_cpu_streams()
-        for device in (torch.cpu, torch.cuda) if torch.cuda.is_available() else (torch.cpu,):
+        for device in (torch.cpu, torch.cuda) if has_cuda else (torch.cpu,):
             around(device.Event, "record")(self._record)
             around(device.Event, "wait")(self._wait)
 

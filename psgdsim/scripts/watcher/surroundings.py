@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import socket
 from typing import Any, Final
@@ -12,8 +13,9 @@ import torch.distributed as dist
 from torch.utils._python_dispatch import _disable_current_modes
 from torch.utils.data import DataLoader, dataloader
 
-from psgdsim.scripts.watcher.patches import Wrapper, around
-from psgdsim.scripts.watcher.reporter import Reporter
+from psgdsim.scripts.watcher.lines import current_place
+from psgdsim.scripts.watcher.patches import Wrapper, around, with_argument
+from psgdsim.scripts.watcher.reporter import Refusal, Reporter
 
 EAGER: Final = "torch.compile runs eagerly, so fused kernels count as separate ones"
 
@@ -29,6 +31,8 @@ def install(reporter: Reporter, listening: socket.socket | None) -> None:
             dist.TCPStore(host, port, is_master=True, wait_for_workers=False, master_listen_fd=listening.detach())
         )
     _seed(reporter.job.seed, reporter.news.rank)
+    _keep_rendezvous()
+    around(torch.multiprocessing, "spawn")(_spawn_here)
     around(DataLoader, "__iter__")(_unwatched)
     around(dataloader._BaseDataLoaderIter, "__next__")(_unwatched)
 
@@ -45,6 +49,31 @@ def _seed(seed: int, rank: int) -> None:
     random.seed(own)
     np.random.seed(own)
     torch.manual_seed(own)
+
+
+def _keep_rendezvous() -> None:
+    """Let all ranks meet at psgdsim's address, also if the script names one of its own."""
+    kept = {name: os.environ[name] for name in ("MASTER_ADDR", "MASTER_PORT")}
+
+    @around(dist, "init_process_group")
+    def init(original: Wrapper, *args: Any, **kwargs: Any) -> None:
+        os.environ.update(kept)
+        original(*args, **kwargs)
+
+    with_argument(dist, "init_process_group", "init_method", lambda _: None)
+
+
+def _spawn_here(original: Wrapper, fn: Wrapper, args: Any = (), nprocs: int = 1, *more: Any, **options: Any) -> Any:
+    """Be one of the processes that a script would start by itself."""
+    if dist.is_initialized():
+        return original(fn, args, nprocs, *more, **options)
+    if nprocs != int(os.environ["LOCAL_WORLD_SIZE"]):
+        raise Refusal(
+            f"{current_place()}: spawn: expected nprocs={os.environ['LOCAL_WORLD_SIZE']}, the ranks that the scenario "
+            f"has on a machine (world_size); got {nprocs}"
+        )
+    fn(int(os.environ["LOCAL_RANK"]), *args)
+    return None
 
 
 def _unwatched(original: Wrapper, *args: Any, **kwargs: Any) -> Any:

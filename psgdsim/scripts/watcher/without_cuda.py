@@ -1,9 +1,249 @@
-"""Let a script that says `cuda` and `nccl` run on the CPU, over gloo."""
+"""Let a script that says `cuda` and `nccl` run on the CPU, over gloo.
+
+A script that asks whether there is a GPU hears the truth, and so computes what it would under `torchrun` on the same
+CPU. It hears yes only if it has used one regardless, or has failed without. Libraries always hear the truth, and take
+their paths for the CPU.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import os
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any, Final
+
+import torch
+import torch.distributed as dist
+from torch.overrides import TorchFunctionMode
+
+from psgdsim.scripts.watcher import libraries
+from psgdsim.scripts.watcher.lines import caller, is_scripts, package_of
+from psgdsim.scripts.watcher.patches import Wrapper, around, with_argument
 from psgdsim.scripts.watcher.reporter import Reporter
 
+CPU: Final = torch.device("cpu")
 
-def install(_reporter: Reporter) -> None:
-    """Redirect CUDA to the CPU."""
+REDIRECTED: Final = "it asks for a GPU or NCCL, and computes on the CPU over gloo; its losses differ by rounding"
+NO_AUTOCAST: Final = "autocast is off, because this CPU is very slow in 16 bits; activations count as float32"
+
+_PROPERTIES: Final = SimpleNamespace(name="CPU", total_memory=80 * 2**30, major=8, minor=0, multi_processor_count=1)
+
+_ANSWERS: Final[dict[str, Any]] = {
+    **dict.fromkeys(["set_device", "set_device_index", "synchronize", "empty_cache", "init", "set_rng_state"]),
+    **dict.fromkeys(["reset_peak_memory_stats", "reset_max_memory_allocated", "set_per_process_memory_fraction"]),
+    **dict.fromkeys(["memory_allocated", "max_memory_allocated", "memory_reserved", "max_memory_reserved"], 0),
+    "mem_get_info": (_PROPERTIES.total_memory, _PROPERTIES.total_memory),
+    "get_device_name": _PROPERTIES.name,
+    "get_device_properties": _PROPERTIES,
+    "get_device_capability": (_PROPERTIES.major, _PROPERTIES.minor),
+}
+"""What the functions of `torch.cuda` and `torch.accelerator` return that would fail without a GPU."""
+
+
+def install(reporter: Reporter) -> None:
+    """Redirect all that names a GPU or NCCL."""
+    gpu = Gpu(reporter)
+    _answer_questions(gpu)
+    _redirect_devices(gpu)
+    _redirect_groups(gpu)
+    _redirect_precision(gpu, reporter)
+    libraries.install(gpu.use)
+    OnCpu(gpu).__enter__()
+
+
+class Gpu:
+    """The GPU that a script may believe in."""
+
+    def __init__(self, reporter: Reporter) -> None:
+        self.is_pretended = False
+        self._reporter = reporter
+        if reporter.job.pretends_gpu:
+            self.use()
+
+    def use(self) -> None:
+        """Note that the script relies on it."""
+        self.is_pretended = True
+        self._reporter.note(REDIRECTED)
+
+    def ask(self) -> bool:
+        """Return whether the caller is told that it is there."""
+        if not is_scripts(caller()):
+            return False
+        self._reporter.news.has_missed_gpu |= not self.is_pretended
+        return self.is_pretended
+
+    def is_needed(self, function: str) -> bool:
+        """Return whether the caller of one of its functions relies on it; PyTorch itself only probes."""
+        frame = caller()
+        if function == "set_device" and is_scripts(frame):
+            self.use()
+        return is_scripts(frame) or (self.is_pretended and package_of(frame) != "torch")
+
+    def replaced(self, device: Any) -> Any:
+        """Return the CPU in place of a GPU that is given by its name or its number; any other value as it is."""
+        if not (is_cuda(device) or type(device) is int):
+            return device
+        self.use()
+        return CPU
+
+
+def is_cuda(value: Any) -> bool:
+    """Return whether a value names a GPU."""
+    if type(value) is str:
+        return value.partition(":")[0] == "cuda"
+    return type(value) is torch.device and value.type == "cuda"
+
+
+class OnCpu(TorchFunctionMode):  # type: ignore[misc]
+    """Makes on the CPU, or leaves there, each tensor that is meant for a GPU."""
+
+    def __init__(self, gpu: Gpu) -> None:
+        super().__init__()
+        self._gpu = gpu
+        self._moves = frozenset({torch.Tensor.to, torch._C._nn._parse_to})
+        self._special = self._moves | {torch.Tensor.cuda, torch.Tensor.pin_memory, torch.device}
+
+    def __torch_function__(self, function: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if function in self._special:
+            return self._call_special(function, args, kwargs or {})
+        return function(*args, **self._keywords(kwargs)) if kwargs else function(*args)
+
+    def _keywords(self, kwargs: dict[str, Any]) -> dict[str, Any]:
+        if "device" in kwargs:
+            kwargs = kwargs | {"device": self._gpu.replaced(kwargs["device"])}
+        return kwargs | {"pin_memory": False} if "pin_memory" in kwargs else kwargs
+
+    def _call_special(self, function: Any, args: Any, kwargs: dict[str, Any]) -> Any:
+        if function in self._moves:
+            return function(*map(self._gpu.replaced, args), **self._keywords(kwargs))
+        if function is not torch.device:
+            self._gpu.use()
+            return args[0]
+        # A library may compare a device with `cuda`, and must then find that they differ.
+        is_replaced = args and is_scripts(caller()) and self._gpu.replaced(args[0]) is CPU
+        return CPU if is_replaced else function(*args, **kwargs)
+
+
+def _answer_questions(gpu: Gpu) -> None:
+    def answer(owner: Any, name: str, value: Callable[..., Any], *, is_question: bool = False) -> None:
+        def reply(original: Wrapper, *args: Any, **kwargs: Any) -> Any:
+            is_answered = gpu.ask() if is_question else gpu.is_needed(name)
+            return (value if is_answered else original)(*args, **kwargs)
+
+        if hasattr(owner, name):
+            around(owner, name)(reply)
+
+    def constant(value: Any) -> Callable[..., Any]:
+        return lambda *_, **__: value
+
+    for module in (torch.cuda, torch.accelerator):
+        answer(module, "is_available", constant(True), is_question=True)
+        answer(module, "device_count", constant(int(os.environ["LOCAL_WORLD_SIZE"])), is_question=True)
+        for name, value in _ANSWERS.items():
+            answer(module, name, constant(value))
+        for name in ("current_device", "current_device_index"):
+            answer(module, name, constant(int(os.environ["LOCAL_RANK"])))
+        answer(module, "current_stream", lambda *_, **__: torch.cpu.current_stream())
+    answer(torch.cuda, "is_bf16_supported", constant(True), is_question=True)
+    answer(dist, "is_nccl_available", constant(True), is_question=True)
+    answer(torch.accelerator, "current_accelerator", constant(CPU), is_question=True)
+    answer(torch.accelerator, "device_index", constant(contextlib.nullcontext()))
+    answer(torch.cuda, "get_rng_state", lambda *_, **__: torch.get_rng_state())
+    answer(torch.cuda, "stream", torch.cpu.stream)
+    for name in ("range_push", "range_pop", "mark"):
+        answer(torch.cuda.nvtx, name, constant(None))
+    _redirect_classes()
+
+
+def _redirect_classes() -> None:
+    """Give the script the CPU's streams and events for CUDA's, which are watched alike."""
+
+    def make_instead(original: Any, other: Callable[[], Any]) -> None:
+        make = original.__new__
+
+        def new(cls: type, *args: Any, **kwargs: Any) -> Any:
+            if is_scripts(caller()):
+                return other()
+            return make(cls) if make is object.__new__ else make(cls, *args, **kwargs)
+
+        original.__new__ = staticmethod(new)
+
+    make_instead(torch.cuda.Stream, torch.cpu.Stream)
+    make_instead(torch.cuda.Event, torch.cpu.Event)
+    make_instead(torch.cuda.device, contextlib.nullcontext)
+    torch.cpu.Stream.synchronize = lambda _stream: None
+    torch.cpu.Event.elapsed_time = lambda _start, _end: 1.0
+    torch.Tensor.record_stream = lambda _tensor, _stream: None
+
+
+def _redirect_devices(gpu: Gpu) -> None:
+    """Replace the GPU among the arguments that no operation on a tensor gets."""
+    with_argument(torch, "load", "map_location", lambda place: CPU if isinstance(place, dict) else gpu.replaced(place))
+    with_argument(torch, "set_default_device", "device", gpu.replaced)
+    with_argument(dist.DeviceMesh, "__init__", "device_type", lambda name: str(gpu.replaced(name)))
+    for name in ("device_ids", "output_device"):
+        with_argument(torch.nn.parallel.DistributedDataParallel, "__init__", name, lambda _: None)
+    with_argument(dist, "barrier", "device_ids", lambda _: None)
+
+    @around(torch.utils.data.DataLoader, "__init__")
+    def load_unpinned(original: Wrapper, loader: Any, *args: Any, **kwargs: Any) -> None:
+        original(loader, *args, **kwargs)
+        loader.pin_memory = False
+
+
+def _redirect_groups(gpu: Gpu) -> None:
+    def gloo(backend: Any) -> Any:
+        if "nccl" in str(backend).lower():
+            if "gloo" not in str(backend):
+                gpu.use()
+            return "gloo"
+        return backend
+
+    for module in (dist, dist.distributed_c10d):
+        for name in ("init_process_group", "new_group"):
+            with_argument(module, name, "backend", gloo)
+            with_argument(module, name, "device_id", lambda _: None)
+            with_argument(module, name, "pg_options", lambda _: None)
+    for name in ("reduce_scatter_tensor", "reduce_scatter_single"):
+        if hasattr(dist, name):
+            around(dist, name)(_scale_first)
+
+
+def _scale_first(
+    original: Wrapper,
+    output: Any,
+    input: Any,  # noqa: A002 - PyTorch's keyword
+    op: Any = dist.ReduceOp.SUM,
+    *args: Any,
+    **kwargs: Any,
+) -> Any:
+    """Multiply before the sum; NCCL does that within it, as FSDP asks it to for a divisor of the user's."""
+    if op == dist.ReduceOp.PREMUL_SUM:
+        return original(output, input * op.__getstate__()[1], dist.ReduceOp.SUM, *args, **kwargs)
+    return original(output, input, op, *args, **kwargs)
+
+
+def _redirect_precision(gpu: Gpu, reporter: Reporter) -> None:
+    is_fast = reporter.job.engine == "fake" or (
+        torch.backends.mkldnn.is_available() and torch.ops.mkldnn._is_mkldnn_bf16_supported()
+    )
+
+    @around(torch.amp.autocast, "__init__")
+    def autocast(
+        original: Wrapper,
+        self: Any,
+        device_type: str,
+        dtype: Any = None,
+        enabled: Any = True,
+        *args: Any,
+        **kwargs: Any,
+    ) -> None:
+        if not (is_cuda(device_type) and gpu.is_pretended):
+            original(self, device_type, dtype, enabled, *args, **kwargs)
+            return
+        is_narrow = enabled and dtype is not torch.float32
+        if is_narrow and not is_fast:
+            reporter.note(NO_AUTOCAST)
+        # float16 has the same size, but is slower, and needs the scaler that is off without a GPU.
+        original(self, "cpu", torch.bfloat16, is_narrow and is_fast, *args, **kwargs)

@@ -75,7 +75,7 @@ for step in range(1, args.steps + 1):
     if loss is not None:
         print(f"rank {rank} step {step} loss {loss.item()!r}")
     if step % 2 == 0:
-        psgdsim.log(test_accuracy=step / 10, test_loss=loss)
+        psgdsim.log(test_accuracy=step / args.steps, test_loss=loss)
 
 weights = [getattr(parameter, "_local_tensor", parameter).detach().flatten() for parameter in net.parameters()]
 print(f"rank {rank} weights {hashlib.sha256(torch.cat(weights).numpy().tobytes()).hexdigest()}")

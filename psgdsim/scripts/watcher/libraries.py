@@ -1,0 +1,72 @@
+"""Let Lightning and transformers train on the CPU's ranks where a script asks them for GPUs."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from functools import partial
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any
+
+from psgdsim.scripts.watcher.patches import Wrapper, around
+
+
+def install(use_gpu: Callable[[], None]) -> None:
+    """Change each library once it is imported; `use_gpu` is called if the script has asked it for one."""
+    trainer = partial(_change_lightning, "_AcceleratorConnector", use_gpu)
+    fabric = partial(_change_lightning, "_Connector", use_gpu)
+    changes: dict[str, Callable[[ModuleType], None]] = {
+        "lightning.pytorch.trainer.connectors.accelerator_connector": trainer,
+        "pytorch_lightning.trainer.connectors.accelerator_connector": trainer,
+        "lightning.fabric.connector": fabric,
+        "lightning_fabric.connector": fabric,
+        "transformers.training_args": _change_transformers,
+    }
+    sys.meta_path.insert(0, _AfterImport(changes))
+
+
+class _AfterImport:
+    """A finder of modules that calls a function with each of some modules, once that is loaded."""
+
+    def __init__(self, changes: dict[str, Callable[[ModuleType], None]]) -> None:
+        self._changes = changes
+
+    def find_spec(self, name: str, path: Any, _target: ModuleType | None = None, /) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path) if name in self._changes else None
+        if spec is None:
+            return None
+
+        @around(spec.loader, "exec_module")
+        def execute(original: Wrapper, module: ModuleType) -> None:
+            original(module)
+            self._changes[name](module)
+
+        return spec
+
+
+def _change_lightning(connector: str, use_gpu: Callable[[], None], module: ModuleType) -> None:
+    def connect(original: Wrapper, self: Any, *args: Any, **settings: Any) -> None:
+        if settings.get("accelerator") in ("gpu", "cuda"):
+            use_gpu()
+        if settings.get("accelerator") in ("gpu", "cuda", "auto"):
+            settings["accelerator"] = "cpu"
+        devices = settings.get("devices")
+        if devices in ("auto", -1, "-1") or isinstance(devices, list | tuple):
+            settings["devices"] = int(os.environ["LOCAL_WORLD_SIZE"])
+        original(self, *args, **settings)
+
+    if hasattr(module, connector):
+        around(getattr(module, connector), "__init__")(connect)
+
+
+def _change_transformers(module: ModuleType) -> None:
+    @around(module.TrainingArguments, "__post_init__")
+    def complete(original: Wrapper, arguments: Any) -> None:
+        arguments.use_cpu = True
+        arguments.ddp_backend = "gloo"
+        arguments.tf32 = None
+        if arguments.fp16:  # of the same size, and without the scaler that needs a GPU
+            arguments.fp16, arguments.bf16 = False, True
+        original(arguments)
