@@ -120,7 +120,7 @@ def misfits_of_script(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     for i, spec in enumerate(scenario.faults):
         fault = spec.build()
         if fault.may_lose_ranks or fault.latecomers or not fault.is_honest:
-            expected = "expected a fault that only delays, such as straggler"
+            expected = "expected a fault that only delays, such as slow"
             yield ("faults", i), f"{expected}, as a script's record has no other course; got {spec.kind}"
 
 

@@ -20,10 +20,11 @@ from combinations import draw, plain_scenario
 from drawn_jobs import by_group_clock, by_messages
 from ignored_keys import OF_SCENARIO, ignored_keys
 from run_folders import assert_same_results, retimed
+from script_records import alike, call, run_record, work
 from survival import may_fail
 
 import psgdsim
-from psgdsim.base.errors import RankFailed, ScenarioError
+from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
 from psgdsim.base.per_rank import Parted
 from psgdsim.cli import main
 from psgdsim.report.explain import what_if
@@ -33,11 +34,13 @@ from psgdsim.runs.sweeps.plan import job_with
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.reading.objects import WithObjects
+from psgdsim.scripts.record import Wait
 from psgdsim.sim import run as engines
 from psgdsim.sim import ways
 from psgdsim.strategies import Postprocessor, postprocessed
 
 SIZED = {"model": {"kind": "sized", "parameters": 3072, "layers": 3, "width": 32}, "data": {"kind": "none"}}
+OF_SCRIPTS = ("name", "seed", "world_size", "topology", "hosts", "network", "changes", "compute", "trace")
 OF_VALUES = {"timed_as", "target", "target_accuracy", "evaluate"}
 
 
@@ -129,6 +132,24 @@ def _check_group_clock(case: Case) -> None:
         plain = by_messages(scenario, has_shortcuts=True)
         assert quick.time == pytest.approx(plain.time, rel=1e-6)
         assert [each.sent_nbytes for each in quick.reports] == [each.sent_nbytes for each in plain.reports]
+
+
+def _check_script(case: Case) -> None:
+    """On the drawn clock, a script that computes and then sums takes what `all_reduce` does; or it is refused."""
+    kept = {key: case.scenario[key] for key in OF_SCRIPTS if key in case.scenario} | {"max_steps": 3}
+    kept["faults"] = [fault for fault in case.scenario.get("faults", ()) if fault["kind"] == "slow"]
+    record = alike(kept["world_size"], [work(1), call("all_reduce", 4 * 3072), Wait(1)], steps=3)
+    built_in = plain_scenario(kept["world_size"]) | SIZED | {"strategy": {"kind": "all_reduce"}}
+    try:
+        got = run_record(record, case.folder / "script", **kept)
+        expected = psgdsim.run(
+            {key: built_in[key] for key in ("model", "data", "optimizer", "strategy")} | kept | {"batch_size": 1},
+            out=case.folder / "like_script",
+        )
+    except (ScenarioError, PeerLost):  # such as a fault of a server's rank, or a long cut
+        return
+    if kept.get("compute", {}).get("kind") not in ("flops", "measured"):
+        _assert_same_course(got, expected)
 
 
 def _check_resume(case: Case) -> None:
@@ -243,6 +264,7 @@ def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     _check_recording(case)
     _check_engines(case, monkeypatch)
     _check_group_clock(case)
+    _check_script(case)
     _check_resume(case)
     _check_what_if(case)
     _check_retiming(case)

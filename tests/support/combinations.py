@@ -118,6 +118,7 @@ _OF_REAL_MODE = ("processes", "host", "port", "replicas", "adopt_every", "restar
 NOT_DRAWN = {
     "execution": "the laws run each scenario with both values",
     "plugins": "only built-in parts are drawn",
+    "script": "a law of its own times a record on each drawn clock",
     "sweep": "a run ignores it",
     "include": "the reader resolves it, before there is a scenario",
     **{f"real.{key}": "only real mode reads it" for key in _OF_REAL_MODE},

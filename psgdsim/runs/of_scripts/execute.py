@@ -35,6 +35,9 @@ from psgdsim.scripts.recording import Recording
 SHOWN_EVERY: Final = 1.0
 """The time between two reports of the script's progress [s]."""
 
+SAVED_EVERY: Final = 60.0
+"""The time between two saves of the record so far [s]."""
+
 
 class _Found(NamedTuple):
     """A record, if there is one; the error that has cut it short; and the run that it was taken from."""
@@ -90,16 +93,7 @@ def _new_record(resolved: Scenario, mode: Mode, machines: Hosts | None, live: Li
     assert script is not None
     engine: Engine = "own" if mode == "real" else "gloo" if script.values else "fake"
     job = Job(script.name, script.path is None, script.args, engine, resolved.max_steps, resolved.seed)
-    is_enough = Enough(resolved, mode)
-    shown = 0.0
-
-    def follow(record: Record) -> bool:
-        nonlocal shown
-        if time.monotonic() > shown + SHOWN_EVERY:
-            shown = time.monotonic()
-            live.enter(_progress_text(script.name, record, resolved.max_steps))
-        return is_enough(record)
-
+    follow = _Follower(resolved, mode, live)
     live.enter(f"running {script.name}")
     with launcher_for(resolved, mode, machines) as launcher:
         recording = Recording(job, resolved.world_size, launcher, live.run_folder / "output", follow)
@@ -110,10 +104,33 @@ def _new_record(resolved: Scenario, mode: Mode, machines: Hosts | None, live: Li
     return _Found(recording.record)
 
 
-def _progress_text(name: str, record: Record, max_steps: int | None) -> str:
-    loss = tables.mean_loss(record, [record.num_steps])
-    of_all = "" if max_steps is None else f"/{max_steps}"
-    return f"running {name}: step {record.num_steps}{of_all}" + ("" if loss is None else f", loss {loss:.4f}")
+class _Follower:
+    """Shows the progress of a running script, keeps its record safe from a kill, and decides when it has ended."""
+
+    def __init__(self, resolved: Scenario, mode: Mode, live: Live) -> None:
+        assert resolved.script is not None
+        self._name = resolved.script.name
+        self._of_all = "" if resolved.max_steps is None else f"/{resolved.max_steps}"
+        self._live = live
+        self._is_enough = Enough(resolved, mode)
+        self._shown = 0.0
+        self._saved = time.monotonic()
+
+    def __call__(self, record: Record) -> bool:
+        now = time.monotonic()
+        if now > self._shown + SHOWN_EVERY:
+            self._shown = now
+            self._show(record)
+        if now > self._saved + SAVED_EVERY and record.has_values:
+            self._saved = now
+            with suppress(OSError):  # a full disk is reported with the results
+                records.write(record, self._live.run_folder)
+        return self._is_enough(record)
+
+    def _show(self, record: Record) -> None:
+        loss = tables.mean_loss(record, [record.num_steps])
+        of_loss = "" if loss is None else f", loss {loss:.4f}"
+        self._live.enter(f"running {self._name}: step {record.num_steps}{self._of_all}{of_loss}", record.num_steps)
 
 
 def _results(
@@ -121,14 +138,21 @@ def _results(
 ) -> tuple[Outcome, dict[str, Any]]:
     record = found.record
     if record is not None:
-        records.write(record, live.run_folder)  # first, because it is what took long
         live.enter("simulating" if mode == "sim" else "counting bytes")
         try:
+            _save(record, live.run_folder)  # first, because it is what took long
             return _with_steps(resolved, mode, found, record, progress)
         except PsgdsimError as error:
             found = found._replace(error=found.error or error)
     outcome = Outcome(0.0, [], [], [], found.error)
     return outcome, _without_data(summarize(clock.without_steps(resolved), mode, outcome, 0.0))
+
+
+def _save(record: Record, folder: Path) -> None:
+    try:
+        records.write(record, folder)
+    except OSError as error:
+        raise PsgdsimError(f"{folder}: cannot write the run's {records.FILE}: {error.strerror}") from None
 
 
 def _with_steps(

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Final
 
 from psgdsim.base.errors import listed
+from psgdsim.core.trace import Outcome
 from psgdsim.runs.of_scripts.clock import Timed, backend_of
 from psgdsim.runs.of_scripts.ending import unknown_target
 from psgdsim.runs.preflight import Mode
@@ -30,8 +32,7 @@ def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> It
             f"samples: {tables.guess_samples(record):,} per step are assumed, from the first dimension of the model's "
             "input; otherwise set global_batch_size"
         )
-    if any((row["test_accuracy"] or 0) > 1 for row in timed.outcome.evals):
-        yield "psgdsim.log: test_accuracy is above 1; the tools expect 0 to 1, not a percentage"
+    yield from _on_values(timed.outcome)
     late = (check(timed.experiment, timed.outcome) for check in (after_the_end, skipped_faults))
     yield from filter(None, [unknown_target(scenario, timed.outcome.evals), *late])
 
@@ -50,6 +51,14 @@ def _on_time(scenario: Scenario, timed: Timed) -> Iterator[str]:
         )
     elif seconds == 0:
         yield "compute: steps take no time; give one, or a device, such as compute: {kind: flops, device: a100}"
+
+
+def _on_values(outcome: Outcome) -> Iterator[str]:
+    if any((row["test_accuracy"] or 0) > 1 for row in outcome.evals):
+        yield "psgdsim.log: test_accuracy is above 1; the tools expect 0 to 1, not a percentage"
+    odd = [row["step"] for row in outcome.rows if not math.isfinite(row.get("loss", 0.0))]
+    if odd and max(odd) == max(row["step"] for row in outcome.rows):
+        yield f"the training has diverged: the script's loss is NaN or infinity, first in step {min(odd)}"
 
 
 def _on_ranks(record: Record) -> Iterator[str]:

@@ -126,8 +126,9 @@ class Live:
             if self._allowance > 0:
                 file.flush()
 
-    def enter(self, stage: str) -> None:
-        """Report the run's current stage."""
+    def enter(self, stage: str, steps: int | None = None) -> None:
+        """Report the run's current stage, and the steps of a stage that has no other findings."""
+        self._facts |= {} if steps is None else {"steps": steps}
         self._facts["stage"] = stage
         self._write_status()
         self._warn_if_unwritten()

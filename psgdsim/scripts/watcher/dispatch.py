@@ -21,6 +21,7 @@ from psgdsim.scripts.watcher.reporter import Reporter
 from psgdsim.scripts.watcher.results import Results
 
 _FAKE: Final = torch._C._TorchDispatchModeKey.FAKE
+_NO_DISPATCH: Final = torch._C._disabled_torch_dispatch_impl
 _COMPOSITE: Final = torch._C.DispatchKey.CompositeImplicitAutograd
 
 
@@ -56,9 +57,9 @@ class Mode(TorchDispatchMode):  # type: ignore[misc]
         return False
 
     @staticmethod
-    def has_wrappers(types: tuple[type, ...]) -> bool:
+    def has_wrappers(types: tuple[Any, ...]) -> bool:
         """Return whether an argument is of a class such as DTensor, which turns the operation into plain ones."""
-        return any(each is not FakeTensor and each is not torch.Tensor for each in types)
+        return any(each is not FakeTensor and each.__torch_dispatch__ is not _NO_DISPATCH for each in types)
 
     @staticmethod
     def infers_shapes() -> bool:

@@ -1,4 +1,4 @@
-"""Let Lightning and transformers train on the CPU's ranks where a script asks them for GPUs."""
+"""Let Lightning, transformers and DTensor work on the CPU's ranks where they would need GPUs."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from functools import partial
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
+
+import torch
 
 from psgdsim.scripts.watcher.patches import Wrapper, around
 
@@ -23,6 +25,7 @@ def install(use_gpu: Callable[[], None]) -> None:
         "lightning.fabric.connector": fabric,
         "lightning_fabric.connector": fabric,
         "transformers.training_args": _change_transformers,
+        "torch.distributed.tensor._api": _change_dtensor,
     }
     sys.meta_path.insert(0, _AfterImport(changes))
 
@@ -70,3 +73,19 @@ def _change_transformers(module: ModuleType) -> None:
         if arguments.fp16:  # of the same size, and without the scaler that needs a GPU
             arguments.fp16, arguments.bf16 = False, True
         original(arguments)
+
+
+def _change_dtensor(module: ModuleType) -> None:
+    """Provide `rand` and `randn`, which a mesh of CPUs lacks: all ranks draw the whole, and each keeps its part."""
+    generator = torch.Generator().manual_seed(0)
+
+    def make(
+        original: Wrapper, op: Any, size: Any, device_mesh: Any = None, placements: Any = None, **kwargs: Any
+    ) -> Any:
+        if op not in (torch.rand, torch.randn):
+            return original(op, size, device_mesh, placements, **kwargs)
+        whole = op(size, generator=generator, **kwargs)
+        return module.distribute_tensor(whole, device_mesh, placements, src_data_rank=None)
+
+    if hasattr(module, "_dtensor_init_helper"):
+        around(module, "_dtensor_init_helper")(make)

@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.types import Payload
-from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.fast_paths import Exchange, Pattern
 from psgdsim.core.node import snapshot
 from psgdsim.core.wire import MAX_TAG_BYTES
 from psgdsim.sim import ways
@@ -115,7 +115,8 @@ class Meetings:
         return RingMeeting(self._run, self.routes, exchange, tag, self.routes.ways(exchange.ranks))
 
     def _in_chunks(self, exchange: Exchange, tag: str) -> Meeting:
-        paths = None if ways.has_only_streams(self._run.experiment) else self.routes.ways(exchange.ranks)
+        is_stream = exchange.pattern is Pattern.RING_PASS or ways.has_only_streams(self._run.experiment)
+        paths = None if is_stream else self.routes.ways(exchange.ranks)
         return ChunkedRingMeeting(self._run, self.routes, exchange, tag, paths)
 
     async def _attend(self, call: _Call, node: Process, place: int, value: Payload) -> Any:

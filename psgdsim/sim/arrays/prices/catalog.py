@@ -149,7 +149,7 @@ class Catalog:
         frames = self._first_frames(exchange.pattern, groups, value)
         if exchange.chunk is None:
             return PlainRing(self._network, exchange, hops, frames)
-        if self._has_only_streams or not hops.flows.are_apart:
+        if exchange.pattern is Pattern.RING_PASS or self._has_only_streams or not hops.flows.are_apart:
             return Streams(self._network, exchange, hops, frames)
         return RingInChunks(self._network, exchange, hops, frames)
 

@@ -1,0 +1,17 @@
+# Question: which of DDP's communication hooks should my script use, on a slow and on a fast network?
+# Needs pip install -e ".[torch]". Each hook is trained once, and then timed on both networks:
+#   psgdsim sweep scenarios/scripts/hooks_sweep.yaml --out runs/hooks
+name: hooks
+world_size: 4
+script: {path: train.py}
+batch_size: 256
+topology: {kind: star, bandwidth: 100 Mbit/s, latency: 1 ms}
+compute: {kind: constant, time: 20 ms}
+sweep:
+  settings:
+    hook:
+      - {name: none, script.args: [--hook, none]}
+      - {name: fp16, script.args: [--hook, fp16]}
+      - {name: PowerSGD, script.args: [--hook, power_sgd]}
+  grid:
+    topology.bandwidth: [100 Mbit/s, 10 Gbit/s]

@@ -1,0 +1,168 @@
+"""Scripts for torchrun, executed by PyTorch, against torchrun itself and against what they print."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from isolation import isolated
+from script_records import SCRIPTS
+
+import psgdsim
+from psgdsim.scenario.yaml.writer import write
+from psgdsim.scripts import record as records
+from psgdsim.scripts.record import Call, flattened
+
+pytest.importorskip("torch")
+
+
+def scenario(file, *args, **changes):
+    return {
+        "name": "script",
+        "world_size": 2,
+        "script": {"path": str(SCRIPTS / file), "args": [*args]},
+        "topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"},
+        "compute": {"kind": "flops", "device": "a100"},
+    } | changes
+
+
+def printed(run, rank):
+    return (run.folder / "output" / f"rank_{rank}.txt").read_text(encoding="utf-8")
+
+
+def calls_of(run, step=-1):
+    own = records.read(run.folder).ranks[0]
+    return [entry for entry in flattened(own.patterns[own.steps[step].pattern]) if isinstance(entry, Call)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "ops"),
+    [
+        ("ddp", ["all_reduce"] * 4),
+        ("power_sgd", ["all_reduce"] * 3),
+        ("fsdp", ["all_gather"] * 8 + ["reduce_scatter"] * 4),
+        ("tensor", ["all_reduce"] * 3),
+        ("pipeline", ["recv"] * 4 + ["send"] * 4),
+    ],
+)
+def test_the_weights_and_the_losses_are_those_of_torchrun(kind, ops, tmp_path):
+    run = psgdsim.run(scenario("train.py", kind), out=tmp_path / "run", quiet=True)
+    torchrun = [
+        sys.executable,
+        "-m",
+        "torch.distributed.run",
+        "--nproc-per-node=2",
+        "--standalone",
+        "--local-addr=127.0.0.1",
+    ]
+    command = isolated(*torchrun, "--redirects=1", f"--log-dir={tmp_path}", SCRIPTS / "train.py", kind)
+    subprocess.run(command, env={**os.environ, "GLOO_SOCKET_IFNAME": "lo"}, check=True, timeout=120)
+    for rank, file in enumerate(sorted(tmp_path.rglob("stdout.log"))):
+        plain = file.read_text(encoding="utf-8")
+        assert re.search(r"weights (\w+)", printed(run, rank))[1] == re.search(r"weights (\w+)", plain)[1]
+    losses = [float(loss) for loss in re.findall(r"loss (\S+)", plain)]
+    assert run.steps["loss"][run.steps["rank"] == rank].tolist() == pytest.approx(losses, rel=1e-6)
+    assert (rank, len(losses), run.evals["test_accuracy"].tolist()) == (1, 6, pytest.approx([1 / 3, 2 / 3, 1]))
+    assert sorted(call.op for call in calls_of(run)) == ops
+
+
+def test_a_gan_for_gpus_runs_on_the_cpu_and_stops_at_its_target(tmp_path):
+    target = {"metric": "score", "value": 3.5}
+    run = psgdsim.run(scenario("on_gpus.py", target=target), out=tmp_path / "run", quiet=True)
+    assert (run.summary["steps"], run.summary["ended_by"], run.summary["samples"]) == (3, "target", 3 * 8)
+    text = printed(run, 0)
+    assert "cleaned up" in text
+    assert "Traceback" not in text + printed(run, 1)
+    expected = [[*map(float, pair)] for pair in re.findall(r"losses (\S+) (\S+)", text)]
+    assert 3 < len(expected) < 1000
+    assert [*zip(run.steps["loss_1"][::2], run.steps["loss_2"][::2], strict=True)] == [*map(tuple, expected[:3])]
+    assert [(call.nbytes, call.stream) for call in calls_of(run)] == [(4000, 1), (68, 0), (68, 0), (576, 0)]
+    remarks = "\n".join(run.summary["remarks"])
+    assert all(words in remarks for words in ("computes on the CPU", "torch.compile runs eagerly", "own clocks"))
+
+
+@pytest.mark.parametrize("library", ["lightning", "accelerate", "transformers"])
+def test_a_library_trains_on_all_ranks(library, tmp_path, monkeypatch):
+    pytest.importorskip(library)
+    monkeypatch.chdir(SCRIPTS)
+    script = {"module": "with_libraries", "args": [library]}
+    run = psgdsim.run(scenario("", script=script), out=tmp_path / "run", quiet=True)
+    assert (run.summary["steps"], run.summary["samples"]) == (3, 24)
+    assert run.steps["loss"][-1] < run.steps["loss"][0]
+    assert max(call.nbytes for call in calls_of(run) if call.op == "all_reduce") == 4 * 900
+
+
+def test_a_sweep_over_networks_executes_the_script_once_and_max_steps_ends_it(tmp_path):
+    axes = {"topology.bandwidth": ["1 Mbit/s", "2 Mbit/s", "4 Mbit/s"]}
+    given = scenario("train.py", "local", max_steps=3, compute={"kind": "constant", "time": "0 s"})
+    runs = psgdsim.sweep(given | {"topology": given["topology"] | {"latency": "0 s"}}, axes, out=tmp_path).runs
+    [executed] = [run for run in runs if (run.folder / "output").exists()]
+    assert "step 4" not in printed(executed, 0)
+    assert [run.summary["time_s"] for run in runs] == pytest.approx([0.54, 0.27, 0.135], rel=0.01)
+    assert {(run.summary["ended_by"], run.summary["final"]["train_loss"]) for run in runs} == {
+        ("max_steps", executed.summary["final"]["train_loss"])
+    }
+
+
+def processes_of(folder):
+    texts = [file.read_text(encoding="utf-8") for file in folder.glob("output/*.txt")]
+    return [pid for text in texts for pair in re.findall(r"processes (\d+) (\d+)", text) for pid in pair]
+
+
+def is_running(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(") ")[2][0] != "Z"
+    except OSError:
+        return False
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+def assert_all_gone(folder):
+    assert len(processes_of(folder)) == 4
+    wait_until(lambda: not any(map(is_running, processes_of(folder))))
+
+
+@pytest.mark.parametrize(
+    ("trouble", "message"),
+    [
+        ("error", r'(?s)^rank 1: script \S+: IndexError: pop from empty list\nTraceback.*troubles.py", line 26'),
+        ("crash", r"^rank 1: script \S+: its process was killed by SIGABRT"),
+        ("any source", r"^script: rank 1: \S*troubles.py:18: recv from any rank \(without src\) cannot be timed"),
+        ("polling", r"^script: rank 1: \S*troubles.py:19: polling with is_completed\(\) cannot be timed"),
+    ],
+)
+def test_trouble_on_one_rank_is_named_keeps_the_steps_and_leaves_no_process(trouble, message, tmp_path):
+    run = psgdsim.run(scenario("troubles.py", trouble), out=tmp_path / "run", quiet=True, check=False)
+    assert re.search(message, str(run.error))
+    assert "psgdsim/scripts/watcher" not in str(run.error)
+    assert (run.summary["status"], run.steps["loss"].tolist()) == ("failed", [4.0] * 4)
+    assert_all_gone(run.folder)
+
+
+@pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGKILL], ids=["Ctrl-C", "kill -9"])
+def test_no_process_outlives_the_command(signum, tmp_path, bin_folder):
+    file, folder = tmp_path / "hang.yaml", tmp_path / "run"
+    file.write_text(write(scenario("troubles.py", "hang")), encoding="utf-8")
+    command = [sys.executable, "-m", "psgdsim"]
+    subprocess.run([bin_folder / "psgdsim", "check", file], check=True)
+    assert not folder.exists()
+    with subprocess.Popen([*command, "run", file, "--out", folder]) as process:
+        try:
+            output = folder / "output" / "rank_1.txt"
+            wait_until(lambda: output.exists() and "hanging" in output.read_text(encoding="utf-8"))
+        finally:
+            process.send_signal(signum)
+    assert_all_gone(folder)
+    assert psgdsim.load_run(folder).summary["status"] == ("stopped" if signum == signal.SIGINT else "killed")
