@@ -11,6 +11,7 @@ from psgdsim.planning.methods import Variant
 from psgdsim.runs.results import RunResult
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.codec_facts import has_rank
+from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.sweep import Setting
 
 MIN_ROUNDS: Final = 24
@@ -43,6 +44,7 @@ def limits_of(base: Scenario) -> Limits:
 
 def check_learns(base: Scenario) -> None:
     """Raise `ScenarioError` if the large model stands in the place of the one that is trained."""
+    refuse_script(base)
     if not base.model.build().has_values:
         raise ScenarioError(
             f"model: expected one that learns, with timed_as for the large one; got {base.model.kind!r}"

@@ -34,6 +34,7 @@ from psgdsim.scenario.checks import goals_of, measures_of
 from psgdsim.scenario.disturbances.changes import Change
 from psgdsim.scenario.disturbances.faults import Fault, with_faults
 from psgdsim.scenario.schema import Interval, Scenario
+from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.symmetric import Symmetric
@@ -255,11 +256,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         ScenarioError: the data is too small for the scenario, a file of a change is not valid, or a measurement needs
             a clock.
     """
-    if scenario.script is not None:
-        raise ScenarioError(
-            f"scenario {scenario.name!r}: expected a model and a strategy of psgdsim's for this; got a script, which "
-            "can only be run, swept and analysed"
-        )
+    refuse_script(scenario)
     dataset = load_data(scenario)
     rows = len(dataset.train_inputs)
     strategy: Strategy = scenario.strategy.build()

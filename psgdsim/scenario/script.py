@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 from pydantic import BeforeValidator, Field, WithJsonSchema
 
-from psgdsim.base.errors import StrategyError
+from psgdsim.base.errors import ScenarioError, StrategyError
 from psgdsim.base.registry import Part
 from psgdsim.base.settings import Count, DataPath, Section
 from psgdsim.core.node import Node
@@ -100,6 +100,15 @@ def with_stand_ins(data: Any) -> Any:
     if not isinstance(data, Mapping) or data.get("script") is None:
         return data
     return {**data, **{key: value for key, value in STAND_INS.items() if data.get(key) is None}}
+
+
+def refuse_script(scenario: Scenario) -> None:
+    """Raise `ScenarioError` for a scenario with a script, in a tool that needs psgdsim's own model and strategy."""
+    if scenario.script is not None:
+        raise ScenarioError(
+            f"scenario {scenario.name!r}: this needs a model and a strategy of psgdsim's; got a script, which can be "
+            "run, swept, compared, plotted and explained"
+        )
 
 
 def broken_script_rules(data: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:

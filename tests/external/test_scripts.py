@@ -147,7 +147,7 @@ def test_trouble_on_one_rank_is_named_keeps_the_steps_and_leaves_no_process(trou
     run = psgdsim.run(scenario("troubles.py", trouble), out=tmp_path / "run", quiet=True, check=False)
     assert re.search(message, str(run.error))
     assert "psgdsim/scripts/watcher" not in str(run.error)
-    assert (run.summary["status"], run.steps["loss"].tolist()) == ("failed", [4.0] * 4)
+    assert (run.summary["status"], run.steps["loss"].tolist()[:4]) == ("failed", [4.0] * 4)
     assert_all_gone(run.folder)
 
 

@@ -28,6 +28,7 @@ from psgdsim.runs.run import run
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
+from psgdsim.scenario.script import refuse_script
 from psgdsim.sim.run import run_clock
 
 SECONDS: Final = 2.0
@@ -165,6 +166,7 @@ def calibrate(
     """
     ignored = [f"{key}=null" for key in NULL_IN_REAL_MODE]
     resolved = scenario.read(scenario.read(source, overrides), [*UNDISTURBED, *ignored, "real.processes=local"])
+    refuse_script(resolved)
     if not resolved.model.build().has_values:
         raise ScenarioError(f"model: {resolved.model.kind!r} computes nothing that could be timed")
     with some_template(), folder_for(None) as folder:

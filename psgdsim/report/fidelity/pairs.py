@@ -24,6 +24,7 @@ from psgdsim.runs.results import RunResult
 from psgdsim.runs.run import run
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
+from psgdsim.scenario.script import refuse_script
 
 Emulation = Literal["none", "user", "kernel"]
 Source = Scenario | Mapping[str, Any] | str | os.PathLike[str]
@@ -115,6 +116,7 @@ def compare(
     if repeat < 1:
         raise PsgdsimError(f"repeat: expected at least 1; got {repeat}")
     given = scenario.read(source, overrides)
+    refuse_script(given)
     how = emulate or ("user" if given.real.emulate == "none" and hosts is None else given.real.emulate)
     changes = [f"real.emulate={how}", *(f"{key}=null" for key in NULL_IN_REAL_MODE)]
     if given.trace == "off":

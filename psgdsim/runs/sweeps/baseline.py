@@ -15,6 +15,7 @@ from psgdsim.runs.sweeps.plan import Job, Source, job_with, named
 from psgdsim.runs.sweeps.result import SweepResult
 from psgdsim.runs.sweeps.table import BASELINE, read_record
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.script import STAND_INS
 from psgdsim.scenario.sweep import is_label
 
 _ALONE: Final = {
@@ -92,7 +93,10 @@ def _alone(job: Job) -> dict[str, str]:
     compute = job.resolved.compute
     if compute.part.is_built_in and compute.parameters.get("ranks"):  # the one worker is no straggler
         kept["compute.ranks"] = "[]"
-    return kept | _ALONE
+    if job.resolved.script is None:
+        return kept | _ALONE
+    of_script = {key: value for key, value in _ALONE.items() if key.partition(".")[0] not in STAND_INS}
+    return kept | of_script | {"script.nproc_per_node": "null"}
 
 
 def _warn_of_failure(folders: Iterable[Path]) -> None:

@@ -36,8 +36,7 @@ def main() -> int:
     ending = _run(reporter.job)
     if ending.message:
         sys.stderr.write(f"{ending.message}\n")
-    if not ending.message:
-        steps.finish()
+    steps.finish()
     reporter.send(ending)
     return int(bool(ending.message))
 

@@ -6,6 +6,7 @@ steps again; it has then ended with the last one before.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -16,6 +17,7 @@ from torch.optim.optimizer import register_optimizer_step_post_hook, register_op
 from torch.utils._pytree import tree_leaves
 
 from psgdsim.scripts import metrics
+from psgdsim.scripts.messages import Ending
 from psgdsim.scripts.record import Logged, Number, Step, as_number
 from psgdsim.scripts.watcher.dispatch import Watch
 from psgdsim.scripts.watcher.lines import current_place, is_called_by
@@ -45,6 +47,7 @@ class Steps:
         self._model: torch.nn.Module | None = None  # the module that the first step has begun with
         self._has_optimizer = False
         self._has_gradient = False
+        self._has_stopped = False
         self._num_stepping = 0  # an optimizer may call another
         self._num_backward = 0  # so may a backward pass
         self._samples = 0
@@ -65,6 +68,10 @@ class Steps:
 
     def _make_optimizer(self, original: Wrapper, *args: Any, **kwargs: Any) -> None:
         original(*args, **kwargs)
+        if not (self._has_optimizer or self._num_ended):  # a gradient so far was a trial, and no step
+            self._has_gradient = False
+            self._stepped = []
+            self._current = Step(0, 0.0, [])
         self._has_optimizer = True
         self._begin(None)
 
@@ -94,7 +101,6 @@ class Steps:
         is_step = is_outermost and not self._has_optimizer
         self._has_gradient = True
         if is_step:
-            self._reporter.note(WITHOUT_OPTIMIZER)
             self._open(id(self))
         if is_outermost:
             self._losses.add(tensors, grad_tensors, is_averaged=is_called_by("torch.distributed.pipelining"))
@@ -135,11 +141,15 @@ class Steps:
 
     def _open(self, optimizer: int) -> None:
         """Before an optimizer steps again, end the step that it has taken part in; stop if that was the last."""
+        if self._has_stopped:  # the script has caught that, and trains on
+            self._reporter.send(Ending("stopped"))
+            os._exit(0)
         if optimizer not in self._stepped:
             return
         self.finish()
         self._reporter.send()
-        if self._reporter.must_stop or self._num_ended == self._reporter.job.max_steps:
+        self._has_stopped = self._reporter.must_stop or self._num_ended == self._reporter.job.max_steps
+        if self._has_stopped:
             raise Stop(0)
 
     def _close(self, optimizer: int) -> None:
@@ -156,6 +166,8 @@ class Steps:
         """End the current step, if an optimizer has stepped in it."""
         if not self._stepped:
             return
+        if not self._has_optimizer:
+            self._reporter.note(WITHOUT_OPTIMIZER)
         part = self._watch.lanes.take(self._end)
         step = self._current
         step.pattern = self._reporter.index_of(part.pattern)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import random
 import socket
+import threading
 from typing import Any, Final
 
 import numpy as np
 import torch
 import torch.distributed as dist
-from torch.utils._python_dispatch import _disable_current_modes
+from torch.utils._python_dispatch import _disable_current_modes, _get_current_dispatch_mode
 from torch.utils.data import DataLoader, dataloader
 
 from psgdsim.scripts.watcher.lines import current_place
@@ -32,6 +33,7 @@ def install(reporter: Reporter, listening: socket.socket | None) -> None:
         )
     _seed(reporter.job.seed, reporter.news.rank)
     _keep_rendezvous()
+    _notice_unwatched_calls(reporter)
     around(torch.multiprocessing, "spawn")(_spawn_here)
     around(DataLoader, "__iter__")(_unwatched)
     around(dataloader._BaseDataLoaderIter, "__next__")(_unwatched)
@@ -61,6 +63,16 @@ def _keep_rendezvous() -> None:
         original(*args, **kwargs)
 
     with_argument(dist, "init_process_group", "init_method", lambda _: None)
+
+
+def _notice_unwatched_calls(reporter: Reporter) -> None:
+    """Say so if a thread of the script's own communicates: a dispatch mode sees only the thread that has entered it."""
+
+    @around(dist.distributed_c10d, "_rank_not_in_group")  # each call asks this first
+    def check(original: Wrapper, group: Any) -> Any:
+        if _get_current_dispatch_mode() is None and threading.current_thread() is not threading.main_thread():
+            reporter.note(f"{current_place()} uses torch.distributed in a thread of its own, whose calls are not timed")
+        return original(group)
 
 
 def _spawn_here(original: Wrapper, fn: Wrapper, args: Any = (), nprocs: int = 1, *more: Any, **options: Any) -> Any:

@@ -21,6 +21,7 @@ from psgdsim.report.fidelity.job.unknowns import Unknown
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.load import Source
+from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.yaml.writer import write_flow
 
 ENOUGH_ROWS: Final = 4
@@ -87,6 +88,7 @@ def fit_steps(source: Source, steps: Steps, *, overrides: Sequence[str] = (), le
     times = read_steps(steps)
     rows = {workers: statistics.median(each) for workers, each in times.items()}
     given = scenario.read(source, overrides)
+    refuse_script(given)
     changes = [*overrides, *_with_stated_compute(given)]
     timer = StepTimer(source, changes)
     fit = _best(timer, rows, scenario.read(source, changes))
