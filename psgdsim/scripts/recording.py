@@ -7,15 +7,16 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
-from msgspec import structs
+from msgspec.structs import replace
 
 from psgdsim.base.errors import Interrupted, PsgdsimError, RankFailed, ScenarioError
 from psgdsim.base.log import logger
 from psgdsim.base.signals import signals_to
 from psgdsim.scenario.building.memory import machine_memory
-from psgdsim.scripts import copies
+from psgdsim.scripts import copies, mailbox
 from psgdsim.scripts.messages import Job
 from psgdsim.scripts.processes import Launcher, Processes
 from psgdsim.scripts.record import RankRecord, Record
@@ -75,7 +76,9 @@ class Recording:
         self._latest: list[RankRecord] = []  # of the processes that were started last
         self._signum = 0
         self._num_steps = 0
+        self._has_enough = False
         self._next_look = 0.0
+        self._started: set[int] = set()
 
     def run(self) -> None:
         """Execute the script.
@@ -104,19 +107,29 @@ class Recording:
     def _attempt_with_gpu(self, without: PsgdsimError) -> None:
         logger.info(f"script: {self._job.target} makes no step without a GPU; it starts again, and is told of one")
         logger.debug(f"without a GPU: {without}")
-        self._job = structs.replace(self._job, pretends_gpu=True)
+        self._job = replace(self._job, pretends_gpu=True)
+        self._started = set()
         self._attempt()
 
     def _interrupt(self, signum: int) -> None:
         self._signum = signum
 
-    def _execute(self, ranks: Sequence[int], follow: Callable[[list[RankRecord]], bool]) -> list[RankRecord]:
+    def _execute(
+        self,
+        ranks: Sequence[int],
+        follow: Callable[[list[RankRecord]], bool],
+        more: Callable[[], Sequence[int]] = tuple,
+    ) -> list[RankRecord]:
+        """Execute some ranks, and those that `more` returns meanwhile."""
         with Processes(self._job, self._world_size, self._launcher, self._output) as processes:
             processes.start(ranks)
             records = self._latest = [rank.record for rank in processes.ranks.values()]
 
             def look() -> None:
                 self._check(processes)
+                if added := more():
+                    processes.start(added)
+                    records.extend(processes.ranks[number].record for number in added)
                 if follow(records):
                     processes.stop()
 
@@ -136,7 +149,8 @@ class Recording:
         self._num_steps = num_steps
         is_whole = len(records) == self._world_size
         self.record = self._record_of(records, [*range(len(records))] if is_whole else [0] * self._world_size)
-        return self._is_enough(self.record)
+        self._has_enough = self._has_enough or self._is_enough(self.record)  # asking may take a simulation
+        return self._has_enough
 
     def _record_of(self, records: list[RankRecord], originals: list[int]) -> Record:
         return Record(
@@ -163,26 +177,45 @@ class Recording:
     # --- without values ---------------------------------------------------------------------------------------
 
     def _without_values(self) -> Record:
-        """Execute the first and the last rank, and then the peers of all that are no copies of an earlier one."""
-        executed: dict[int, RankRecord] = {}
-        wanted = {0, self._world_size - 1}
-        while wanted:
-            if len(executed) + len(wanted) > MAX_EXECUTED:
-                raise ScenarioError(
-                    f"script.values: more than {MAX_EXECUTED} ranks of {self._job.target} differ in what they send; "
-                    "expected ranks that are alike, apart from the stages of a pipeline"
-                )
-            check_memory(len(wanted))
-            executed |= {own.rank: own for own in self._execute(sorted(wanted), self._show)}
-            records = [executed[rank] for rank in sorted(executed)]
-            wanted = copies.ranks_to_execute(records, self._world_size)
-        return self._record_of(*copies.originals(records, self._world_size))
+        """Execute the first and the last rank, and then those that these cannot stand for."""
+        with TemporaryDirectory(prefix="psgdsim-") as folder:
+            self._job = replace(self._job, variables=self._job.variables | {mailbox.VARIABLE: folder})
+            executed = self._execute_enough(mailbox.Mailbox(Path(folder)))
+        found = copies.originals(executed, self._world_size)
+        found.ranks[0].notes += copies.unequal_work(executed, found)[:1]
+        return self._record_of(*found)
 
-    def _show(self, records: list[RankRecord]) -> bool:
-        if records[0].rank == 0:
-            self._follow(records[:1])
-            self.record = None  # the other ranks may be no copies
-        return False
+    def _execute_enough(self, box: mailbox.Mailbox) -> list[RankRecord]:
+        def senders() -> list[int]:
+            return self._admit(box.wanted())
+
+        executed = self._execute(self._admit({0, self._world_size - 1}), self._follow_copies, senders)
+        self._job = replace(self._job, max_steps=len(executed[0].steps))  # they may have been stopped
+        while wanted := copies.ranks_to_execute(executed, self._world_size):
+            executed += self._execute(self._admit(wanted), lambda _: False, senders)
+        return sorted(executed, key=lambda own: own.rank)
+
+    def _admit(self, ranks: set[int]) -> list[int]:
+        """Return those of some ranks that have not been started, unless they are too many."""
+        new = sorted(ranks - self._started)
+        self._started |= ranks
+        if len(self._started) > MAX_EXECUTED:
+            raise ScenarioError(
+                f"script.values: the ranks of {self._job.target} differ in what they send, so more than {MAX_EXECUTED} "
+                "would have to be executed; expected ranks that are alike, apart from the stages of a pipeline"
+            )
+        if new:
+            check_memory(len(new))
+        return new
+
+    def _follow_copies(self, records: list[RankRecord]) -> bool:
+        """Follow the first rank while the last is its copy; otherwise the two are too few to be timed."""
+        first, last = records[0], max(records, key=lambda own: own.rank)
+        if min(len(first.steps), len(last.steps)) <= self._num_steps or not copies.is_copy(last, first):
+            return False
+        is_enough = self._follow([replace(first, steps=first.steps[: len(last.steps)])])
+        self.record = None  # the other ranks may be no copies
+        return is_enough
 
 
 def _own_memory(pid: int) -> int:

@@ -45,7 +45,7 @@ def loss_columns(step: Step) -> dict[str, float]:
 def mean_loss(record: Record, steps: Iterable[int]) -> float | None:
     """Return the mean loss of some steps, over the ranks that have one."""
     columns = (loss_columns(own.steps[step - 1]) for step in steps for own in record.ranks)
-    return _mean([each["loss"] for each in columns if each])
+    return _mean([each["loss"] for each in columns if each and record.has_values])
 
 
 def _mean(values: list[float]) -> float | None:

@@ -55,6 +55,12 @@ def engines(rows):
         assert row["simulated_s"][0] == pytest.approx(row["simulated_s"][1], rel=1e-9)
 
 
+def large_script(rows):
+    [row] = rows
+    assert (row["gpus"], row["ways"]) == (64, ["no values", "group clock"])
+    assert 0.2 < row["mfu"] < 0.4
+
+
 def large_tables(results):
     assert list(results) == ["csv"]
     assert results["csv"].keys() == {"file_MiB", "psgdsim", "cached", "peer", "imports"}
@@ -85,6 +91,10 @@ def real(results):
 
 def recording(results):
     assert 0 == results["without"]["nbytes"] < results["order"]["nbytes"] < results["hashes"]["nbytes"]
+
+
+def script_cost(rows):
+    assert [(row["model"], row["ratio"] > 0) for row in rows] == [("perceptron", True)]
 
 
 def small_models(rows):
@@ -126,6 +136,7 @@ TINY = {
     ),
     "crash_cost.py": ("--workers 3 --turns 1", crash_cost),
     "engines.py": ("--workers 40 --gradients 80 --models softmax", engines),
+    "large_script.py": ("--gpus 64 --layers 1 --steps 1", large_script),
     "large_tables.py": ("--rows 100 --columns 3", large_tables),
     "many_ranks.py": ("errors --sizes 20 --methods 'plain ring'", many_ranks),
     # The gate does not install FedJAX, pfl-research and Flower (3 GB), so only psgdsim's side runs.
@@ -142,6 +153,7 @@ TINY = {
     "real/run.py": ("--ranks 2 --turns 1 --rows perceptron,sums --mebibytes 1 --steps 3 --peers pytorch", real),
     "real/storm.py": ("--workers 2 --steps 20 --step-time 0.01", storm),
     "recording.py": ("--hidden 4 --workers 1 --steps 3 --turns 1", recording),
+    "script_cost.py": ("perceptron --steps 1 --turns 1", script_cost),
     "small_models.py": (
         f"{shlex.quote(__file__)} --widths 4 --steps 4 --seeds 1 --moves 1 --methods 'DiLoCo 0.5' 'PowerSGD 1/4'",
         small_models,
@@ -151,7 +163,7 @@ TINY = {
     "ten_thousand.py": ("--workers 40 --rounds 2", ten_thousand),
 }
 REAL = {"plan_quality.py", "recording.py", *(script for script in SCRIPTS if script.startswith("real/"))}
-WITH_PYTORCH = {"pytorch_loop.py", "real/run.py"}
+WITH_PYTORCH = {"large_script.py", "pytorch_loop.py", "real/run.py", "script_cost.py"}
 
 
 def row_of(script):

@@ -82,7 +82,10 @@ def _names(found: Sequence[Group]) -> str:
 def _remedy(ranking: Ranking, found: Sequence[Group]) -> str:
     first = min(each.step for group in found for each in _arrivals(ranking, group) if each.is_coarse)
     every = max(1, first // ENOUGH)
-    return f"set evaluate.every to '{every} {'step' if every == 1 else 'steps'}'"
+    interval = f"{every} {'step' if every == 1 else 'steps'}"
+    if ranking.metric != "train_loss" and all("script" in group.runs[0].summary for group in found):
+        return f"let the script call psgdsim.log every {interval}"
+    return f"set evaluate.every to '{interval}'"
 
 
 def _arrivals(ranking: Ranking, group: Group) -> list[_Arrival]:

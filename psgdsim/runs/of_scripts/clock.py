@@ -6,7 +6,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import Interrupted, ScenarioError
 from psgdsim.base.units import horizon
 from psgdsim.core.compute_times.devices import FLOPS_PER_BYTE, Accelerator
 from psgdsim.core.trace import Outcome, Progress
@@ -62,9 +62,17 @@ def simulate(scenario: Scenario, record: Record, num_steps: int, progress: Progr
         scenario = scenario.model_copy(update={"trace": "full" if is_full else "steps"})
     if scenario.max_time is not None:
         # The clock cannot stop by itself: a rank may need a message of its peer's next step.
-        ends = step_ends(_simulate(scenario.model_copy(update={"trace": "steps"}), record, num_steps, None).outcome)
+        ends = step_ends(probe(scenario, record, num_steps))
         num_steps = next((step for step, time in ends.items() if horizon(time) >= scenario.max_time), num_steps)
     return _simulate(scenario, record, num_steps, progress)
+
+
+def probe(scenario: Scenario, record: Record, num_steps: int) -> Outcome:
+    """Simulate the first steps of a record for their times alone; raise `Interrupted` after a signal."""
+    outcome = _simulate(scenario.model_copy(update={"trace": "steps"}), record, num_steps, None).outcome
+    if isinstance(outcome.error, Interrupted):
+        raise outcome.error
+    return outcome
 
 
 def step_ends(outcome: Outcome) -> dict[int, float]:

@@ -98,7 +98,6 @@ class Enough:
         num_steps = record.num_steps
         if limit is None or self._mode == "real" or num_steps < self._next_simulation:
             return False
-        untraced = self._scenario.model_copy(update={"trace": "off", "max_time": None})
-        seconds: float = clock.simulate(untraced, record, num_steps).outcome.time
+        seconds: float = clock.probe(self._scenario, record, num_steps).time
         self._next_simulation = num_steps * min(4.0, limit / (seconds or limit / 4))
         return bool(seconds >= limit)

@@ -51,7 +51,8 @@ def _add_values(outcome: Outcome, scenario: Scenario, record: Record, ends: dict
     for report in outcome.reports:
         steps = record.ranks[record.copies[report.rank]].steps
         for row in report.rows:
-            row |= {"samples": quotient + (report.rank < rest), **tables.loss_columns(steps[row["step"] - 1])}
+            losses = tables.loss_columns(steps[row["step"] - 1]) if record.has_values else {}
+            row |= {"samples": quotient + (report.rank < rest), **losses}
     rows = tables.evaluations(record, max(ends), interval_of(scenario)) if ends else []
     outcome.evals = [{"time": ends.get(row["step"], 0.0), **row} for row in rows]
 

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 from functools import partial
-from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
 
 import torch
 
-from psgdsim.scripts.watcher.patches import Wrapper, around
+from psgdsim.scripts.watcher.patches import Wrapper, after_import, around
 
 
 def install(use_gpu: Callable[[], None]) -> None:
@@ -27,26 +25,8 @@ def install(use_gpu: Callable[[], None]) -> None:
         "transformers.training_args": _change_transformers,
         "torch.distributed.tensor._api": _change_dtensor,
     }
-    sys.meta_path.insert(0, _AfterImport(changes))
-
-
-class _AfterImport:
-    """A finder of modules that calls a function with each of some modules, once that is loaded."""
-
-    def __init__(self, changes: dict[str, Callable[[ModuleType], None]]) -> None:
-        self._changes = changes
-
-    def find_spec(self, name: str, path: Any, _target: ModuleType | None = None, /) -> ModuleSpec | None:
-        spec = PathFinder.find_spec(name, path) if name in self._changes else None
-        if spec is None:
-            return None
-
-        @around(spec.loader, "exec_module")
-        def execute(original: Wrapper, module: ModuleType) -> None:
-            original(module)
-            self._changes[name](module)
-
-        return spec
+    for name, change in changes.items():
+        after_import(name, change)
 
 
 def _change_lightning(connector: str, use_gpu: Callable[[], None], module: ModuleType) -> None:

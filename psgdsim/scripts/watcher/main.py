@@ -64,9 +64,9 @@ def _install(reporter: Reporter, listening: socket.socket | None) -> Steps:
     if engine != "own":
         without_cuda.install(reporter)
     if engine == "fake":
-        from psgdsim.scripts.watcher import without_values
+        from psgdsim.scripts.watcher.fake import mode
 
-        without_values.install(reporter)
+        mode.install(reporter)
     watch = Watch(reporter)
     watch_waits(watch, is_ordered=engine != "own")
     Streams(watch, has_cuda=engine == "own" and torch.cuda.is_available())

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
+from collections import defaultdict
 from collections.abc import Callable
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
 from typing import Any
 
 Wrapper = Callable[..., Any]
@@ -38,3 +42,36 @@ def with_argument(owner: Any, name: str, parameter: str, change: Callable[[Any],
         elif place is not None and place < len(args):
             args = (*args[:place], change(args[place]), *args[place + 1 :])
         return original(*args, **kwargs)
+
+
+def after_import(name: str, change: Callable[[ModuleType], None]) -> None:
+    """Call a function with a module once the script has imported that; importing all libraries would take seconds."""
+    if name in sys.modules:
+        change(sys.modules[name])
+    else:
+        _finder().changes[name].append(change)
+
+
+class _Finder:
+    """A finder of modules that changes some of them once they are loaded."""
+
+    def __init__(self) -> None:
+        self.changes: dict[str, list[Callable[[ModuleType], None]]] = defaultdict(list)
+
+    def find_spec(self, name: str, path: Any, _target: ModuleType | None = None, /) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path) if name in self.changes else None
+        if spec is not None:
+            around(spec.loader, "exec_module")(self._execute)
+        return spec
+
+    def _execute(self, original: Wrapper, module: ModuleType) -> None:
+        original(module)
+        for change in self.changes[module.__name__]:
+            change(module)
+
+
+@functools.cache
+def _finder() -> _Finder:
+    finder = _Finder()
+    sys.meta_path.insert(0, finder)
+    return finder

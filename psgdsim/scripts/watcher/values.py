@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import torch
-from torch._subclasses.fake_tensor import FakeTensor
 from torch.utils._python_dispatch import _disable_current_modes
 
 from psgdsim.scripts.record import Number, as_number
 from psgdsim.scripts.watcher.costs import tensors_in
+from psgdsim.scripts.watcher.fake.tensors import is_fake
 from psgdsim.scripts.watcher.patches import Wrapper, around
 
 
@@ -56,7 +56,9 @@ class Losses:
         self._is_averaged = is_averaged
         with _disable_current_modes(), torch.no_grad():
             for loss in map(_local, tensors_in([tensors], [])):
-                if loss.numel() == 1 and not isinstance(loss, FakeTensor):
+                if loss.numel() == 1 and is_fake(loss):  # only the fact that this rank has a loss is of use
+                    self._kept.append(torch.tensor(float("nan")))
+                elif loss.numel() == 1:
                     self._kept.append(loss.detach() / (1.0 if scale is None else scale))
 
     def take(self) -> Number | None:

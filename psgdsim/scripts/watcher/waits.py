@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import torch
 import torch.distributed as dist
-from torch.utils._python_dispatch import _get_current_dispatch_mode_stack, _pop_mode, _push_mode
+from torch.utils._python_dispatch import _disable_current_modes, _get_current_dispatch_mode_stack, _pop_mode, _push_mode
 
 from psgdsim.scripts.record import MAIN
 from psgdsim.scripts.watcher.calls import refuse_order
@@ -31,7 +31,8 @@ def watch_waits(watch: Watch, *, is_ordered: bool) -> None:
     """
 
     def wait(original: Wrapper, handle: Any, *args: Any, **kwargs: Any) -> Any:
-        result = original(handle, *args, **kwargs)
+        with _disable_current_modes() if isinstance(handle, dist.Work) else nullcontext():  # gloo copies in there
+            result = original(handle, *args, **kwargs)
         if (started := watch.handles.get(handle)) is not None:
             watch.wait(started)
         return result

@@ -1,0 +1,52 @@
+"""A folder through which ranks without values pass Python objects, which their receivers cannot guess.
+
+The sender may have ended long before, or not have been started. The receiver then asks for it to be executed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+VARIABLE: Final = "PSGDSIM_MAILBOX"
+"""The environment variable that names the folder."""
+
+PERIOD: Final = 0.02
+"""The time between two looks for a message [s]."""
+
+
+@dataclass(frozen=True)
+class Mailbox:
+    """The messages of all ranks, each under its sender and a name."""
+
+    folder: Path
+
+    def put(self, src: int, name: str, content: bytes) -> None:
+        """Leave a message."""
+        partial = self.folder / f"partial.{src}"
+        partial.write_bytes(content)
+        partial.rename(self.folder / f"from.{src}.{name}")
+
+    def get(self, src: int, name: str) -> bytes | None:
+        """Wait for a message, and return it; None if its sender has ended without it."""
+        file = self.folder / f"from.{src}.{name}"
+        self.ask_for([src])
+        while not (file.exists() or (self.folder / f"ended.{src}").exists()):
+            time.sleep(PERIOD)
+        return file.read_bytes() if file.exists() else None
+
+    def close(self, src: int) -> None:
+        """Tell the receivers that a rank sends no more."""
+        (self.folder / f"ended.{src}").touch()
+
+    def ask_for(self, ranks: Iterable[int]) -> None:
+        """Ask for some ranks to be executed."""
+        for rank in ranks:
+            (self.folder / f"wanted.{rank}").touch()
+
+    def wanted(self) -> set[int]:
+        """Return the ranks that were asked for."""
+        return {int(file.suffix[1:]) for file in self.folder.glob("wanted.*")}

@@ -1,0 +1,1 @@
+"""A script on fake tensors, for `script.values: false`. Begin with `mode`."""

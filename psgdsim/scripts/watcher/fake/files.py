@@ -1,0 +1,91 @@
+"""Checkpoints are not written without values: they would replace real ones, and be as large as the model."""
+
+from __future__ import annotations
+
+import builtins
+import io
+import os
+from concurrent.futures import Future
+from types import ModuleType
+from typing import Any, Final
+
+import torch
+from torch.utils._pytree import tree_leaves
+
+from psgdsim.scripts.watcher.fake.tensors import is_fake
+from psgdsim.scripts.watcher.lines import current_place
+from psgdsim.scripts.watcher.patches import Wrapper, after_import, around
+from psgdsim.scripts.watcher.reporter import Reporter
+
+ENDINGS: Final = (".pt", ".pth", ".ckpt", ".safetensors")
+"""A file that is opened for writing under such a name is taken for a checkpoint."""
+
+WRITERS: Final = {
+    "safetensors.torch": ("save_file",),
+    "torch.distributed.checkpoint.state_dict_saver": ("save", "async_save", "save_state_dict"),
+    "transformers.modeling_utils": ("PreTrainedModel.save_pretrained",),
+    "transformers.trainer": ("Trainer._save_checkpoint", "Trainer.save_model"),
+    "accelerate.accelerator": ("Accelerator.save_state", "Accelerator.save_model"),
+    "lightning.fabric.utilities.cloud_io": ("_atomic_save",),
+    "lightning_fabric.utilities.cloud_io": ("_atomic_save",),
+}
+"""By module, the functions that write checkpoints by other means, or delete older ones."""
+
+_PLAIN: Final = (bool, int, float, str, bytes, type(None))
+
+
+class Checkpoints:
+    """Skips the writing of checkpoints, and tells the user."""
+
+    def __init__(self, reporter: Reporter) -> None:
+        self._reporter = reporter
+        self._skipped: set[str] = set()
+        around(torch, "save")(self._save)
+        around(builtins, "open")(self._open)
+        around(io, "open")(self._open)
+        around(os, "replace")(self._rename)
+        around(os, "rename")(self._rename)
+        for name in WRITERS:
+            after_import(name, self._skip_writers)
+
+    def _skip(self, file: Any = None) -> None:
+        self._reporter.note(f"{current_place()} saves a checkpoint, which is not written without values")
+        if isinstance(file, str | os.PathLike):
+            self._skipped.add(os.path.realpath(file))
+
+    def _save(self, original: Wrapper, obj: Any, f: Any, *args: Any, **kwargs: Any) -> None:
+        """Write only to memory, or data with values to a new file, such as a cache of tokens."""
+        is_path = isinstance(f, str | os.PathLike)
+        is_new = not (is_path and os.path.exists(f))  # noqa: PTH110 - any text, without an error
+        if isinstance(f, io.BytesIO) or (is_new and all(map(_has_values, tree_leaves(obj)))):
+            original(obj, f, *args, **kwargs)
+        else:
+            self._skip(f if is_path else getattr(f, "name", None))
+
+    def _open(self, original: Wrapper, file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
+        if "w" in mode and isinstance(file, str | os.PathLike) and str(file).endswith(ENDINGS):
+            self._skip(file)
+            return original(os.devnull, mode, *args, **kwargs)
+        return original(file, mode, *args, **kwargs)
+
+    def _rename(self, original: Wrapper, src: Any, dst: Any, **kwargs: Any) -> None:
+        """Leave out the second half of an atomic write."""
+        if os.path.realpath(src) not in self._skipped:
+            original(src, dst, **kwargs)
+
+    def _skip_writers(self, module: ModuleType) -> None:
+        for path in WRITERS[module.__name__]:
+            class_name, _, name = path.rpartition(".")
+            owner = getattr(module, class_name, None) if class_name else module
+            if hasattr(owner, name):
+                around(owner, name)(self._write_nothing)
+
+    def _write_nothing(self, original: Wrapper, *args: Any, **kwargs: Any) -> Future[None] | None:
+        self._skip(kwargs.get("filename", args[1] if args[1:] else None))
+        done = Future[None]()
+        done.set_result(None)
+        return done if original.__name__ == "async_save" else None
+
+
+def _has_values(leaf: Any) -> bool:
+    return not (leaf.requires_grad or is_fake(leaf)) if isinstance(leaf, torch.Tensor) else isinstance(leaf, _PLAIN)

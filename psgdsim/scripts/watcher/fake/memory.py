@@ -1,0 +1,61 @@
+"""The peak of the memory that a script's fake tensors would take on a device."""
+
+from __future__ import annotations
+
+import gc
+from typing import Any, Final
+
+import torch
+from torch.optim.optimizer import register_optimizer_step_pre_hook
+
+from psgdsim.scripts.watcher.patches import Wrapper, around
+from psgdsim.scripts.watcher.reporter import Reporter
+
+_RARELY: Final = 200_000
+"""The new objects between two garbage collections during the set-up; the default slows imports by a quarter."""
+
+
+class Memory:
+    """Adds up the storages that are alive, and reports each new peak.
+
+    A model is often whole before it is sharded, so the peak restarts with the first step: the first call of a module
+    after an optimizer is made.
+    """
+
+    def __init__(self, reporter: Reporter) -> None:
+        self._reporter = reporter
+        self._nbytes = 0
+        self._peak = 0
+        self._is_restart_due = False
+        self._has_stepped = False
+        self._thresholds = gc.get_threshold()
+        gc.set_threshold(_RARELY)
+        around(torch.optim.Optimizer, "__init__")(self._make_optimizer)
+        around(torch.nn.Module, "__call__")(self._call_module)
+        register_optimizer_step_pre_hook(self._before_optimizer)
+
+    def add(self, nbytes: int) -> None:
+        """Count an allocation, or with a negative size a release [byte]."""
+        self._nbytes += nbytes
+        if self._nbytes > self._peak:
+            self._set_peak()
+
+    def _set_peak(self) -> None:
+        self._peak = self._reporter.news.peak_nbytes = self._nbytes
+
+    def _make_optimizer(self, original: Wrapper, /, *args: Any, **kwargs: Any) -> None:
+        original(*args, **kwargs)
+        self._is_restart_due = not self._has_stepped
+
+    def _call_module(self, original: Wrapper, /, *args: Any, **kwargs: Any) -> Any:
+        gc.set_threshold(*self._thresholds)
+        if self._is_restart_due:
+            self._is_restart_due = False
+            gc.collect()
+            gc.freeze()  # later collections, those at the exit too, skip the libraries' objects
+            self._set_peak()
+        return original(*args, **kwargs)
+
+    def _before_optimizer(self, *_: Any) -> None:
+        self._is_restart_due = False
+        self._has_stepped = True

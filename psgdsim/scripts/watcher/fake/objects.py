@@ -1,0 +1,71 @@
+"""The calls that pass Python objects without values. Those that gather them give each rank copies of its own."""
+
+from __future__ import annotations
+
+import atexit
+import os
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.distributed import distributed_c10d
+
+from psgdsim.scripts import mailbox
+from psgdsim.scripts.watcher.lines import current_place, is_called_by
+from psgdsim.scripts.watcher.patches import Wrapper, around
+from psgdsim.scripts.watcher.reporter import Refusal
+
+
+class Objects:
+    """Carries the bytes of objects that are broadcast or sent, through the mailbox.
+
+    Attributes:
+        are_passed: whether the running call of a process group belongs to one for objects.
+    """
+
+    def __init__(self, rank: int) -> None:
+        self.are_passed = False
+        self._rank = rank
+        self._mailbox = mailbox.Mailbox(Path(os.environ[mailbox.VARIABLE]))
+        self._counts = Counter[tuple[int, str]]()
+        for name in ("broadcast_object_list", "send_object_list", "recv_object_list"):
+            _replace(name, self._pass)
+        _replace("scatter_object_list", _refuse)
+        atexit.register(self._mailbox.close, rank)
+
+    def _pass(self, original: Wrapper, *args: Any, **kwargs: Any) -> Any:
+        self.are_passed = True
+        try:
+            return original(*args, **kwargs)
+        finally:
+            self.are_passed = False
+
+    def carry(self, op: str, tensor: torch.Tensor, group: Any, place: int) -> None:
+        """Carry out `broadcast_`, `send` or `recv_`, given the place of its root or other end."""
+        ranks = dist.get_process_group_ranks(group)
+        src = self._rank if op == "send" else ranks[place]
+        dst = {"send": ranks[place], "recv_": self._rank}.get(op, "all")
+        channel = f"{group.group_name}.{dst}"
+        self._counts[src, channel] += 1
+        name = f"{channel}.{self._counts[src, channel]}"
+        if is_called_by("torch.distributed.pipelining"):  # each stage needs the shapes of its neighbours
+            self._mailbox.ask_for(ranks)
+        if src == self._rank:
+            self._mailbox.put(src, name, tensor.numpy().tobytes())
+            return
+        content = self._mailbox.get(src, name)
+        if content is None:  # the sender was stopped earlier
+            raise SystemExit(0)
+        tensor.numpy().view("uint8")[:] = memoryview(content)
+
+
+def _replace(name: str, wrapper: Wrapper) -> None:
+    around(distributed_c10d, name)(wrapper)
+    setattr(dist, name, getattr(distributed_c10d, name))
+
+
+def _refuse(original: Wrapper, *_: Any, **__: Any) -> None:
+    problem = f"{original.__name__} does not work without values"
+    raise Refusal(f"{current_place()}: {problem}; use broadcast_object_list, or script.values: true")

@@ -1,0 +1,77 @@
+"""The stand-ins that a script gets when it reads a fake tensor."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Final
+
+import torch
+from torch.utils._python_dispatch import _disable_current_modes
+from torch.utils._pytree import tree_map_only
+
+from psgdsim.scripts.watcher.fake.tensors import mark_of
+from psgdsim.scripts.watcher.lines import current_place, is_called_by
+from psgdsim.scripts.watcher.patches import Wrapper, around
+from psgdsim.scripts.watcher.reporter import Reporter
+
+MAX_PLACES: Final = 4
+"""The most lines that the user is told of."""
+
+_MAX_FILLED: Final = 2**24
+"""A tensor with more elements is read as it is, which gives zeros and takes no memory."""
+
+
+def stand_in(tensor: torch.Tensor) -> bool | int | float:
+    """Return the value that all elements of a tensor without values are taken to have."""
+    if tensor.dtype is torch.bool:
+        mark = mark_of(tensor)
+        return mark is not None and mark.truth
+    return 1.0 if tensor.is_floating_point() else 1
+
+
+def truth_of(op: Any, args: Any, kwargs: dict[str, Any]) -> bool:
+    """Return the boolean that an operation gives for stand-ins, so that a loss is finite and not NaN."""
+
+    def single(tensor: torch.Tensor) -> torch.Tensor:
+        if tensor.numel() == 1 and mark_of(tensor) is None:
+            return tensor.detach().clone()
+        return torch.full((1,) * tensor.ndim, stand_in(tensor), dtype=tensor.dtype, device="cpu")
+
+    args, kwargs = tree_map_only(torch.Tensor, single, (args, kwargs))
+    if torch.Tag.pointwise in op.tags or op.overloadpacket.__name__ in ("all", "any", "stack", "cat", "_to_copy"):
+        with suppress(RuntimeError):
+            return bool(op(*args, **kwargs).all())
+    return False
+
+
+class Reads:
+    """Answers the reads of values, and tells the user of the first lines that make one."""
+
+    def __init__(self, reporter: Reporter) -> None:
+        self._reporter = reporter
+        self._places: set[str] = set()
+        for name in ("tolist", "numpy", "__repr__"):  # they read the memory without an operation
+            around(torch.Tensor, name)(self._read_whole)
+
+    def number(self, tensor: torch.Tensor) -> bool | int | float:
+        """Return the stand-in for a tensor's element."""
+        if tensor.dtype is torch.bool and is_called_by("torch.nn.init"):  # it draws again while a value is too large
+            return False
+        return self.told(stand_in(tensor))
+
+    def told(self, value: bool | int | float) -> bool | int | float:  # noqa: FBT001 - any stand-in
+        """Note that the running line gets a stand-in, and return that."""
+        if len(self._places) < MAX_PLACES and (place := current_place()) not in self._places:
+            self._places.add(place)
+            self._reporter.note(f"{place} reads a value that is not computed, and gets {value}")
+        return value
+
+    def _read_whole(self, original: Wrapper, tensor: torch.Tensor, *args: Any, **kwargs: Any) -> Any:
+        if type(tensor) not in (torch.Tensor, torch.nn.Parameter) or mark_of(tensor) is None:
+            return original(tensor, *args, **kwargs)
+        if tensor.numel() > _MAX_FILLED:
+            self.told(0)
+            return original(tensor, *args, **kwargs)
+        with _disable_current_modes():
+            filled = torch.full(tensor.shape, self.number(tensor), dtype=tensor.dtype, device="cpu")
+            return original(filled, *args, **kwargs)

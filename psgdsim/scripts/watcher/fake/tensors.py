@@ -1,0 +1,122 @@
+"""Tensors without values.
+
+A fake tensor here is a plain CPU tensor with a mark on its storage. A large one points into address space that is never
+touched. PyTorch's `FakeTensor` only finds the shapes: as a subclass, it is several times slower, and libraries that
+recognize it take other paths than they do in training.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import itertools
+import mmap
+import sys
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+import torch
+
+from psgdsim.scripts.watcher.fake.memory import Memory
+from psgdsim.scripts.watcher.patches import Wrapper, around
+
+_CPU: Final = torch.device("cpu")
+_RESERVED_NBYTES: Final = 2**41
+_NO_RESERVE: Final = 0x4000 if sys.platform == "linux" else 0
+"""`MAP_NORESERVE`, which Python names from 3.13 on."""
+
+_ALIGNMENT: Final = 64
+_NUM_ADDRESSES: Final = 2**30
+
+
+class Layout(NamedTuple):
+    """A tensor apart from its values and its storage."""
+
+    shape: tuple[int, ...]
+    stride: tuple[int, ...]
+    dtype: torch.dtype
+    is_meta: bool
+
+    @staticmethod
+    def of(tensor: torch.Tensor) -> Layout:
+        """Return the layout of a tensor."""
+        return Layout(tensor.shape, tensor.stride(), tensor.dtype, tensor.is_meta)
+
+
+@dataclass(slots=True)
+class Mark:
+    """The attribute of a fake storage, which lives as long as that does.
+
+    Attributes:
+        memory: where it is counted.
+        nbytes: the size that the script has given it.
+        truth: the stand-in for its elements, if they are booleans.
+    """
+
+    memory: Memory
+    nbytes: int
+    truth: bool = False
+
+    def __post_init__(self) -> None:
+        self.memory.add(self.nbytes)
+
+    def __del__(self) -> None:
+        self.memory.add(-self.nbytes)
+
+
+def mark_of(tensor: torch.Tensor) -> Mark | None:
+    """Return the mark of a plain tensor; None if it has values."""
+    return getattr(tensor.untyped_storage(), "fake_mark", None) if tensor.layout is torch.strided else None
+
+
+def is_fake(tensor: torch.Tensor) -> bool:
+    """Return whether a tensor, or this rank's part of a DTensor, has no values."""
+    return mark_of(getattr(tensor, "_local_tensor", tensor)) is not None
+
+
+class Allocator:
+    """Makes fake tensors, and follows the changes of their storages' sizes."""
+
+    def __init__(self, memory: Memory) -> None:
+        self._memory = memory
+        self._reserved = mmap.mmap(-1, _RESERVED_NBYTES, flags=mmap.MAP_PRIVATE | _NO_RESERVE)
+        self._start = ctypes.addressof(ctypes.c_char.from_buffer(self._reserved))
+        self._numbers = itertools.count()
+        around(torch.UntypedStorage, "resize_")(_resize)
+        around(torch.UntypedStorage, "size")(_size)
+        around(torch.UntypedStorage, "nbytes")(_size)
+
+    def new(self, layout: Layout, nbytes: int) -> torch.Tensor:
+        """Return a fake tensor with a storage of its own."""
+        if layout.is_meta:
+            return torch.empty_strided(layout.shape, layout.stride, dtype=layout.dtype, device="meta")
+        return self.renew(torch.empty(0, dtype=layout.dtype, device=_CPU), layout, nbytes)
+
+    def renew(self, tensor: torch.Tensor, layout: Layout, nbytes: int) -> torch.Tensor:
+        """Give a tensor a new fake storage, and return it."""
+        # Storages overlap, but their addresses differ, because libraries find tied weights by them.
+        address = self._start + next(self._numbers) % _NUM_ADDRESSES * _ALIGNMENT
+        storage = torch._C._construct_storage_from_data_pointer(address, _CPU, nbytes)
+        storage.fake_mark = Mark(self._memory, nbytes)
+        return tensor.set_(storage, 0, layout.shape, layout.stride)
+
+    def forget_values(self, tensor: torch.Tensor) -> None:
+        """Make a tensor fake, with all that share its storage."""
+        if mark_of(tensor) is None and tensor.layout is torch.strided and not tensor.is_meta:
+            storage = tensor.untyped_storage()
+            storage.fake_mark = Mark(self._memory, storage.nbytes())
+
+
+def _resize(original: Wrapper, storage: Any, nbytes: int) -> Any:
+    """Count the change with which FSDP frees and restores its parameters."""
+    mark = getattr(storage, "fake_mark", None)
+    if mark is None or storage.resizable():
+        original(storage, nbytes)
+    if mark is not None:
+        mark.memory.add(nbytes - mark.nbytes)
+        mark.nbytes = nbytes
+    return storage
+
+
+def _size(original: Wrapper, storage: Any) -> Any:
+    mark = getattr(storage, "fake_mark", None)
+    return original(storage) if mark is None else mark.nbytes
