@@ -166,3 +166,30 @@ def test_no_process_outlives_the_command(signum, tmp_path, bin_folder):
             process.send_signal(signum)
     assert_all_gone(folder)
     assert psgdsim.load_run(folder).summary["status"] == ("stopped" if signum == signal.SIGINT else "killed")
+
+
+@pytest.mark.parametrize(
+    ("kind", "strategy", "tolerance"),
+    [("ddp", {"bucket_size": "64 MiB"}, 0.02), ("fsdp", {"shard": {"stage": 3}}, 0.05)],
+    ids=["ddp", "fsdp"],
+)
+def test_a_step_takes_the_time_and_the_bytes_of_the_built_in_strategy(kind, strategy, tolerance, tmp_path):
+    """The first two steps are left out: DDP finds its buckets in them."""
+    args = f"{kind} --width 4096 --layers 16 --rows 65536 --bucket-mb 64"
+    script = {"path": str(SCRIPTS / "train.py"), "args": args, "values": False}
+    built_in = {
+        "model": {"kind": "sized", "parameters": 16 * 4096 * 4097, "layers": 16},
+        "data": {"kind": "none"},
+        "optimizer": {"kind": "sgd", "learning_rate": 1.0},
+        "strategy": {"kind": "all_reduce", **strategy},
+    }
+    common = {"name": kind, "world_size": 8, "batch_size": 1, "max_steps": 4}
+    for i, (bandwidth, latency) in enumerate([("100 Gbit/s", "5 us"), ("20 Gbit/s", "100 us"), ("5 Gbit/s", "5 ms")]):
+        topology = {"kind": "star", "bandwidth": bandwidth, "latency": latency}
+        given = common | {"topology": topology, "compute": {"kind": "constant", "time": "1 s"}}
+        got = psgdsim.run(given | {"script": script}, out=tmp_path / f"script{i}", quiet=True)
+        expected = psgdsim.run(given | built_in, out=tmp_path / f"built_in{i}", quiet=True)
+        steps = [run.steps["time"][-1] - run.steps["time"][15] for run in (got, expected)]
+        assert steps[0] == pytest.approx(steps[1], rel=tolerance)
+        assert got.summary["bytes"]["total"] == pytest.approx(expected.summary["bytes"]["total"], rel=1e-4)
+        script = {"record": str(got.folder)}
