@@ -66,6 +66,20 @@ def _has_checkpoint(folder: Path) -> bool:
     return (folder / run_checkpoints.FOLDER).is_dir() and last_steps.gather(folder, None)[0] is not None
 
 
+def refuse_script(file: Path, launcher: str) -> None:
+    """End each of a launcher's processes if the scenario has a script; its plugins must not be imported yet."""
+    from psgdsim.scenario.yaml.reader import parse
+
+    data = None
+    with contextlib.suppress(OSError, ValueError, ScenarioError):  # only the first process needs the file
+        data = parse(file.read_text(encoding="utf-8"), str(file)).data
+    if isinstance(data, dict) and data.get("script") is not None:
+        raise ScenarioError(
+            f"script: psgdsim starts a script's ranks itself: run it once, without {launcher}; for several machines, "
+            "use --hosts FILE, `psgdsim submit`, or a shell of salloc"
+        )
+
+
 def join_group(file: Path, changes: list[str], restarts: int, stack: contextlib.ExitStack) -> list[str]:
     """Join the process group of a launcher, if any. Only the first process returns; the others run as workers.
 
@@ -78,6 +92,7 @@ def join_group(file: Path, changes: list[str], restarts: int, stack: contextlib.
     group = find_group(os.environ)
     if group is None:
         return []
+    refuse_script(file, group.launcher)
     if group.rank > 0:
         code = take_part(group)
         raise typer.Exit(code)

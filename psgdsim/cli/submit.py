@@ -37,7 +37,7 @@ def submit(
     resolved = scenario.load(file, overrides or [])
     named = {"nodes": nodes, "time": time, "partition": partition}
     options = [f"{name}={value}" for name, value in named.items() if value is not None] + (sbatch or [])
-    folder, _ = preflight.check(resolved, "real", out)
+    folder, _ = preflight.check(resolved, "real", out, is_for_slurm=True)
     job = BatchJob(resolved, folder.resolve(), options)
     if write_only:
         job.write()

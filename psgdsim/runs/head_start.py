@@ -18,6 +18,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
 from psgdsim.scenario.schema import TIME_KEYS
+from psgdsim.scenario.script import TIME_KEYS_OF_SCRIPT
 from psgdsim.scripts import files
 
 if TYPE_CHECKING:
@@ -116,7 +117,7 @@ def values_key(scenario: Scenario, identity: Identity) -> str:
     untimed = _untimed_settings(scenario)
     if scenario.script is not None:
         untimed = {name: value for name, value in untimed.items() if name in _OF_EXECUTION}
-        untimed["script"] = scenario.script.model_dump(mode="json", exclude={"backend"})
+        untimed["script"] = scenario.script.model_dump(mode="json", exclude=TIME_KEYS_OF_SCRIPT)
     text = json.dumps(untimed)
     is_read = {name: name.startswith((*CODE, files.PREFIX)) or json.dumps(name) in text for name in identity.inputs}
     inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}

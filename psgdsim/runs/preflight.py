@@ -10,6 +10,7 @@ from typing import Literal
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.wording import for_caller, for_real_mode, for_resuming, for_simulation, setting_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
+from psgdsim.runs.emulation import limits
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.recovery import is_unused
 from psgdsim.scenario import Scenario
@@ -28,17 +29,19 @@ def check(
     mode: Mode,
     out: str | os.PathLike[str] | None,
     hosts: str | os.PathLike[str] | Hosts | None = None,
+    *,
+    is_for_slurm: bool = False,
 ) -> tuple[Path, Hosts | None]:
     """Validate a new run; return its folder and its machines. See `psgdsim.run` for the arguments."""
     if resolved.script is not None:
-        check_script(resolved, mode, has_hosts=hosts is not None)
+        check_script(resolved, mode, has_hosts=hosts is not None, is_for_slurm=is_for_slurm)
     if mode == "real":
         _refuse_simulation_only(resolved)
     machines = read_hosts(hosts, mode, resolved)
     return _choose_folder(resolved.name, mode, out), machines
 
 
-def check_script(resolved: Scenario, mode: Mode, *, has_hosts: bool = False) -> None:
+def check_script(resolved: Scenario, mode: Mode, *, has_hosts: bool = False, is_for_slurm: bool = False) -> None:
     """Raise `ScenarioError` if a scenario's script cannot be started, or its record does not fit; run nothing."""
     script = resolved.script
     assert script is not None
@@ -46,12 +49,34 @@ def check_script(resolved: Scenario, mode: Mode, *, has_hosts: bool = False) -> 
     if mode == "real" and (script.record is not None or not script.values):
         key = "record" if script.values else "values"
         raise ScenarioError(f"script.{key}: real mode runs the script, with values: use {for_simulation()}")
+    if mode == "real":
+        _check_real_script(resolved, has_hosts=has_hosts)
     if script.record is not None:
         num = record.read(Path(script.record)).world_size
         if num != resolved.world_size:
             raise ScenarioError(f"world_size: expected {num}, as in {script.name}; got {resolved.world_size}")
-    elif script.values and not has_hosts:
+    elif script.values and (mode == "sim" or not (has_hosts or is_for_slurm or "SLURM_JOB_NODELIST" in os.environ)):
         recording.check_memory(resolved.world_size)
+
+
+def _check_real_script(resolved: Scenario, *, has_hosts: bool) -> None:
+    """Refuse the features of real mode that need psgdsim's own messages."""
+    real, hosts = resolved.real, for_caller("--hosts FILE", "hosts=")
+    kernel = for_caller("--emulate kernel", setting_advice("real.emulate", "kernel"))
+    refused = {
+        "real.processes": (real.processes == "manual", f"psgdsim starts a script's ranks itself: use {hosts}"),
+        "real.emulate": (real.emulate == "user", f"a script's messages can only be delayed on links: use {kernel}"),
+        "real.port": (real.ports[0], "a script's back end chooses its own ports: leave it out, and open them all"),
+        "real.restarts": (real.restarts, "a script's ranks are not started again: leave it out"),
+        "real.record": (real.record, "a script cannot be replayed: leave it out; script.record times a run again"),
+        "faults": (resolved.faults, f"real mode cannot apply them to a script: use {for_simulation()}"),
+        "changes": (resolved.changes, f"real mode cannot apply them to a script: use {for_simulation()}"),
+    }
+    for key, (is_set, reason) in refused.items():
+        if is_set:
+            raise ScenarioError(f"{key}: {reason}")
+    if real.emulate == "kernel":
+        limits.check(resolved, has_hosts=has_hosts)
 
 
 def read_hosts(path: str | os.PathLike[str] | Hosts | None, mode: Mode, resolved: Scenario) -> Hosts | None:

@@ -14,6 +14,7 @@ from pydantic import BeforeValidator, Field, WithJsonSchema
 from psgdsim.base.errors import ScenarioError, StrategyError
 from psgdsim.base.registry import Part
 from psgdsim.base.settings import Count, DataPath, Section
+from psgdsim.base.units import Size
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.scenario.declarations import declarations_of
@@ -68,6 +69,10 @@ class Script(Section):
         default=None,
         description="whose algorithms and streams are timed; null is nccl, but gloo for a measured compute",
     )
+    chunk: Annotated[Size, Field(gt=0)] | None = Field(
+        default=None,
+        description="the amount that NCCL's rings forward at once, over all channels; null for whole parts",
+    )
     record: DataPath | None = Field(
         default=None, description="the folder of an earlier run, whose record is timed instead of running the script"
     )
@@ -76,6 +81,16 @@ class Script(Section):
     def name(self) -> str:
         """What messages call it."""
         return self.path or self.module or f"the record in {self.record}"
+
+
+TIME_KEYS_OF_SCRIPT: Final = {"backend", "chunk"}
+"""The keys of `Script` that change only the clock."""
+
+
+def backend_of(scenario: Scenario) -> Backend:
+    """Return the library whose algorithms and streams the simulation of a script has."""
+    assert scenario.script is not None
+    return scenario.script.backend or ("gloo" if scenario.compute.build().is_measured else "nccl")
 
 
 async def _never_run(_node: Node, _task: Task) -> None:
@@ -156,6 +171,9 @@ def _misfits_of_section(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     if scenario.world_size % (script.nproc_per_node or 1):
         expected = f"expected a divisor of world_size ({scenario.world_size})"
         yield ("script", "nproc_per_node"), f"{expected}; got {script.nproc_per_node}"
+    is_fluid = scenario.network.model != "fifo" and not scenario.network.message_overhead.cpu
+    if script.chunk is not None and not (is_fluid and backend_of(scenario) == "nccl"):
+        yield ("script", "chunk"), "expected none with the back end gloo, network.model: fifo or CPU time per message"
     if script.values:
         return
     for key in ("target", "target_accuracy"):

@@ -7,12 +7,12 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from threading import Thread
+from threading import Event, Thread
 from typing import Final, Protocol
 
 import msgspec
@@ -22,13 +22,24 @@ from psgdsim.base.processes import PARENT_VARIABLE, child_environment
 from psgdsim.scripts.messages import Ending, Job, Report
 from psgdsim.scripts.record import RankRecord
 
-MODULE: Final = "psgdsim.scripts.watcher.main"
+WATCHER: Final = (sys.executable, "-P", "-m", "psgdsim.scripts.watcher.main")
+"""The command of a rank; with `-P`, a file of the working directory cannot hide one of the watcher's imports."""
+
+_INTERFACE: Final = "lo" if sys.platform == "linux" else "lo0"
+LOOPBACK: Final = {"MASTER_ADDR": "127.0.0.1", "GLOO_SOCKET_IFNAME": _INTERFACE, "NCCL_SOCKET_IFNAME": _INTERFACE}
+"""The variables that keep all connections within one machine."""
+
+MAX_LOGINS: Final = 8
+"""The most logins in progress; by default, an ssh server drops some from the tenth on."""
 
 PERIOD: Final = 0.2
 """The longest time between two looks at the processes [s]."""
 
 GRACE: Final = 10.0
 """How long the other ranks may take to stop once one has, and how long a rank may take to exit [s]."""
+
+LOGOUT: Final = 3.0
+"""How long a login may take to end the processes on its machine, and to pass on their last output [s]."""
 
 ECHO: Final = 1.0
 """How long to wait for the cause of an error that only says that a peer is gone [s]."""
@@ -41,6 +52,10 @@ MAX_SHOWN: Final = 40
 
 class Launcher(Protocol):
     """Starts the process of a rank, on this machine or on another."""
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the command is a login, which prints a line once it is in, and ends with its standard input."""
 
     def command(self, rank: int, /) -> Sequence[str]:
         """Return the command that becomes the watcher, with the standard streams that it is given."""
@@ -59,9 +74,11 @@ class OnThisMachine:
     world_size: int
     per_node: int
 
+    is_remote = False
+
     def command(self, _rank: int, /) -> Sequence[str]:
-        """Return the command; with `-P`, a file of the working directory cannot hide one of the watcher's imports."""
-        return [sys.executable, "-P", "-m", MODULE]
+        """Return the watcher itself."""
+        return WATCHER
 
     def preamble(self, _rank: int, /) -> bytes:
         """Return nothing."""
@@ -69,16 +86,14 @@ class OnThisMachine:
 
     def variables(self, rank: int, /) -> Mapping[str, str]:
         """Return those that `torchrun` sets."""
-        loopback = "lo" if sys.platform == "linux" else "lo0"
         node, local_rank = divmod(rank, self.per_node)
-        place = place_variables(node, self.world_size // self.per_node, local_rank, self.per_node)
-        return {**place, "MASTER_ADDR": "127.0.0.1", "GLOO_SOCKET_IFNAME": loopback, "NCCL_SOCKET_IFNAME": loopback}
+        return place_variables(node, self.world_size // self.per_node, local_rank, self.per_node, os.environ) | LOOPBACK
 
 
-def place_variables(node: int, num_nodes: int, local_rank: int, per_node: int) -> dict[str, str]:
-    """Return the variables with which `torchrun` tells a process its machine."""
+def place_variables(node: int, num_nodes: int, local_rank: int, per_node: int, given: Container[str]) -> dict[str, str]:
+    """Return the variables with which `torchrun` tells a process its machine, on which the `given` ones are set."""
     found = {"GROUP_RANK": node, "GROUP_WORLD_SIZE": num_nodes, "LOCAL_RANK": local_rank, "LOCAL_WORLD_SIZE": per_node}
-    if per_node > 1 and "OMP_NUM_THREADS" not in os.environ:
+    if per_node > 1 and "OMP_NUM_THREADS" not in given:
         found["OMP_NUM_THREADS"] = 1
     return {name: str(value) for name, value in found.items()}
 
@@ -103,6 +118,7 @@ class Rank:
     output: Path
     record: RankRecord
     ending: Ending | None = None
+    has_answered: Event = field(default_factory=Event)
 
     def tell(self, line: bytes) -> None:
         """Write to its standard input, unless it has ended."""
@@ -110,6 +126,12 @@ class Rank:
         with suppress(OSError):
             self.process.stdin.write(line)
             self.process.stdin.flush()
+
+    def hang_up(self) -> None:
+        """Close its standard input, which ends it on any machine."""
+        assert self.process.stdin is not None
+        with suppress(OSError):
+            self.process.stdin.close()
 
 
 class Processes:
@@ -145,14 +167,19 @@ class Processes:
                 with suppress(subprocess.TimeoutExpired):
                     rank.process.wait(max(0.0, deadline - time.monotonic()))
         for rank in self.ranks.values():
-            _end(rank)
+            rank.hang_up()
+        deadline = time.monotonic() + LOGOUT * self._launcher.is_remote
+        for rank in self.ranks.values():
+            _end(rank, deadline)
 
     # --- starting ---------------------------------------------------------------------------------------------
 
     def start(self, numbers: Sequence[int]) -> None:
         """Start some ranks. The first hosts the rendezvous of all; a rank without values has its own."""
         self._output.mkdir(exist_ok=True)
-        for number in numbers:
+        for index, number in enumerate(numbers):
+            if self._launcher.is_remote and index >= MAX_LOGINS:
+                self.ranks[numbers[index - MAX_LOGINS]].has_answered.wait(GRACE)
             self._spawn(number)
         for number in numbers if self._job.engine == "fake" else numbers[:1]:
             self._give_job(number, {})
@@ -185,13 +212,14 @@ class Processes:
         lines.start()
         code = process.wait()
         lines.join(ECHO)  # a child of the rank may hold the pipe open
-        how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"
-        self._reports.put((number, Report(RankRecord(number), Ending("lost", f"its process {how}"))))
+        self.ranks[number].has_answered.set()
+        self._reports.put((number, Report(RankRecord(number), Ending("lost", f"its process {how_ended(code)}"))))
 
     def _read_lines(self, number: int, process: subprocess.Popen[bytes]) -> None:
         assert process.stdout is not None
         with process.stdout:
             for line in process.stdout:
+                self.ranks[number].has_answered.set()
                 with suppress(msgspec.MsgspecError):  # what a login shell prints
                     self._reports.put((number, msgspec.json.decode(line, type=Report)))
 
@@ -223,13 +251,16 @@ class Processes:
         if report.port is not None and self._job.engine != "fake":
             for other in self.ranks.keys() - {number}:
                 self._give_job(other, {"MASTER_PORT": str(report.port)})
-        if report.ending is None or rank.ending is not None:
-            return
-        rank.ending = report.ending
-        if rank.ending.message and not self._has_stopped:
+        rank.ending = rank.ending or report.ending
+        if rank.ending is not None and rank.ending.message and not self._has_stopped:
             self._deadline = min(self._deadline, time.monotonic() + ECHO * _is_echo(rank.ending))
-        elif self._has_stopped and self._job.engine != "fake":
+        elif self._has_stopped and self._has_all_steps:
             self._deadline = min(self._deadline, time.monotonic() + GRACE)
+
+    @property
+    def _has_all_steps(self) -> bool:
+        """Whether all steps are reported that the run needs; a slow rank may take long to end its last one."""
+        return self._must_stop or all(len(rank.record.steps) == self._job.max_steps for rank in self.ranks.values())
 
     @property
     def _has_stopped(self) -> bool:
@@ -247,6 +278,11 @@ class Processes:
         raise RankFailed(f"rank {number}", f"script {self._job.target}", _cause(rank, ending))
 
 
+def how_ended(code: int) -> str:
+    """Return an exit code in words."""
+    return f"was killed by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"
+
+
 def _is_echo(ending: Ending) -> bool:
     return any(words in ending.message for words in _PEER_IS_GONE)
 
@@ -262,11 +298,10 @@ def _cause(rank: Rank, ending: Ending) -> str:
     return "\n".join([*lines, f"its output is in {rank.output}"])
 
 
-def _end(rank: Rank) -> None:
-    """Kill a rank with all that it has started; on another machine, it does so itself when its input closes."""
-    assert rank.process.stdin is not None
-    with suppress(OSError):
-        rank.process.stdin.close()
+def _end(rank: Rank, deadline: float) -> None:
+    """Kill a rank with all that it has started, once it has exited or a time has come [s]."""
+    with suppress(subprocess.TimeoutExpired):
+        rank.process.wait(max(0.0, deadline - time.monotonic()))
     with suppress(OSError):
         os.killpg(rank.process.pid, signal.SIGKILL)
     rank.process.wait()

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from psgdsim.real.launchers import namespaces
+
 FOLDER = Path(__file__).parents[2] / "benchmarks"
 SCRIPTS = sorted(
     file.relative_to(FOLDER).as_posix()
@@ -97,6 +99,11 @@ def script_cost(rows):
     assert [(row["model"], row["ratio"] > 0) for row in rows] == [("perceptron", True)]
 
 
+def script_fidelity(results):
+    [row] = results["rows"]
+    assert min(row["predicted_s"], row["measured_s"]) > 0.04  # no all-reduce beats two latencies of the links
+
+
 def small_models(rows):
     dense, diloco, power_sgd = rows
     assert [row["method"] for row in rows] == ["all-reduce", "DiLoCo 0.5", "PowerSGD 1/4"]
@@ -154,6 +161,7 @@ TINY = {
     "real/storm.py": ("--workers 2 --steps 20 --step-time 0.01", storm),
     "recording.py": ("--hidden 4 --workers 1 --steps 3 --turns 1", recording),
     "script_cost.py": ("perceptron --steps 1 --turns 1", script_cost),
+    "script_fidelity.py": ("--kinds ddp --networks wan --turns 1 --steps 1 --width 8 --rows 4", script_fidelity),
     "small_models.py": (
         f"{shlex.quote(__file__)} --widths 4 --steps 4 --seeds 1 --moves 1 --methods 'DiLoCo 0.5' 'PowerSGD 1/4'",
         small_models,
@@ -162,8 +170,13 @@ TINY = {
     "sync_sgd.py": ("--workers 3 --steps 2 --seconds 0", sync_sgd),
     "ten_thousand.py": ("--workers 40 --rounds 2", ten_thousand),
 }
-REAL = {"plan_quality.py", "recording.py", *(script for script in SCRIPTS if script.startswith("real/"))}
-WITH_PYTORCH = {"large_script.py", "pytorch_loop.py", "real/run.py", "script_cost.py"}
+REAL = {
+    "plan_quality.py",
+    "recording.py",
+    "script_fidelity.py",
+    *(script for script in SCRIPTS if script.startswith("real/")),
+}
+WITH_PYTORCH = {"large_script.py", "script_cost.py", "pytorch_loop.py", "real/run.py", "script_fidelity.py"}
 
 
 def row_of(script):
@@ -183,6 +196,8 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
         environment = runpy.run_path(str(FOLDER / "peers" / "environment.py"))
         if not all(map(environment["is_installed"], environment["TORCH"])):
             pytest.skip(f"needs {environment['TORCH'][0]}, which the benchmark would download")
+    if script == "script_fidelity.py" and (missing := namespaces.missing()):
+        pytest.skip(f"needs {missing}")
     arguments, check = TINY[script]
     command = [bin_folder / "python", "-c", AS_SCRIPT, FOLDER / script, *shlex.split(arguments)]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)

@@ -193,3 +193,18 @@ def test_a_step_takes_the_time_and_the_bytes_of_the_built_in_strategy(kind, stra
         assert steps[0] == pytest.approx(steps[1], rel=tolerance)
         assert got.summary["bytes"]["total"] == pytest.approx(expected.summary["bytes"]["total"], rel=1e-4)
         script = {"record": str(got.folder)}
+
+
+def test_a_real_run_has_measured_times_and_can_be_timed_on_another_network(tmp_path):
+    given = scenario("train.py", "fp16", "--steps", 30)
+    real = psgdsim.run(given, mode="real", out=tmp_path / "real", quiet=True)
+    script = {"record": str(real.folder), "backend": "gloo"}
+    again = psgdsim.run(given | {"script": script}, out=tmp_path / "again", quiet=True)
+    assert list(real.steps) == list(again.steps)
+    for name in ("loss", "bytes", "samples"):
+        assert real.steps[name].tolist() == again.steps[name].tolist()
+    measured = [step.time for step in records.read(real.folder).ranks[0].steps]
+    assert real.steps["time"][::2].tolist() == measured
+    assert sum(real.summary["seconds"].values()) == pytest.approx(real.steps["time"][-2:].mean())
+    assert [call.nbytes for call in calls_of(real)] == [2 * 64 * 65] * 4
+    assert "loss.backward()" in [wait.text for wait in real.explain().waits]

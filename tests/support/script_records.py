@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import psgdsim
+from psgdsim.scenario.script import TIME_KEYS_OF_SCRIPT
 from psgdsim.scripts import record as records
 from psgdsim.scripts.record import Call, Compute, Entry, Group, Line, Logged, RankRecord, Record, Step, flattened
 
@@ -63,11 +64,11 @@ def alike(world_size: int, entries: Sequence[Entry], *, steps: int = 1, **others
 
 
 def scenario_of(record: Record, folder: Path, **changes: Any) -> dict[str, Any]:
-    """Write a record beside a folder, and return a scenario that times it; `backend` is that of its script."""
+    """Write a record beside a folder, and return a scenario that times it; `backend` and `chunk` are its script's."""
     source = folder.with_name(f"{folder.name}-record")
     source.mkdir(exist_ok=True)
     records.write(record, source)
-    script = {"record": str(source), "backend": changes.pop("backend", None)}
+    script = {"record": str(source), **{key: changes.pop(key, None) for key in TIME_KEYS_OF_SCRIPT}}
     return ON_A_STAR | {"world_size": record.world_size, "script": script} | changes
 
 

@@ -187,6 +187,11 @@ def _read_torchrun(variables: Mapping[str, str]) -> Group | None:
     return Group("torchrun", rank, size, local_rank, local_size, first, port)
 
 
+def is_in_step(variables: Mapping[str, str]) -> bool:
+    """Return whether `srun` has started this process, and not a batch script or the shell of `salloc`."""
+    return _number(variables, "SLURM_STEP_ID", _FIRST_SPECIAL_STEP, range(2**32)) < _FIRST_SPECIAL_STEP
+
+
 def _is_slurm_shell(variables: Mapping[str, str]) -> bool:
     """Return whether this process was typed into the shell of `srun --pty`, whose other tasks run nothing.
 

@@ -1,4 +1,7 @@
-"""Network namespaces without names: they end with the processes of the run, however those end."""
+"""Network namespaces without names: they end with the processes of the run, however those end.
+
+As a program, this module enters the namespace in its first argument, and becomes the command in the others.
+"""
 
 from __future__ import annotations
 
@@ -95,3 +98,8 @@ def missing() -> str:
     except OSError as error:
         return f"root, to make network namespaces ({error.strerror})"
     return "" if os.access(TUN, os.W_OK) else f"the device {TUN}"
+
+
+if __name__ == "__main__":
+    enter(sys.argv[1])
+    os.execv(sys.argv[2], sys.argv[2:])  # noqa: S606 - the caller's own command

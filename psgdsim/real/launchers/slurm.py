@@ -67,6 +67,14 @@ class BatchJob(NamedTuple):
             yield f"exec >>{shlex.quote(str(self.file('log')))} 2>&1"
         if not _fits_directive(Path.cwd()) and "chdir" not in given:
             yield f"cd {shlex.quote(str(Path.cwd()))}"
+        yield from self._tasks() if self.scenario.script is None else self._one_command()
+
+    def _one_command(self) -> Iterator[str]:
+        """Run psgdsim once; it starts a script's ranks on the job's nodes itself."""
+        run = ["run", str(self.file("scenario.yaml")), "--mode", "real", "--out", str(self.folder)]
+        yield f"exec {shlex.join([sys.executable, '-m', 'psgdsim', *run])}"
+
+    def _tasks(self) -> Iterator[str]:
         yield f"{TOKEN_VARIABLE}=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \\n')  # of this job alone, and in no file"
         yield f"export {TOKEN_VARIABLE}"
         ports = self.scenario.real.ports

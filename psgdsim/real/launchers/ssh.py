@@ -235,17 +235,29 @@ class Machine:
 
     def _explain(self, code: int) -> str:
         """Return why the machine is gone, and what to do."""
-        address, said = self._host.address, self._last_words.removeprefix("ssh: ") or f"exit code {code}"
-        if code == SSH_FAILED and self._python:
-            return f"the connection of ssh to {address} has ended: {said}"
-        if code == SSH_FAILED and is_dropped(code, self._complaints):
-            return f"ssh {address}: {said}; every login was dropped: raise MaxStartups of its sshd, or of the gateway's"
+        if not self._python:
+            return why_not_started(self._host, code, self._last_words, self._complaints)
+        said = _said(code, self._last_words)
         if code == SSH_FAILED:
-            return f"ssh {address}: {said}; `{login_test(self._host)}` has to work without a password or a question"
-        if "No module named" in said:
-            python, advice = said.partition(":")[0], "name the Python that has it in the hosts file"
-            return f"{python} there has no psgdsim {__version__}; install it, or {advice}"
-        return f"the process that starts its ranks has ended: {said}" if self._python else said
+            return f"the connection of ssh to {self._host.address} has ended: {said}"
+        return f"the process that starts its ranks has ended: {said}"
+
+
+def why_not_started(host: Host, code: int, last_words: str, complaints: str) -> str:
+    """Return why a login has ended before its module has answered, and what to do."""
+    address, said = host.address, _said(code, last_words)
+    if is_dropped(code, complaints):
+        return f"ssh {address}: {said}; every login was dropped: raise MaxStartups of its sshd, or of the gateway's"
+    if code == SSH_FAILED:
+        return f"ssh {address}: {said}; `{login_test(host)}` has to work without a password or a question"
+    if "No module named" in said:
+        python, advice = said.partition(":")[0], "name the Python that has it in the hosts file"
+        return f"{python} there has no psgdsim {__version__}; install it, or {advice}"
+    return said
+
+
+def _said(code: int, last_words: str) -> str:
+    return last_words.removeprefix("ssh: ") or f"exit code {code}"
 
 
 def is_dropped(exit_code: int, complaints: str) -> bool:
@@ -285,17 +297,37 @@ async def log_in(
     Raises:
         OSError: there is no ssh.
     """
-    script = _script(host, module)
-    ssh = [*SSH, "-o", f"ConnectTimeout={timeout}", *_destination(host), f"exec sh -c {quote(script)}"]
-    command = ["sh", "-c", script] if is_here else ssh
-    if host.ray_node is not None:
-        command = ray_cluster.command(host.ray_node, room, script)
+    command = login_command(host, module, is_here=is_here, timeout=timeout, room=room)
     process = await asyncio.create_subprocess_exec(
         *command, stdin=PIPE, stdout=PIPE, stderr=PIPE, limit=agent.MAX_LINE_NBYTES, start_new_session=True
     )
     assert process.stdin is not None
-    process.stdin.write("".join(f"{name}={value}\n" for name, value in variables.items()).encode() + b"\n")
+    process.stdin.write(preamble(variables))
     return process
+
+
+def login_command(
+    host: Host,
+    module: str,
+    *,
+    is_here: bool,
+    timeout: int = CONNECT_TIMEOUT,
+    room: int = 0,
+    options: Sequence[str] = (),
+) -> list[str]:
+    """Return the command of `log_in`, with further `options` of ssh; it first reads a `preamble`."""
+    script = shell_script(host, module)
+    if host.ray_node is not None:
+        return ray_cluster.command(host.ray_node, room, script)
+    if is_here:
+        return ["sh", "-c", script]
+    flags = [word for option in (f"ConnectTimeout={timeout}", *options) for word in ("-o", option)]
+    return [*SSH, *flags, *_destination(host), f"exec sh -c {quote(script)}"]
+
+
+def preamble(variables: Mapping[str, str]) -> bytes:
+    """Return environment variables as a login reads them from its standard input."""
+    return "".join(f"{name}={value}\n" for name, value in variables.items()).encode() + b"\n"
 
 
 async def let_go(process: Process, *, timeout: float = launch.STOP_TIMEOUT) -> None:
@@ -324,7 +356,7 @@ def _destination(host: Host) -> list[str]:
     return [*port, host.address.replace("[", "").replace("]", "")]
 
 
-def _script(host: Host, module: str) -> str:
+def shell_script(host: Host, module: str) -> str:
     """Return the shell script that reads variables from standard input, and becomes a module's process."""
     here = str(Path.cwd())
     folder = f"cd {quote(here)} 2>/dev/null || cd"

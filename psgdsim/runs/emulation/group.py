@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Callable
 from functools import partial
@@ -43,7 +44,11 @@ class EmulatedGroup(ProcessGroup):
     async def start(self, commands: Commands, on_wait: Callable[[int], None] = lambda _: None) -> None:
         """Create the kernel's links if the scenario uses them, and start the processes."""
         if self._layout.settings.emulate == "kernel":
-            on_late = partial(self._fall_behind, "the links were")
+            loop = asyncio.get_running_loop()
+
+            def on_late(text: str) -> None:
+                loop.call_soon_threadsafe(self._fall_behind, "the links were", text)
+
             self._links = KernelLinks(self._cluster.cluster.topology, self._layout.num_ranks, self._closing, on_late)
             self.processes.variables = self._links.variables
             if self._cluster.cluster.topology.multicast == "native":

@@ -8,7 +8,6 @@ including shared media.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -97,7 +96,7 @@ def _cable(name: str, peer: str) -> str:
 
 
 class KernelLinks:
-    """The namespaces and links of one run, which `closing` tears down; `on_late` is called if packets are late.
+    """The namespaces and links of one run, which `closing` tears down; a thread calls `on_late` if packets are late.
 
     Attributes:
         router: the namespace in which the coordinator listens.
@@ -115,13 +114,8 @@ class KernelLinks:
         for name in ("all/rp_filter", "default/rp_filter", "all/send_redirects", "default/send_redirects"):
             self.router.set(f"ipv4/conf/{name}", 0)
         latencies = {(address_of(src), address_of(dst)): topology.latency(way) for (src, dst), way in routes.items()}
-        loop = asyncio.get_running_loop()
-
-        def pass_on(text: str) -> None:
-            loop.call_soon_threadsafe(on_late, text)
-
         with self.router.entered():
-            line = closing.enter_context(contextlib.closing(DelayLine(_DELAY, latencies, pass_on)))
+            line = closing.enter_context(contextlib.closing(DelayLine(_DELAY, latencies, on_late)))
         self.router.run("ip", [*self._devices(), *routing(topology, routes)])
         for number, home in enumerate(self._homes):
             own = f"address add {address_of(number)} dev eth0"

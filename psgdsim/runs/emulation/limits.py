@@ -43,7 +43,7 @@ def check(scenario: Scenario, *, has_hosts: bool) -> None:
 
 
 def _check_kernel(scenario: Scenario) -> None:
-    instead = f"use {for_caller('--emulate user', 'real.emulate=user')}"
+    instead = f"use {for_simulation() if scenario.script else for_caller('--emulate user', 'real.emulate=user')}"
     for i, change in enumerate(scenario.changes):
         if not change.build().sets_only_bandwidths:
             expected = "expected a change of bandwidths on the kernel's links, such as bandwidth_trace or link_down"

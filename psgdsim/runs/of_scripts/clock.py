@@ -14,7 +14,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import MAX_FULL, Experiment, build
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.schema import Evaluation
-from psgdsim.scenario.script import Backend
+from psgdsim.scenario.script import backend_of
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scripts.record import Line, Record
 
@@ -28,12 +28,6 @@ class Timed(NamedTuple):
     experiment: Experiment
     outcome: Outcome
     waited: Counter[Line]
-
-
-def backend_of(scenario: Scenario) -> Backend:
-    """Return the library whose algorithms and streams a simulation has."""
-    assert scenario.script is not None
-    return scenario.script.backend or ("gloo" if scenario.compute.build().is_measured else "nccl")
 
 
 def without_steps(scenario: Scenario) -> Experiment:
@@ -84,21 +78,35 @@ def step_ends(outcome: Outcome) -> dict[int, float]:
 
 
 def _simulate(scenario: Scenario, record: Record, num_steps: int, progress: Progress | None) -> Timed:
-    from psgdsim.scripts.timing import backends
+    from psgdsim.scripts.timing import gloo, nccl
     from psgdsim.scripts.timing.program import Replay
     from psgdsim.scripts.timing.work import Work
     from psgdsim.sim.run import run_sim
     from psgdsim.sim.ways import has_fluid_messages
 
+    assert scenario.script is not None
+    chunk = scenario.script.chunk
+    is_gloo = backend_of(scenario) == "gloo"
+    if is_gloo and scenario.world_size <= gloo.MAX_MEMBERS:
+        scenario = _without_pauses(scenario)
     work = Work(record, _device(scenario, record))
     experiment = _built(_with_known_compute(_for_clock(scenario, num_steps), work.usual))
-    is_gloo = backend_of(scenario) == "gloo"
-    backend = backends.gloo() if is_gloo else backends.nccl(has_chunks=has_fluid_messages(experiment))
+    is_fluid = has_fluid_messages(experiment)
+    backend = gloo.gloo() if is_gloo else nccl.nccl(chunk, is_fluid=is_fluid)
     replay = Replay(record, num_steps, work, backend)
     experiment = replace(experiment, strategy=replay.strategy())
     outcome = run_sim(experiment, progress)
     total = sum(replay.waited.values(), Counter[Line]())
     return Timed(experiment, outcome, Counter({line: each / len(replay.waited) for line, each in total.items()}))
+
+
+def _without_pauses(scenario: Scenario) -> Scenario:
+    """Remove `tcp.pause_every`, which stands for the waits that gloo's own messages already have."""
+    tcp = scenario.network.tcp_model
+    if tcp is None:
+        return scenario
+    network = scenario.network.model_copy(update={"tcp": tcp.model_copy(update={"pause_every": None})})
+    return scenario.model_copy(update={"network": network})
 
 
 def _device(scenario: Scenario, record: Record) -> Accelerator | None:

@@ -40,11 +40,12 @@ SAVED_EVERY: Final = 60.0
 
 
 class _Found(NamedTuple):
-    """A record, if there is one; the error that has cut it short; and the run that it was taken from."""
+    """A record, if there is one; the error that has cut it short; the run that it was taken from; and warnings."""
 
     record: Record | None
     error: Exception | None = None
     source: str = ""
+    notes: tuple[str, ...] = ()
 
 
 def execute_script(
@@ -95,13 +96,15 @@ def _new_record(resolved: Scenario, mode: Mode, machines: Hosts | None, live: Li
     job = Job(script.name, script.path is None, script.args, engine, resolved.max_steps, resolved.seed)
     follow = _Follower(resolved, mode, live)
     live.enter(f"running {script.name}")
-    with launcher_for(resolved, mode, machines) as launcher:
-        recording = Recording(job, resolved.world_size, launcher, live.run_folder / "output", follow)
-        try:
+    notes: list[str] = []
+    recording = None
+    try:
+        with launcher_for(resolved, mode, machines, notes) as launcher:
+            recording = Recording(job, resolved.world_size, launcher, live.run_folder / "output", follow)
             recording.run()
-        except PsgdsimError as error:
-            return _Found(recording.record, error)
-    return _Found(recording.record)
+    except PsgdsimError as error:
+        return _Found(recording.record if recording else None, error)
+    return _Found(recording.record, notes=tuple(notes))
 
 
 class _Follower:
@@ -161,7 +164,7 @@ def _with_steps(
     timed, end = timed_outcome(resolved, record, mode, progress)
     outcome = timed.outcome
     outcome.error = found.error or outcome.error
-    outcome.warnings[:0] = () if outcome.error else notes_on(resolved, record, timed, mode)
+    outcome.warnings[:0] = () if outcome.error else [*found.notes, *notes_on(resolved, record, timed, mode)]
     for line in outcome.warnings:
         logger.info(line)
     summary = summarize(timed.experiment, mode, replace(outcome, evals=[]), 0.0)

@@ -2,21 +2,85 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import os
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Final
 
-from psgdsim.base.errors import ScenarioError
 from psgdsim.runs.preflight import Mode
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster import placement
+from psgdsim.scenario.cluster.hosts import Host, Hosts
+from psgdsim.scenario.experiment import network
 from psgdsim.scenario.schema import RealMode
 from psgdsim.scripts.processes import Launcher, OnThisMachine
 
+NOT_PACED: Final = "real.emulate: the links are the scenario's, but a script computes at this machine's own speed"
+NOT_RESERVED: Final = "--hosts ray: Ray reserves no cores or GPUs for a script's ranks"
+
+_FOLLOWED: Final = ("host", "emulate")
+"""The keys of `real` that a script follows; `check_script` refuses those that would change the run."""
+
 
 @contextmanager
-def launcher_for(scenario: Scenario, mode: Mode, machines: Hosts | None) -> Iterator[Launcher]:
-    """Return the launcher of a run, for the length of a block."""
+def launcher_for(scenario: Scenario, mode: Mode, machines: Hosts | None, notes: list[str]) -> Iterator[Launcher]:
+    """Return the launcher of a run, for the length of a block; it adds to `notes` what the user should know.
+
+    Raises:
+        PsgdsimError: a machine cannot run the script, or the links cannot be made.
+    """
     assert scenario.script is not None
-    if machines is not None or (mode == "real" and scenario.real != RealMode()):
-        raise ScenarioError("real: a script runs only on this machine")
-    yield OnThisMachine(scenario.world_size, scenario.script.nproc_per_node or scenario.world_size)
+    here = OnThisMachine(scenario.world_size, scenario.script.nproc_per_node or scenario.world_size)
+    if mode == "sim":
+        yield here
+        return
+    with ExitStack() as closing:
+        if scenario.real.emulate == "kernel":
+            launcher = _on_links(scenario, here, closing, notes)
+        else:
+            launcher = _on_machines(scenario, machines, notes) or here
+        notes += _idle_keys(scenario.real, launcher)
+        yield launcher
+
+
+def _idle_keys(real: RealMode, launcher: Launcher) -> Iterator[str]:
+    given = [name for name, default in RealMode() if getattr(real, name) != default]
+    yield from (f"real.{name} has no effect on a script" for name in given if name not in _FOLLOWED)
+    if "host" in given and not launcher.is_remote:
+        yield "real.host has no effect on a script whose ranks are all on this machine"
+
+
+def _on_links(scenario: Scenario, here: OnThisMachine, closing: ExitStack, notes: list[str]) -> Launcher:
+    from psgdsim.runs.emulation.kernel_links import KernelLinks
+    from psgdsim.runs.of_scripts.links import OnLinks
+
+    def note_lateness(text: str) -> None:
+        notes.append(f"this machine does not keep up: the links were {text}")
+
+    notes.append(NOT_PACED)
+    topology = network(scenario).build(scenario.world_size)
+    return OnLinks(here.world_size, here.per_node, KernelLinks(topology, scenario.world_size, closing, note_lateness))
+
+
+def _on_machines(scenario: Scenario, machines: Hosts | None, notes: list[str]) -> Launcher | None:
+    """Return the launcher for the hosts, or else for the nodes of a Slurm allocation; None if there is neither."""
+    from psgdsim.runs.of_scripts import allocation
+    from psgdsim.runs.of_scripts.machines import OnMachines, by_ssh
+
+    assert scenario.script is not None
+    places = placement.place(scenario, machines) if machines else allocation.places_in(os.environ, scenario.world_size)
+    if places is None:
+        return None
+    notes += placement.differences(scenario, machines) if machines else ()
+    notes += _on_places(places, scenario.script.nproc_per_node)
+    is_chosen = scenario.real.host not in (RealMode().host, "0.0.0.0", "::")  # noqa: S104 - these name no address
+    login = by_ssh if machines else allocation.by_srun
+    return OnMachines(places, scenario.script, scenario.real.host if is_chosen else "", login)
+
+
+def _on_places(places: Sequence[Host], per_node: int | None) -> Iterator[str]:
+    if per_node is not None and set(Counter(host.name for host in places).values()) != {per_node}:
+        yield f"script.nproc_per_node: the script is told of the ranks that its machines have, instead of {per_node}"
+    if any(host.ray_node for host in places):
+        yield NOT_RESERVED

@@ -8,10 +8,11 @@ from typing import Final
 
 from psgdsim.base.errors import listed
 from psgdsim.core.trace import Outcome
-from psgdsim.runs.of_scripts.clock import Timed, backend_of
+from psgdsim.runs.of_scripts.clock import Timed
 from psgdsim.runs.of_scripts.ending import unknown_target
 from psgdsim.runs.preflight import Mode
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.script import backend_of
 from psgdsim.scenario.warnings.rules import after_the_end
 from psgdsim.scenario.warnings.skipped_faults import skipped_faults
 from psgdsim.scripts import tables

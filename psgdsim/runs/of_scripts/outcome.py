@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import Any, Final
 
-from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.metrics.base import GOALS
-from psgdsim.core.trace import Outcome, Progress, RankReport
+from psgdsim.core.trace import Outcome, Progress
 from psgdsim.runs.of_scripts import clock
 from psgdsim.runs.of_scripts.clock import Timed
 from psgdsim.runs.of_scripts.ending import End, end_of, interval_of
+from psgdsim.runs.of_scripts.measured import as_measured
 from psgdsim.runs.preflight import Mode
 from psgdsim.runs.results.summary import finite
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.script import backend_of
 from psgdsim.scripts import tables
-from psgdsim.scripts.record import Line, RankRecord, Record
+from psgdsim.scripts.record import Record
 
 MAX_LINES: Final = 10
 """The number of lines, the most waited for first, that the summary lists."""
@@ -25,11 +25,11 @@ def timed_outcome(scenario: Scenario, record: Record, mode: Mode, progress: Prog
     """Return a record's outcome in a mode, and how the run has ended."""
     end = end_of(scenario, record, mode)
     if mode == "real":
-        timed = _as_measured(scenario, record, end.step)
+        timed = as_measured(scenario, record, end.step)
     else:
         timed = clock.simulate(scenario, record, end.step, progress)
     ends = clock.step_ends(timed.outcome)
-    if timed.experiment.task.schedule.last_step < end.step or _is_late(scenario, timed, end):
+    if (timed.outcome.error is None and max(ends) < end.step) or _is_late(scenario, timed, end):
         end = End(max(ends, default=0), "max_time")
     _add_values(timed.outcome, scenario, record, ends)
     devices = [own.device or "cpu" for own in record.ranks]
@@ -55,41 +55,6 @@ def _add_values(outcome: Outcome, scenario: Scenario, record: Record, ends: dict
             row |= {"samples": quotient + (report.rank < rest), **losses}
     rows = tables.evaluations(record, max(ends), interval_of(scenario)) if ends else []
     outcome.evals = [{"time": ends.get(row["step"], 0.0), **row} for row in rows]
-
-
-# --- real mode ----------------------------------------------------------------------------------------------------
-
-
-def _as_measured(scenario: Scenario, record: Record, num_steps: int) -> Timed:
-    """Return the measured times. A simulation only counts the bytes, as the back end does not tell them."""
-    assert scenario.script is not None
-    is_on_cpu = all(own.device in ("cpu", "") for own in record.ranks)
-    script = scenario.script.model_copy(update={"backend": "gloo" if is_on_cpu else "nccl"})
-    compute = Scenario.model_fields["compute"].default
-    changes = {"script": script, "compute": compute, "trace": "steps", "max_time": None, "faults": (), "changes": ()}
-    experiment, counted, _ = clock.simulate(scenario.model_copy(update=changes), record, num_steps)
-    for report in counted.reports:
-        _set_times(report, record.ranks[report.rank])
-    outcome = Outcome(experiment.end_time(counted.reports), counted.reports, [], [], counted.error)
-    return Timed(experiment, outcome, _blocked(record, num_steps))
-
-
-def _set_times(report: RankReport, own: RankRecord) -> None:
-    before = 0.0
-    for row, step in zip(report.rows, own.steps, strict=False):
-        seconds = step.time - before
-        waited = min(seconds, sum(step.blocked.values()))
-        row |= {"time": step.time, "compute_s": seconds - waited, "transfer_s": 0.0, "wait_s": waited}
-        before = step.time
-    report.seconds = {name: sum(row[f"{name}_s"] for row in report.rows) for name in ACTIVITIES}
-
-
-def _blocked(record: Record, num_steps: int) -> Counter[Line]:
-    total = Counter[Line]()
-    for own in record.ranks:
-        for step in own.steps[:num_steps]:
-            total.update({own.lines[line]: seconds / record.world_size for line, seconds in step.blocked.items()})
-    return total
 
 
 # --- the summary --------------------------------------------------------------------------------------------------
@@ -122,7 +87,7 @@ def _facts(scenario: Scenario, record: Record, timed: Timed) -> dict[str, Any]:
         "name": scenario.script.name,
         "has_values": record.has_values,
         "torch": record.torch,
-        "backend": clock.backend_of(timed.experiment.scenario),
+        "backend": backend_of(timed.experiment.scenario),
         "distinct_ranks": len(record.ranks),
         "peak_nbytes": max(peaks, default=None),
         "capacity": round(device.memory) if device and device.memory else None,

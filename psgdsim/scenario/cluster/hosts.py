@@ -58,7 +58,7 @@ def _read_address(value: object) -> object:
     if not isinstance(value, str) or not re.fullmatch(_NAMES, value):
         raise custom("expected", "expected a name or an address, such as node1 or 10.0.0.1")
     try:
-        _expand(value)
+        expand(value)
     except ValueError as error:
         raise custom("expected", str(error)) from None
     return value
@@ -70,11 +70,11 @@ def _read_name(value: object) -> object:
     return value if found else _read_address(value)
 
 
-def _expand(names: str) -> list[str]:
+def expand(names: str) -> list[str]:
     """Return the names in a list as Slurm writes it.
 
     Example:
-        >>> _expand("node[09-10,12],gpu1")
+        >>> expand("node[09-10,12],gpu1")
         ['node09', 'node10', 'node12', 'gpu1']
     """
     expanded: list[str] = []
@@ -122,7 +122,7 @@ def _read_line(line: re.Match[str]) -> dict[str, Any]:
     if most is not None and host.setdefault("ranks", most) > most:
         raise ValueError(f"expected at most max_slots={most} slots")
     if user := host.pop("user", None):
-        host["address"] = ",".join(f"{user}@{each}" for each in _expand(name))
+        host["address"] = ",".join(f"{user}@{each}" for each in expand(name))
     return {"name": name, "ranks": 1, **host}
 
 
@@ -350,7 +350,7 @@ def _validate(document: Document, *, adds_up: bool) -> tuple[Host, ...]:
     problems = [] if entries else [Problem(("hosts",), "expected at least one host; got none")]
     hosts: list[tuple[int, Host]] = []
     for index, entry in enumerate(entries):
-        names, addresses = _expand(entry.name), _expand(entry.address or entry.name)
+        names, addresses = expand(entry.name), expand(entry.address or entry.name)
         if len(names) != len(addresses):
             problems.append(Problem(("hosts", index), f"expected {len(names)} addresses; got {len(addresses)}"))
         for name, address in zip(names, addresses, strict=False):

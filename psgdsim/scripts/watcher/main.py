@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 ON_THE_CPU: Final = {"CUDA_VISIBLE_DEVICES": "", "ACCELERATE_USE_CPU": "true"}
 """Without the second, accelerate would let each rank train alone."""
 
+REACH_TIMEOUT: Final = 20.0
+"""How long the machine of rank 0 may take to accept a connection [s]."""
+
 
 def main() -> int:
     """Run the job from standard input, and return the exit code."""
@@ -29,7 +32,10 @@ def main() -> int:
         if reporter.job.engine != "own":
             os.environ |= ON_THE_CPU
         # PyTorch is imported last: it reads the variables, and meanwhile the other ranks can start.
-        steps = _install(reporter, None if "MASTER_PORT" in reporter.job.variables else _listen(reporter))
+        steps = _install(reporter, _listen(reporter))
+    except ConnectionError as error:
+        reporter.send(Ending("failed", str(error)))
+        return 1
     except Exception as error:
         reporter.send(Ending("failed", _with_headline(error, traceback.format_exception(error))))
         return 1
@@ -41,13 +47,29 @@ def main() -> int:
     return int(bool(ending.message))
 
 
-def _listen(reporter: Reporter) -> socket.socket:
-    """Open the port of the rendezvous at its address alone; PyTorch would listen on all interfaces."""
+def _listen(reporter: Reporter) -> socket.socket | None:
+    """Open the port of the rendezvous, unless it has one, at its address alone; PyTorch would listen on all."""
+    if "MASTER_PORT" in reporter.job.variables:
+        _reach(os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))
+        return None
     family, _, _, _, address = socket.getaddrinfo(os.environ["MASTER_ADDR"], 0, type=socket.SOCK_STREAM)[0]
     listening = socket.create_server(address, family=family, backlog=socket.SOMAXCONN)
     os.environ["MASTER_PORT"] = str(listening.getsockname()[1])
     reporter.send(port=listening.getsockname()[1])
     return listening
+
+
+def _reach(host: str, port: int) -> None:
+    """Raise `ConnectionError` if the rendezvous on another machine is out of reach; PyTorch would try for long."""
+    if os.environ["GROUP_RANK"] == "0":
+        return
+    try:
+        socket.create_connection((host, port), REACH_TIMEOUT).close()
+    except OSError as error:
+        raise ConnectionError(
+            f"cannot reach rank 0 at {host}, port {port}: {error.strerror or error}; the machines must reach each "
+            "other on all ports, and real.host chooses the interface"
+        ) from None
 
 
 def _install(reporter: Reporter, listening: socket.socket | None) -> Steps:

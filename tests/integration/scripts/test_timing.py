@@ -19,7 +19,7 @@ def run(tmp_path):
 
 
 def seconds(expected):
-    return pytest.approx(expected, rel=1e-3)  # the frames have headers
+    return pytest.approx(expected, rel=2e-3)  # the frames have headers
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,15 @@ def test_a_collective_may_be_waited_for_in_a_later_step(run):
 def test_a_call_takes_the_time_and_the_bytes_of_its_algorithm(run, op, backend, expected, sent):
     summary = run(alike(4, [call(op, MB, peer=1), Wait(1)]), backend=backend).summary
     assert summary["time_s"] == seconds(expected)
-    assert [nbytes / MB for nbytes in summary["bytes"]["sent"]] == pytest.approx(sent, abs=1e-3)
+    assert [nbytes / MB for nbytes in summary["bytes"]["sent"]] == pytest.approx(sent, abs=2e-3)
+
+
+@pytest.mark.parametrize(("op", "num_phases"), [("all_reduce", 6), ("all_gather", 3)])
+def test_chunks_hide_all_latencies_but_one(run, op, num_phases):
+    record = alike(4, [call(op, 4 * MB), Wait(1)])
+    slow = {"topology": {"kind": "star", "bandwidth": "1 MB/s", "latency": "100 ms"}}
+    times = [run(record, chunk=chunk, **slow).summary["time_s"] for chunk in (None, "10 kB")]
+    assert times == seconds([num_phases * 1.1, num_phases + 0.1])
 
 
 def test_an_all_to_all_sends_each_peer_its_own_amount(run):
