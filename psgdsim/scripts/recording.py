@@ -89,7 +89,7 @@ class Recording:
         with signals_to(self._interrupt):
             try:
                 self._attempt()
-            except (RankFailed, NoStep) as error:
+            except (RankFailed, NoStep, ScenarioError) as error:
                 if not self._may_need_gpu():
                     raise
                 self._attempt_with_gpu(error)
@@ -106,10 +106,14 @@ class Recording:
 
     def _attempt_with_gpu(self, without: PsgdsimError) -> None:
         logger.info(f"script: {self._job.target} makes no step without a GPU; it starts again, and is told of one")
-        logger.debug(f"without a GPU: {without}")
         self._job = replace(self._job, pretends_gpu=True)
         self._started = set()
-        self._attempt()
+        try:
+            self._attempt()
+        except PsgdsimError as error:
+            if self.record is None:  # the first cause may be the true one
+                error.add_note(f"without a GPU: {str(without).splitlines()[0]}")
+            raise
 
     def _interrupt(self, signum: int) -> None:
         self._signum = signum

@@ -9,12 +9,14 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from psgdsim.core.metrics.base import GOALS, Goal
+from psgdsim.core.columns import RECORDED
+from psgdsim.core.metrics.base import GOALS, RESERVED, Goal
 from psgdsim.scripts.record import Record, Step
 
 MAX_ROWS: Final = 100
 """By default, a script that logs nothing gets at most this many rows in `evals.csv`."""
 
+_TAKEN: Final = RESERVED - {*GOALS, "test_perplexity"}
 _SMALLER_IS_BETTER: Final = re.compile(r"loss|error|perplexity|ppl", re.IGNORECASE)
 
 
@@ -30,8 +32,17 @@ def goal_of(name: str) -> Goal:
 
 def goals_of(record: Record) -> dict[str, Goal]:
     """Return the logged metrics other than the three that every run has."""
-    names = dict.fromkeys(name for own in record.ranks for logged in own.logged for name in logged.values)
-    return {name: goal_of(name) for name in names if name not in GOALS}
+    return {column_of(name): goal_of(name) for name in logged_names(record) if name not in GOALS}
+
+
+def logged_names(record: Record) -> list[str]:
+    """Return the names that a script has given to `psgdsim.log`."""
+    return list(dict.fromkeys(name for own in record.ranks for logged in own.logged for name in logged.values))
+
+
+def column_of(name: str) -> str:
+    """Return the column of a logged metric, which has a prefix if a table uses its name for something else."""
+    return RECORDED + name if name in _TAKEN else name
 
 
 def loss_columns(step: Step) -> dict[str, float]:
@@ -58,22 +69,23 @@ def _logged(record: Record, num_steps: int) -> dict[int, dict[str, float | None]
     for own in record.ranks:
         for logged in (each for each in own.logged if each.step <= num_steps):
             for name, value in logged.values.items():
-                found[logged.step][name][own.rank] = float(value)
+                found[logged.step][column_of(name)][own.rank] = float(value)
     return {step: {name: _mean([*each.values()]) for name, each in names.items()} for step, names in found.items()}
 
 
 def evaluations(record: Record, num_steps: int, every: int | None) -> list[dict[str, Any]]:
     """Return the rows of `evals.csv` for a record's first steps, without their times.
 
-    There is one for each step with logged values, for the last, and for one in `every`. Unless it is logged,
+    There is one for each step with logged values, for the last, and for one in `every`. Unless it is ever logged,
     `train_loss` is the mean loss of the steps since the row before.
     """
     logged = _logged(record, num_steps)
     every = every or (num_steps if logged else math.ceil(num_steps / MAX_ROWS))
     empty = dict.fromkeys([*GOALS, *goals_of(record)])
+    has_own_loss = "train_loss" in logged_names(record)
     rows, before = [], 0
     for step in sorted({*logged, *range(every, num_steps, every), num_steps}) if record.has_values else ():
-        loss = mean_loss(record, range(before + 1, step + 1))
+        loss = None if has_own_loss else mean_loss(record, range(before + 1, step + 1))
         rows.append({"step": step, "model": 0, **empty, "train_loss": loss, **logged.get(step, {})})
         before = step
     return rows

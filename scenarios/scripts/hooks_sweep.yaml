@@ -5,8 +5,8 @@ name: hooks
 world_size: 4
 script: {path: train.py}
 batch_size: 256
-topology: {kind: star, bandwidth: 100 Mbit/s, latency: 1 ms}
-compute: {kind: constant, time: 20 ms}
+topology: {kind: star, bandwidth: 1 Gbit/s, latency: 50 us}
+compute: {kind: flops, device: t4}
 sweep:
   settings:
     hook:
@@ -14,4 +14,4 @@ sweep:
       - {name: fp16, script.args: [--hook, fp16]}
       - {name: PowerSGD, script.args: [--hook, power_sgd]}
   grid:
-    topology.bandwidth: [100 Mbit/s, 10 Gbit/s]
+    topology.bandwidth: [1 Gbit/s, 100 Gbit/s]

@@ -57,7 +57,11 @@ def _at_target(scenario: Scenario, record: Record) -> list[End]:
     if target is None:
         return []
     schedule = Schedule(1, math.inf, evaluate_every=1, target=target)
-    rows = tables.evaluations(record, record.num_steps, interval_of(scenario))
+    every = interval_of(scenario)
+    rows = tables.evaluations(record, record.num_steps, every)
+    is_of_steps = target.criterion.metric == "train_loss" and "train_loss" not in tables.logged_names(record)
+    if is_of_steps and every is not None:
+        rows = [row for row in rows if row["step"] % every == 0]  # the last one moves while the script runs
     judged: list[Mapping[str, Any]] = []
     for row in (row for row in rows if row["step"] and row.get(target.criterion.metric) is not None):
         judged = [*schedule.since_best(judged), row]

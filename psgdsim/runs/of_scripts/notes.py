@@ -34,6 +34,7 @@ def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> It
             "input; otherwise set global_batch_size"
         )
     yield from _on_values(timed.outcome)
+    yield from _on_names(record)
     late = (check(timed.experiment, timed.outcome) for check in (after_the_end, skipped_faults))
     yield from filter(None, [unknown_target(scenario, timed.outcome.evals), *late])
 
@@ -60,6 +61,12 @@ def _on_values(outcome: Outcome) -> Iterator[str]:
     odd = [row["step"] for row in outcome.rows if not math.isfinite(row.get("loss", 0.0))]
     if odd and max(odd) == max(row["step"] for row in outcome.rows):
         yield f"the training has diverged: the script's loss is NaN or infinity, first in step {min(odd)}"
+
+
+def _on_names(record: Record) -> Iterator[str]:
+    columns = {name: tables.column_of(name) for name in tables.logged_names(record)}
+    if moved := [f"{name} is in {column}" for name, column in columns.items() if column != name]:
+        yield f"psgdsim.log: psgdsim uses some of these names too; in evals.csv, {', '.join(moved)}"
 
 
 def _on_ranks(record: Record) -> Iterator[str]:

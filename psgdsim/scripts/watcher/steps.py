@@ -25,9 +25,6 @@ from psgdsim.scripts.watcher.patches import Wrapper, around
 from psgdsim.scripts.watcher.reporter import Refusal, Reporter
 from psgdsim.scripts.watcher.values import Losses, number_of
 
-TAKEN: Final = ("time", "step", "model", "workers", "problem")
-"""The keys of an evaluation's row that are no metrics."""
-
 WITHOUT_OPTIMIZER: Final = "the script has no torch.optim.Optimizer, so each call of backward ends a step"
 
 
@@ -190,8 +187,6 @@ class Steps:
 
 
 def _metric(name: str, value: Any) -> Number:
-    if name in TAKEN:
-        raise Refusal(f"{current_place()}: psgdsim.log: {name!r} is a column that psgdsim fills; leave it out")
     try:
         return as_number(number_of(value))
     except (TypeError, ValueError, RuntimeError):

@@ -6,6 +6,7 @@ import os
 import random
 import socket
 import threading
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -63,6 +64,14 @@ def _keep_rendezvous() -> None:
         original(*args, **kwargs)
 
     with_argument(dist, "init_process_group", "init_method", lambda _: None)
+    with_argument(dist, "init_process_group", "world_size", partial(_checked_size, int(os.environ["WORLD_SIZE"])))
+
+
+def _checked_size(expected: int, size: int) -> int:
+    """Refuse a number of ranks for which the script would wait in vain."""
+    if size not in (-1, expected):
+        raise Refusal(f"{current_place()}: expected world_size={expected}, as in the scenario; got {size}")
+    return size
 
 
 def _notice_unwatched_calls(reporter: Reporter) -> None:

@@ -45,6 +45,14 @@ def test_the_tables_have_the_losses_the_metrics_and_the_simulated_times(record, 
     assert any(remark.startswith("samples: 16 per step are assumed") for remark in summary["remarks"])
 
 
+def test_logged_names_take_no_column_of_psgdsim_and_a_logged_loss_is_not_mixed_with_that_of_the_steps(tmp_path):
+    logged = [Logged(1, {"step": 7.0, "error": 0.25, "train_loss": 9.0})]
+    run = run_record(alike(2, STEP, steps=2, logged=logged), tmp_path / "run")
+    assert (run.evals["step"].tolist(), run.summary["final"]["train_loss"]) == ([1, 2], 9)
+    assert run.summary["metrics"] == {"recorded_step": "max", "recorded_error": "min"}
+    assert "step is in recorded_step, error is in recorded_error" in run.summary["remarks"][-1]
+
+
 def test_a_given_batch_size_replaces_the_guess(record, tmp_path):
     summary = run_record(record, tmp_path / "run", global_batch_size=7).summary
     assert summary["samples"] == 35
