@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.display import Table
+from psgdsim.report.units import bytes_text
 
 MAX_TEXT: Final = 40
 """The most characters of a line of code that are shown."""
@@ -60,8 +61,8 @@ def script_rows(summary: Mapping[str, Any]) -> dict[str, str]:
         return {}
     rows = {"script": script["name"] + ("" if script["has_values"] else ", without values")}
     if script["peak_nbytes"] is not None:
-        capacity = f" of {script['capacity'] / 1e9:.4g}" if script["capacity"] else ""
-        rows["peak memory"] = f"{script['peak_nbytes'] / 1e9:.4g}{capacity} GB per device, with activations"
+        capacity = f" of {bytes_text(script['capacity'])}" if script["capacity"] else ""
+        rows["peak memory"] = f"{bytes_text(script['peak_nbytes'])}{capacity} per device, with activations"
     for wait in waits_of(summary)[:1]:
         rows["waited most for"] = f"{wait}, {100 * wait.part:.0f} % of the time"
     return rows

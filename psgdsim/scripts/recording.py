@@ -137,7 +137,12 @@ class Recording:
                 if follow(records):
                     processes.stop()
 
-            processes.wait(look)
+            try:
+                processes.wait(look)
+            except RankFailed as error:  # what was changed for the script may be the cause
+                for note in dict.fromkeys(note for own in records for note in own.notes):
+                    error.add_note(f"script: {note}")
+                raise
         for own in (own for own in records if not own.steps):
             raise NoStep(
                 f"script {self._job.target}: rank {own.rank} has ended without a step; expected it to call an "
