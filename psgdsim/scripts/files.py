@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.errors import ScenarioError, closest
 from psgdsim.base.io.hashes import Files
 from psgdsim.base.sources import files_around, place_of, top_of
 from psgdsim.scenario.script import Script
@@ -32,8 +32,8 @@ def check(script: Script) -> None:
         raise ScenarioError('script: needs PyTorch: pip install -e ".[torch]"')
     if script.path is not None and not os.path.isfile(script.path):  # noqa: PTH113 - any text, without an error
         path = Path(script.path)
-        others = [file.name for file in path.parent.glob("*.py")]
-        hint = f"; {nearest(path.name, others)}" if others else ""
+        meant = closest(path.name, [file.name for file in path.parent.glob("*.py")])
+        hint = f"; did you mean {meant!r}?" if meant else ""
         raise ScenarioError(f"script.path: expected a file, here or beside the scenario's; got {script.path!r}{hint}")
     if _home(script) is None:
         raise ScenarioError(f"script.module: expected a module that is installed, or here; got {script.module!r}")

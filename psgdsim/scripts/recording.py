@@ -111,8 +111,9 @@ class Recording:
         try:
             self._attempt()
         except PsgdsimError as error:
-            if self.record is None:  # the first cause may be the true one
-                error.add_note(f"without a GPU: {str(without).splitlines()[0]}")
+            first = str(without).splitlines()[0]
+            if self.record is None and first not in str(error):  # the first cause may be the true one
+                error.add_note(f"without a GPU: {first}")
             raise
 
     def _interrupt(self, signum: int) -> None:
@@ -146,7 +147,8 @@ class Recording:
         for own in (own for own in records if not own.steps):
             raise NoStep(
                 f"script {self._job.target}: rank {own.rank} has ended without a step; expected it to call an "
-                f"optimizer's step, or backward; its output is in {processes.ranks[own.rank].output}"
+                f"optimizer's step, or backward, in its own process; "
+                f"its output is in {processes.ranks[own.rank].output}"
             )
         return records
 

@@ -87,7 +87,21 @@ def test_a_gan_for_gpus_runs_on_the_cpu_and_stops_at_its_target(tmp_path):
     assert all(words in remarks for words in ("computes on the CPU", "torch.compile runs eagerly", "own clocks"))
 
 
-@pytest.mark.parametrize("library", ["lightning", "accelerate", "transformers"])
+def test_each_rank_runs_one_of_the_processes_that_a_script_starts(tmp_path):
+    run = psgdsim.run(scenario("by_processes.py"), out=tmp_path / "run", quiet=True)
+    assert (run.summary["steps"], [call.nbytes for call in calls_of(run)]) == (3, [64])
+    for rank in range(2):
+        assert re.findall(r"(?m)^(?:rank|codes) (.*)", printed(run, rank)) == [str(rank), "[3, 0, 0]"]
+    assert set(re.findall(r"type (\S+)", printed(run, 0))) in ({"torch.float32"}, {"torch.bfloat16"})
+
+
+def test_real_mode_says_that_it_does_not_replace_a_gpu(tmp_path, monkeypatch):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
+    run = psgdsim.run(scenario("on_gpus.py", world_size=1), mode="real", out=tmp_path / "run", quiet=True, check=False)
+    assert "only a simulation computes on the CPU" in run.error.__notes__[-1]
+
+
+@pytest.mark.parametrize("library", ["lightning", "lightning.fabric", "accelerate", "transformers"])
 def test_a_library_trains_on_all_ranks(library, tmp_path, monkeypatch):
     pytest.importorskip(library)
     monkeypatch.chdir(SCRIPTS)

@@ -22,6 +22,8 @@ def install(use_gpu: Callable[[], None]) -> None:
         "pytorch_lightning.trainer.connectors.accelerator_connector": trainer,
         "lightning.fabric.connector": fabric,
         "lightning_fabric.connector": fabric,
+        "lightning.fabric.fabric": _launch_fabric,
+        "lightning_fabric.fabric": _launch_fabric,
         "transformers.training_args": _change_transformers,
         "torch.distributed.tensor._api": _change_dtensor,
     }
@@ -42,6 +44,17 @@ def _change_lightning(connector: str, use_gpu: Callable[[], None], module: Modul
 
     if hasattr(module, connector):
         around(getattr(module, connector), "__init__")(connect)
+
+
+def _launch_fabric(module: ModuleType) -> None:
+    """Do what `fabric run` would, for a script that does not call `launch`."""
+
+    def launch(_original: Wrapper, fabric: Any) -> None:
+        if not fabric._launched:
+            fabric.launch()
+
+    if hasattr(module.Fabric, "_validate_launched"):
+        around(module.Fabric, "_validate_launched")(launch)
 
 
 def _change_transformers(module: ModuleType) -> None:

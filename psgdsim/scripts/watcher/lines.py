@@ -28,7 +28,8 @@ def is_watchers(file: str) -> bool:
 
 
 @cache
-def _is_installed(file: str) -> bool:
+def is_installed(file: str) -> bool:
+    """Return whether a file belongs to Python or to an installed library."""
     return file.startswith((_STANDARD, "<")) or not {"site-packages", "dist-packages"}.isdisjoint(Path(file).parts)
 
 
@@ -63,7 +64,7 @@ def is_scripts(frame: FrameType) -> bool:
     """Return whether a frame has the user's own code, or that of the package which is run with `-m`."""
     spec = getattr(sys.modules["__main__"], "__spec__", None)
     packages = ("__main__",) if spec is None else ("__main__", top_of(spec.name))
-    return package_of(frame) in packages or not _is_installed(frame.f_code.co_filename)
+    return package_of(frame) in packages or not is_installed(frame.f_code.co_filename)
 
 
 def _scripts_frame() -> FrameType | None:

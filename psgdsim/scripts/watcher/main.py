@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 ON_THE_CPU: Final = {"CUDA_VISIBLE_DEVICES": "", "ACCELERATE_USE_CPU": "true"}
 """Without the second, accelerate would let each rank train alone."""
 
+NEEDS_GPUS: Final = "PyTorch finds no GPU there; only a simulation computes on the CPU in its place"
+
 REACH_TIMEOUT: Final = 20.0
 """How long the machine of rank 0 may take to accept a connection [s]."""
 
@@ -42,6 +44,8 @@ def main() -> int:
     ending = _run(reporter.job)
     if ending.message:
         sys.stderr.write(f"{ending.message}\n")
+    if reporter.job.engine == "own" and _has_missed_gpu(ending):
+        reporter.note(NEEDS_GPUS)
     steps.finish()
     reporter.send(ending)
     return int(bool(ending.message))
@@ -118,6 +122,13 @@ def _run(job: Job) -> Ending:
     except BaseException as error:
         return Ending("failed", _traceback(error))
     return Ending("finished")
+
+
+def _has_missed_gpu(ending: Ending) -> bool:
+    import torch
+
+    headline = ending.message.partition("\n")[0].lower()
+    return any(word in headline for word in ("cuda", "nccl", "gpu")) and not torch.cuda.is_available()
 
 
 def _traceback(error: BaseException) -> str:

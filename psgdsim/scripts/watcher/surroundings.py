@@ -15,6 +15,7 @@ import torch.distributed as dist
 from torch.utils._python_dispatch import _disable_current_modes, _get_current_dispatch_mode
 from torch.utils.data import DataLoader, dataloader
 
+from psgdsim.scripts.watcher import own_ranks
 from psgdsim.scripts.watcher.lines import current_place
 from psgdsim.scripts.watcher.patches import Wrapper, around, with_argument
 from psgdsim.scripts.watcher.reporter import Refusal, Reporter
@@ -35,7 +36,7 @@ def install(reporter: Reporter, listening: socket.socket | None) -> None:
     _seed(reporter.job.seed, reporter.news.rank)
     _keep_rendezvous()
     _notice_unwatched_calls(reporter)
-    around(torch.multiprocessing, "spawn")(_spawn_here)
+    own_ranks.install()
     around(DataLoader, "__iter__")(_unwatched)
     around(dataloader._BaseDataLoaderIter, "__next__")(_unwatched)
 
@@ -82,19 +83,6 @@ def _notice_unwatched_calls(reporter: Reporter) -> None:
         if _get_current_dispatch_mode() is None and threading.current_thread() is not threading.main_thread():
             reporter.note(f"{current_place()} uses torch.distributed in a thread of its own, whose calls are not timed")
         return original(group)
-
-
-def _spawn_here(original: Wrapper, fn: Wrapper, args: Any = (), nprocs: int = 1, *more: Any, **options: Any) -> Any:
-    """Be one of the processes that a script would start by itself."""
-    if dist.is_initialized():
-        return original(fn, args, nprocs, *more, **options)
-    if nprocs != int(os.environ["LOCAL_WORLD_SIZE"]):
-        raise Refusal(
-            f"{current_place()}: spawn: expected nprocs={os.environ['LOCAL_WORLD_SIZE']}, the ranks that the scenario "
-            f"has on a machine (world_size); got {nprocs}"
-        )
-    fn(int(os.environ["LOCAL_RANK"]), *args)
-    return None
 
 
 def _unwatched(original: Wrapper, *args: Any, **kwargs: Any) -> Any:

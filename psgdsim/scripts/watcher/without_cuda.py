@@ -239,7 +239,7 @@ def _redirect_precision(gpu: Gpu, reporter: Reporter) -> None:
         *args: Any,
         **kwargs: Any,
     ) -> None:
-        if not (is_cuda(device_type) and gpu.is_pretended):
+        if not (gpu.is_pretended and (is_cuda(device_type) or device_type == CPU.type)):  # as from `device.type`
             original(self, device_type, dtype, enabled, *args, **kwargs)
             return
         is_narrow = enabled and dtype is not torch.float32

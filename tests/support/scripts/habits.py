@@ -1,6 +1,7 @@
 """A script for torchrun that reads values, passes objects and saves a checkpoint, as ordinary scripts do."""
 
 import os
+import shutil
 import sys
 from pathlib import Path
 
@@ -45,3 +46,4 @@ if __name__ == "__main__":
     torch.save(net.state_dict(), checkpoint)
     torch.save(net, f"{checkpoint}.new")
     os.replace(f"{checkpoint}.new", checkpoint)  # noqa: PTH105
+    shutil.copyfile(checkpoint, f"{checkpoint}.best")

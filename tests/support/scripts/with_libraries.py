@@ -36,6 +36,19 @@ def by_lightning():
     lightning.Trainer(accelerator="gpu", devices=-1, **options).fit(Module(), torch.utils.data.DataLoader(rows, 4))
 
 
+def by_fabric():
+    """It is written for `fabric run`, and so does not call `launch`."""
+    import lightning
+
+    fabric = lightning.Fabric()
+    net = Net()
+    net, optimizer = fabric.setup(net, torch.optim.SGD(net.parameters(), lr=0.1))
+    for batch in fabric.setup_dataloaders(torch.utils.data.DataLoader(rows, 4)):
+        optimizer.zero_grad()
+        fabric.backward(net(*batch)["loss"])
+        optimizer.step()
+
+
 def by_accelerate():
     import accelerate
 
@@ -58,4 +71,4 @@ def by_transformers():
         transformers.Trainer(Net(), arguments, train_dataset=[{"inputs": row} for (row,) in rows]).train()
 
 
-globals()[f"by_{sys.argv[1]}"]()
+globals()[f"by_{sys.argv[1].rpartition('.')[2]}"]()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import io
 import os
+import shutil
 from concurrent.futures import Future
 from types import ModuleType
 from typing import Any, Final
@@ -31,6 +32,8 @@ WRITERS: Final = {
 }
 """By module, the functions that write checkpoints by other means, or delete older ones."""
 
+COPIERS: Final = {os: ("replace", "rename", "link"), shutil: ("copy", "copy2", "copyfile", "move")}
+
 _PLAIN: Final = (bool, int, float, str, bytes, type(None))
 
 
@@ -43,8 +46,9 @@ class Checkpoints:
         around(torch, "save")(self._save)
         around(builtins, "open")(self._open)
         around(io, "open")(self._open)
-        around(os, "replace")(self._rename)
-        around(os, "rename")(self._rename)
+        for module, names in COPIERS.items():
+            for name in names:
+                around(module, name)(self._copy)
         for name in WRITERS:
             after_import(name, self._skip_writers)
 
@@ -68,10 +72,12 @@ class Checkpoints:
             return original(os.devnull, mode, *args, **kwargs)
         return original(file, mode, *args, **kwargs)
 
-    def _rename(self, original: Wrapper, src: Any, dst: Any, **kwargs: Any) -> None:
-        """Leave out the second half of an atomic write."""
+    def _copy(self, original: Wrapper, src: Any, dst: Any, *args: Any, **kwargs: Any) -> Any:
+        """Leave out the second half of an atomic write, and copies such as that of the best model."""
         if os.path.realpath(src) not in self._skipped:
-            original(src, dst, **kwargs)
+            return original(src, dst, *args, **kwargs)
+        self._skipped.add(os.path.realpath(dst))
+        return dst
 
     def _skip_writers(self, module: ModuleType) -> None:
         for path in WRITERS[module.__name__]:
