@@ -10,16 +10,22 @@ from typing import Any, Final
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, read_identity
 from psgdsim.runs.sweeps.table import RECORD, unquoted
+from psgdsim.scenario.declarations import declarations_of
 from psgdsim.scenario.reading.objects import is_of_object
-from psgdsim.scenario.schema import CHANGEABLE, NO_EFFECT
+from psgdsim.scenario.schema import CHANGEABLE, NO_EFFECT, Scenario
 from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.sweep import is_label, telling_keys
 from psgdsim.scenario.yaml.writer import as_yaml
 
 SEED: Final = "seed"
 MODE: Final = "mode"
+SCRIPT: Final = "script"
 
 _NO_DIFFERENCE: Final = frozenset({"plugins", *NO_EFFECT})
+_ONLY_OF_BUILT_INS: Final = frozenset(
+    {"model", "data", "optimizer", "batch_size", "evaluate", "execution"}
+    | {key for key, declared in declarations_of(Scenario).items() if declared.with_script}
+)
 
 Settings = dict[str, str]
 """Keys of a scenario and their values, as YAML."""
@@ -31,7 +37,7 @@ def differences(results: Sequence[RunResult], listed: Mapping[Path, Mapping[str,
     `listed` has the settings that sweeps gave to some run folders, in place of those that the folders record.
     """
     identities = [read_identity(result.folder) for result in results]
-    documents = _documents(results, identities)
+    documents = _scripts_as_strategies(_documents(results, identities))
     swept = [dict((listed or {}).get(result.folder, {})) or swept_settings(result.folder) for result in results]
     said = [settings for settings in swept if settings is not None]
     parents = [result.folder.resolve().parent for result in results]
@@ -175,6 +181,26 @@ def _documents(results: Sequence[RunResult], identities: Sequence[Identity | Non
         documents.append(data)
         given.append(data if identity is None else identity.settings)
     return _without_new_defaults(documents, given)
+
+
+def _scripts_as_strategies(documents: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Show a script beside built-in methods as one more strategy, without the keys that only those have."""
+    scripts = [data for data in documents if data.get(SCRIPT)]
+    others = [data for data in documents if not data.get(SCRIPT)]
+    if not (scripts and others):
+        return documents
+    varying = [*_varying(scripts), *_varying(others)]
+    omitted = {key for key in _ONLY_OF_BUILT_INS if not any(_overlap(key, other) for other in varying)} | {SCRIPT}
+
+    def strategy(script: Mapping[str, Any]) -> dict[str, Any]:
+        own = {key: value for key, value in script.items() if f"{SCRIPT}.{key}" in varying and key != "path"}
+        return {"kind": script["path"] or script["module"] or script["record"], **own}
+
+    return [
+        {key: value for key, value in data.items() if key not in omitted}
+        | ({"strategy": strategy(data[SCRIPT])} if data.get(SCRIPT) else {})
+        for data in documents
+    ]
 
 
 def _without_new_defaults(values: Sequence[Any], given: Sequence[Any]) -> list[Any]:

@@ -193,6 +193,9 @@ class Explanation(Displayed):
 
     def caveats(self) -> Iterator[str]:
         """Yield what the timeline lacks, and how to record it; nothing if all steps are explained."""
+        if self.waits and not self.bounds:
+            what_if = for_caller("--what-if", "what_if")
+            yield f"The run has no timeline. To find the cause, try {what_if} with less latency or more bandwidth."
         if not self.later_rounds:
             return
         if not self.is_representative:

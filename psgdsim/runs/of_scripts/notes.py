@@ -78,7 +78,7 @@ def _on_ranks(record: Record) -> Iterator[str]:
         yield f"script.values: the other ranks are taken for copies of rank{'s' * (len(record.ranks) > 1)} {ranks}"
     alone = not any(own.groups for own in record.ranks)
     if alone and record.world_size > 1:
-        yield f"script: its {record.world_size} ranks never communicate; does it call init_process_group?"
+        yield f"script: its {record.world_size} ranks never communicate, so each trains alone"
 
 
 def _on_memory(scenario: Scenario, record: Record) -> Iterator[str]:

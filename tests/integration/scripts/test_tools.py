@@ -89,6 +89,7 @@ def test_explain_names_the_line_that_is_waited_for_most(record, tmp_path, trace)
     assert found == [("all_reduce", "train.py:10", 0.6), ("all_gather", "train.py:20", 0.2)]
     assert "60 %  all_reduce  train.py:10  loss.backward()" in str(explanation)
     assert ("register_comm_hook" in str(explanation)) == (trace == "full")
+    assert ("The run has no timeline" in str(explanation)) == (trace != "full")
 
 
 def test_what_if_times_the_record_again_unless_it_would_differ(record, tmp_path):
@@ -100,7 +101,10 @@ def test_what_if_times_the_record_again_unless_it_would_differ(record, tmp_path)
 
 def test_a_script_stands_beside_a_built_in_method(record, tiny, tmp_path):
     runs = [run_record(record, tmp_path / "script"), psgdsim.run(tiny, out=tmp_path / "tiny", quiet=True)]
-    assert len(str(psgdsim.compare(runs)).splitlines()) >= 3
+    settings = {row.settings["strategy"]: row.settings for row in psgdsim.compare(runs).rows}
+    assert len(settings) == 2
+    assert not {"model", "data", "batch_size", "script"} & {key for each in settings.values() for key in each}
+    assert psgdsim.compare(runs[0]).rows[0].measures["train loss"].mean == pytest.approx(0.3)
     lines = psgdsim.plot(runs, kind="loss").get_lines()
     assert max(line.get_xdata()[-1] for line in lines if len(line.get_xdata())) == pytest.approx(25, rel=1e-3)
     psgdsim.save_report(runs, out=tmp_path / "report.html")
