@@ -11,9 +11,11 @@ import pytest
 import psgdsim
 
 MODULES = sorted(info.name for info in pkgutil.walk_packages(psgdsim.__path__, "psgdsim."))
+WATCHER = "psgdsim.scripts.watcher."
+"""Its modules import PyTorch, which is an extra."""
 
 
-@pytest.mark.parametrize("name", [name for name in MODULES if not name.endswith("__main__")])
+@pytest.mark.parametrize("name", [name for name in MODULES if not (name.endswith("__main__") or WATCHER in name)])
 def test_examples_of_docstrings(name: str) -> None:
     module = importlib.import_module(name)
     results = doctest.testmod(module, optionflags=doctest.ELLIPSIS)
