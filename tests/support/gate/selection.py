@@ -21,7 +21,7 @@ SLICE = 0.04
 SLOW_SECONDS = 900.0
 """The recorded time of the gate's slow tests together."""
 
-VERSIONS_SECONDS = 150.0
+VERSIONS_SECONDS = 350.0
 """The part of that which the slow tests give up if both `lowest` and `newest` are installed and run."""
 
 REAL_SHARE = 0.5
