@@ -47,6 +47,12 @@ def _kind_of(op: Any) -> _Kind:
     return _Kind(is_composite=is_composite, traffic=costs.traffic_of(op), flops=flops)
 
 
+def is_forward(op: Any, args: Any) -> bool:
+    """Return whether an operation computes something that autograd records."""
+    has_graph = torch.is_grad_enabled() and any(each.requires_grad for each in costs.tensors_in(args, []))
+    return has_graph and _kind_of(op).traffic is not None
+
+
 class Mode(TorchDispatchMode):  # type: ignore[misc]
     """The base of the watcher's dispatch modes, for a process in which nothing is compiled."""
 
@@ -76,6 +82,8 @@ class Watch(Mode):
         handles: the call or callback of each `Work` and `Future` that the script holds.
         current_stream: returns the number of the stream that the script has chosen.
         is_fused: whether a GPU would do the operations outside autograd in a few kernels, as in `torch.optim`.
+        observer: is given each operation with its arguments, before it runs.
+        num_calls: the calls so far.
     """
 
     def __init__(self, reporter: Reporter) -> None:
@@ -85,6 +93,8 @@ class Watch(Mode):
         self.handles = WeakKeyDictionary[Any, Started]()
         self.current_stream: Callable[[], int] = lambda: MAIN
         self.is_fused = False
+        self.observer: Callable[[Any, Any, Any], None] | None = None
+        self.num_calls = 0
         self._reporter = reporter
         self._last_work: Any = None
 
@@ -92,6 +102,8 @@ class Watch(Mode):
         if types and self.has_wrappers(types):
             return NotImplemented
         kwargs = kwargs or {}
+        if self.observer is not None:
+            self.observer(op, args, kwargs)
         communicates, is_composite, traffic, flops = _kind_of(op)
         if not (traffic or communicates) or self.infers_shapes():
             return op(*args, **kwargs)
@@ -152,6 +164,7 @@ class Watch(Mode):
         call = Call(seen.op, group, seen.nbytes, seen.itemsize, line, stream, seen.peer, seen.tag, seen.parts)
         started = Started(call, line)
         self.lanes.current.add(started)
+        self.num_calls += 1
         return started
 
     def _hand_out(self, boxed: Any, started: Started) -> None:

@@ -29,7 +29,8 @@ def _range(tensor: torch.Tensor) -> tuple[int, int]:
     return first * tensor.element_size(), (last + 1) * tensor.element_size()
 
 
-def _address(tensor: torch.Tensor) -> int | None:
+def address_of(tensor: torch.Tensor) -> int | None:
+    """Return the identity of a tensor's storage; a sparse one has none."""
     return torch._C._storage_id(tensor) if tensor.layout is torch.strided else None
 
 
@@ -46,7 +47,7 @@ class Results:
     def add(self, tensors: Iterable[torch.Tensor], writer: Started) -> None:
         """Note that a call or a callback writes some tensors."""
         for tensor in tensors:
-            if (address := _address(tensor)) is not None and tensor.numel():
+            if (address := address_of(tensor)) is not None and tensor.numel():
                 span = _Span(StorageWeakRef(tensor.untyped_storage()), *_range(tensor), writer)
                 self.spans.setdefault(address, []).append(span)
 
@@ -54,7 +55,7 @@ class Results:
         """Return the writers of some tensors, and forget them."""
         writers: dict[Started, None] = {}
         for tensor in tensors:
-            if spans := self.spans.get(_address(tensor)):
+            if spans := self.spans.get(address_of(tensor)):
                 start, stop = _range(tensor)
                 writers |= {span.writer: None for span in spans if span.start < stop and start < span.stop}
         for writer in writers:

@@ -1,14 +1,14 @@
 """The steps of a script, found by its optimizers, with their losses, samples and metrics.
 
 A step may have several optimizers, as that of a GAN or of DiLoCo has. So it is known to be over only when one of them
-steps again; it has then ended with the last one before.
+steps again; it has then ended with the last one before. An update by hand lasts until the next forward pass.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sized
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -19,13 +19,17 @@ from torch.utils._pytree import tree_leaves
 from psgdsim.scripts import metrics
 from psgdsim.scripts.messages import Ending
 from psgdsim.scripts.record import Logged, Number, Step, as_number
-from psgdsim.scripts.watcher.dispatch import Watch
+from psgdsim.scripts.watcher.costs import tensors_in
+from psgdsim.scripts.watcher.dispatch import Watch, is_forward
 from psgdsim.scripts.watcher.lines import current_place, is_called_by
 from psgdsim.scripts.watcher.patches import Wrapper, around
 from psgdsim.scripts.watcher.reporter import Refusal, Reporter
+from psgdsim.scripts.watcher.updates import Update, leaves_of
 from psgdsim.scripts.watcher.values import Losses, number_of
 
-WITHOUT_OPTIMIZER: Final = "the script has no torch.optim.Optimizer, so each call of backward ends a step"
+WITHOUT_OPTIMIZER: Final = (
+    "the script has no torch.optim.Optimizer, so a step ends each time that it has used gradients, or has communicated"
+)
 
 
 class Stop(SystemExit):
@@ -42,11 +46,14 @@ class Steps:
         self._num_ended = 0
         self._began = time.perf_counter()
         self._model: torch.nn.Module | None = None  # the module that the first step has begun with
+        self._update: Update | None = None  # from the gradients or the optimizer's step to the next forward pass
+        self._has_forward = False
         self._has_optimizer = False
         self._has_gradient = False
         self._has_stopped = False
         self._num_stepping = 0  # an optimizer may call another
         self._num_backward = 0  # so may a backward pass
+        self._num_calls = 0  # before the last backward pass
         self._samples = 0
         self._stepped: list[int] = []  # the identities of the optimizers in the current step
         self._current = Step(0, 0.0, [])  # as far as its last optimizer's step
@@ -57,11 +64,13 @@ class Steps:
         around(torch.optim.Optimizer, "__init__")(self._make_optimizer)
         around(torch.nn.Module, "__call__")(self._call_module)
         around(torch.autograd, "backward")(self._backward)
+        around(torch.autograd, "grad")(self._grad)
         register_optimizer_step_pre_hook(self._before_optimizer)
         register_optimizer_step_post_hook(self._after_optimizer)
         metrics.listeners.append(self._log)
+        self._follow(None)
 
-    # --- the beginning of the first step --------------------------------------------------------------------------
+    # --- forward passes -------------------------------------------------------------------------------------------
 
     def _make_optimizer(self, original: Wrapper, *args: Any, **kwargs: Any) -> None:
         original(*args, **kwargs)
@@ -69,16 +78,37 @@ class Steps:
             self._has_gradient = False
             self._stepped = []
             self._current = Step(0, 0.0, [])
+            self._losses.take()
+            self._follow(None)
         self._has_optimizer = True
+        self._has_forward = False
         self._begin(None)
 
     def _call_module(self, original: Wrapper, module: torch.nn.Module, /, *args: Any, **kwargs: Any) -> Any:
+        if self._update is not None and next(module.parameters(), None) is not None:
+            self._end_update()
+            self._follow(None if self._stepped else self._update)
         if self._model is None and torch.is_grad_enabled():
             self._begin(module)
         if module is self._model and torch.is_grad_enabled() and not self._num_backward:
             batches = (each for each in tree_leaves((args, kwargs)) if isinstance(each, torch.Tensor) and each.ndim)
             self._samples += next((int(batch.shape[0]) for batch in batches), 0)
         return original(module, *args, **kwargs)
+
+    def _see(self, op: Any, args: Any, kwargs: Any) -> None:
+        """Look for an update, and for the forward passes of a script that calls no module."""
+        if self._model is None and not self._num_backward and is_forward(op, args):
+            if not self._has_forward:
+                self._has_forward = True
+                self._begin(None)
+            self._end_update()
+        if self._update is not None:
+            self._update.see(op, args, kwargs)
+
+    def _follow(self, update: Update | None) -> None:
+        """Replace the update that is looked for; most operations of most scripts need no look."""
+        self._update = update
+        self._watch.observer = self._see if update is not None or self._model is None else None
 
     def _begin(self, model: torch.nn.Module | None) -> None:
         """Count all so far as set-up, unless a gradient has been computed."""
@@ -90,25 +120,42 @@ class Steps:
         self._model = model
         self._samples = 0
         self._began = time.perf_counter()
+        self._follow(None)
 
     # --- gradients and updates ------------------------------------------------------------------------------------
 
     def _backward(self, original: Wrapper, tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any) -> Any:
-        is_outermost = not self._num_backward
-        is_step = is_outermost and not self._has_optimizer
-        self._has_gradient = True
-        if is_step:
-            self._open(id(self))
-        if is_outermost:
-            self._losses.add(tensors, grad_tensors, is_averaged=is_called_by("torch.distributed.pipelining"))
-        with self._in_backward():
+        if self._num_backward:
+            return original(tensors, grad_tensors, *args, **kwargs)
+        parameters = [] if self._has_optimizer else [*leaves_of(tensors)]
+        with self._differentiating(tensors, grad_tensors):
             result = original(tensors, grad_tensors, *args, **kwargs)
-        if is_step:
-            self._close(id(self))
+        if not self._has_optimizer:
+            update = Update(parameters, tensors_in([each.grad for each in parameters], []))
+            update.has_begun = not update.has_gradients
+            self._follow(update)
         return result
 
+    def _grad(self, original: Wrapper, outputs: Any, inputs: Any, *args: Any, **kwargs: Any) -> Any:
+        """Take `autograd.grad` for `backward`, unless it is part of a loss or an optimizer is in charge."""
+        given = dict(zip(("grad_outputs", "retain_graph", "create_graph"), args, strict=False)) | kwargs
+        if self._has_optimizer or self._num_backward or given.get("create_graph"):
+            return original(outputs, inputs, *args, **kwargs)
+        parameters = inputs if isinstance(inputs, Sized) else tuple(inputs)  # `parameters()` can be read only once
+        with self._differentiating(outputs, given.get("grad_outputs")):
+            gradients = original(outputs, parameters, *args, **kwargs)
+        self._follow(Update(tensors_in([parameters], []), tensors_in(tree_leaves(gradients), [])))
+        return gradients
+
     @contextmanager
-    def _in_backward(self) -> Iterator[None]:
+    def _differentiating(self, tensors: Any, slopes: Any) -> Iterator[None]:
+        self._has_gradient = True
+        self._end_update()
+        self._follow(None)
+        if not self._has_optimizer:
+            self._open(id(self))
+        self._num_calls = self._watch.num_calls
+        self._losses.add(tensors, slopes, is_averaged=is_called_by("torch.distributed.pipelining"))
         was_fused = self._watch.is_fused  # an optimizer's closure may call it
         self._watch.is_fused = False
         self._num_backward += 1
@@ -120,6 +167,8 @@ class Steps:
 
     def _before_optimizer(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
         if not self._num_stepping:
+            self._end_update()
+            self._follow(None)
             self._open(id(optimizer))
         self._num_stepping += 1
         self._watch.is_fused = type(optimizer).__module__.startswith("torch.optim")
@@ -129,9 +178,9 @@ class Steps:
         self._watch.is_fused = False
         if self._num_stepping:
             return
-        for parameter in [each for group in optimizer.param_groups[:1] for each in group["params"][:1]]:
-            self._reporter.news.device = _finish_on(parameter.device)
+        parameters = [each for group in optimizer.param_groups for each in group["params"]]
         self._has_gradient = True
+        self._follow(Update(parameters))
         self._close(id(optimizer))
 
     # --- the end of a step ----------------------------------------------------------------------------------------
@@ -143,7 +192,7 @@ class Steps:
             os._exit(0)
         if optimizer not in self._stepped:
             return
-        self.finish()
+        self._report()
         self._reporter.send()
         self._has_stopped = self._reporter.must_stop or self._num_ended == self._reporter.job.max_steps
         if self._has_stopped:
@@ -156,13 +205,34 @@ class Steps:
         self._samples = 0
         self._stepped.append(optimizer)
         step.losses.append(self._losses.take())
-        step.time = round(time.perf_counter() - self._began, 7)
+        self._mark_end()
+
+    def _end_update(self) -> None:
+        """Let the step last until now, if the script has updated something by hand."""
+        if self._update is None:
+            return
+        is_updated = self._update.take()
+        if self._stepped and is_updated:
+            self._mark_end()
+        elif not self._stepped and (is_updated or self._watch.num_calls > self._num_calls):
+            self._close(id(self))
+
+    def _mark_end(self) -> None:
+        for parameter in self._update.parameters[:1] if self._update else ():
+            self._reporter.news.device = _finish_on(parameter.device)
+        self._current.time = round(time.perf_counter() - self._began, 7)
         self._end = self._watch.lanes.position()
 
     def finish(self) -> None:
-        """End the current step, if an optimizer has stepped in it."""
-        if not self._stepped:
-            return
+        """End the last step, once the script has ended."""
+        if self._update is not None and not self._stepped:  # also if it never uses its gradients
+            self._update.has_begun = True
+        self._end_update()
+        self._follow(None)
+        if self._stepped:
+            self._report()
+
+    def _report(self) -> None:
         if not self._has_optimizer:
             self._reporter.note(WITHOUT_OPTIMIZER)
         part = self._watch.lanes.take(self._end)
@@ -183,7 +253,7 @@ class Steps:
     def _log(self, values: Mapping[str, Any]) -> None:
         if self._reporter.job.engine != "fake":
             numbers = {name: _metric(name, value) for name, value in values.items() if value is not None}
-            self._reporter.news.logged.append(Logged(self._num_ended + bool(self._stepped), numbers))
+            self._reporter.news.logged.append(Logged(self._num_ended + bool(self._stepped or self._update), numbers))
 
 
 def _metric(name: str, value: Any) -> Number:

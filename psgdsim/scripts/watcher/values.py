@@ -13,7 +13,7 @@ from psgdsim.scripts.watcher.fake.tensors import is_fake
 from psgdsim.scripts.watcher.patches import Wrapper, around
 
 
-def _local(tensor: torch.Tensor) -> torch.Tensor:
+def local_part(tensor: torch.Tensor) -> torch.Tensor:
     """Return this rank's part of a DTensor, whose whole would need a collective."""
     return getattr(tensor, "_local_tensor", tensor)
 
@@ -25,7 +25,7 @@ def number_of(value: Any) -> float:
     if not isinstance(value, torch.Tensor):
         return float(value.item() if hasattr(value, "item") else value)
     with _disable_current_modes():
-        return float(_local(value).detach())
+        return float(local_part(value).detach())
 
 
 class Losses:
@@ -55,7 +55,7 @@ class Losses:
         self._scaler = None
         self._is_averaged = is_averaged
         with _disable_current_modes(), torch.no_grad():
-            for loss in map(_local, tensors_in([tensors], [])):
+            for loss in map(local_part, tensors_in([tensors], [])):
                 if loss.numel() == 1 and is_fake(loss):  # only the fact that this rank has a loss is of use
                     self._kept.append(torch.tensor(float("nan")))
                 elif loss.numel() == 1:

@@ -63,11 +63,11 @@ CALLS = {
 weight = torch.zeros(1, requires_grad=True)
 counts = {}
 for name, call in CALLS.items():
+    weight.sum().backward()
     before = sent()
     meet(f"before {name}")
     call()
     meet(f"after {name}")
     counts[name] = sent() - before
-    weight.sum().backward()
 Path(sys.argv[1], f"{rank}.json").write_text(json.dumps(counts))
 dist.destroy_process_group()

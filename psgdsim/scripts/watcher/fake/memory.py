@@ -18,15 +18,15 @@ _RARELY: Final = 200_000
 class Memory:
     """Adds up the storages that are alive, and reports each new peak.
 
-    A model is often whole before it is sharded, so the peak restarts with the first step: the first call of a module
-    after an optimizer is made.
+    A model is often whole before it is sharded, so the peak restarts with the first step: the first call of a module,
+    and again that after an optimizer is made.
     """
 
     def __init__(self, reporter: Reporter) -> None:
         self._reporter = reporter
         self._nbytes = 0
         self._peak = 0
-        self._is_restart_due = False
+        self._is_restart_due = True
         self._has_stepped = False
         self._thresholds = gc.get_threshold()
         gc.set_threshold(_RARELY)
