@@ -10,11 +10,13 @@ import sys
 import time
 from pathlib import Path
 
+import numpy as np
 import pytest
 from isolation import isolated
 from script_records import SCRIPTS
 
 import psgdsim
+from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario.yaml.writer import write
 from psgdsim.scripts import record as records
 from psgdsim.scripts.record import Call, flattened
@@ -87,12 +89,33 @@ def test_a_gan_for_gpus_runs_on_the_cpu_and_stops_at_its_target(tmp_path):
     assert all(words in remarks for words in ("computes on the CPU", "torch.compile runs eagerly", "own clocks"))
 
 
+@pytest.mark.parametrize(
+    "way", ["in_place", "accumulated_in_numpy", "without_modules", "averaged_in_place", "averaged_and_replaced"]
+)
+def test_an_update_by_hand_belongs_to_its_step_and_neither_the_set_up_nor_the_final_test_does(way, tmp_path):
+    topology = {"kind": "star", "bandwidth": "32 kbit/s", "latency": "0 s"}
+    given = scenario("by_hand.py", way, topology=topology, compute={"kind": "constant", "time": "1 s"})
+    run = psgdsim.run(given, out=tmp_path / "run", quiet=True)
+    assert [[call.nbytes for call in calls_of(run, step)] for step in range(4)] == [[4000]] * 4
+    assert run.steps["time"][::2].tolist() == pytest.approx([2, 4, 6, 8], abs=0.3)  # the first allocates
+    assert run.evals["step"].tolist() == run.evals["number"].tolist() == [1, 2, 3, 4]
+    losses = np.array(re.findall(r"loss (\S+)", printed(run, 0)), float)
+    assert run.steps["loss"][::2] == pytest.approx(losses.reshape(4, -1).sum(axis=1))
+    assert way == "without_modules" or run.summary["samples"] == 4 * 2 * 8
+
+
 def test_each_rank_runs_one_of_the_processes_that_a_script_starts(tmp_path):
-    run = psgdsim.run(scenario("by_processes.py"), out=tmp_path / "run", quiet=True)
+    run = psgdsim.run(scenario("by_processes.py", "spawn"), out=tmp_path / "run", quiet=True)
     assert (run.summary["steps"], [call.nbytes for call in calls_of(run)]) == (3, [64])
     for rank in range(2):
         assert re.findall(r"(?m)^(?:rank|codes) (.*)", printed(run, rank)) == [str(rank), "[3, 0, 0]"]
     assert set(re.findall(r"type (\S+)", printed(run, 0))) in ({"torch.float32"}, {"torch.bfloat16"})
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_a_process_that_becomes_a_rank_unforeseen_is_refused(method, tmp_path):
+    with pytest.raises(ScenarioError, match=r"by_processes.py:\d+: a process that is started here calls init_process"):
+        psgdsim.run(scenario("by_processes.py", method, "disguised"), out=tmp_path / "run", quiet=True)
 
 
 def test_real_mode_says_that_it_does_not_replace_a_gpu(tmp_path, monkeypatch):

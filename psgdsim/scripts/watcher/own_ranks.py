@@ -4,26 +4,34 @@ from __future__ import annotations
 
 import inspect
 import itertools
+import multiprocessing
 import os
+import threading
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
+from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from types import CodeType
-from typing import Any
+from typing import Any, Final
 
 import torch
 import torch.distributed as dist
 
+from psgdsim.scripts.messages import Ending
 from psgdsim.scripts.watcher.lines import caller, current_place, is_installed, is_scripts
 from psgdsim.scripts.watcher.patches import Wrapper, around
-from psgdsim.scripts.watcher.reporter import Refusal
+from psgdsim.scripts.watcher.reporter import Refusal, Reporter
+
+JOINING: Final = frozenset({"init_process_group", "init_device_mesh", "Accelerator", "Fabric", "TrainingArguments"})
+"""The names by which a process is known to become a rank."""
 
 
-def install() -> None:
+def install(reporter: Reporter) -> None:
     """Take over `spawn`, and the start of each `Process` that is a rank."""
     for name in ("spawn", "start_processes"):
         around(torch.multiprocessing, name)(_spawn_here)
-    around(BaseProcess, "start")(partial(_start_here, itertools.count()))
+    around(BaseProcess, "start")(partial(_start_here, itertools.count(), reporter))
 
 
 def _spawn_here(original: Wrapper, fn: Wrapper, args: Any = (), nprocs: int = 1, *more: Any, **options: Any) -> Any:
@@ -49,16 +57,47 @@ class _Ended:
     wait = terminate = kill = close = poll
 
 
-def _start_here(local_ranks: Iterator[int], original: Wrapper, process: BaseProcess) -> None:
-    """Take the processes that reach `init_process_group` for the ranks, in the order of their start."""
+def _start_here(local_ranks: Iterator[int], reporter: Reporter, original: Wrapper, process: BaseProcess) -> None:
+    """Take the processes that join a process group for the ranks, in the order of their start."""
     parts = vars(process)
     code = [type(process).run, parts["_target"], *parts["_args"]]
-    if not (is_scripts(caller()) and "init_process_group" in _names_in(code, set())):
+    if is_scripts(caller()) and not JOINING.isdisjoint(_names_in(code, set())):
+        parts["_popen"] = _Ended()
+        if next(local_ranks) == int(os.environ["LOCAL_RANK"]):
+            process.run()
+    elif dist.is_initialized():
         original(process)
-        return
-    parts["_popen"] = _Ended()
-    if next(local_ranks) == int(os.environ["LOCAL_RANK"]):
-        process.run()
+    else:
+        _start_as_no_rank(reporter, original, process)
+
+
+def _start_as_no_rank(reporter: Reporter, start: Wrapper, process: BaseProcess) -> None:
+    """Start a process, and refuse the script if that joins a group after all: it would be one of several copies."""
+    message = (
+        f"{current_place()}: a process that is started here calls init_process_group, which was not foreseen; "
+        "expected ranks that are started by torch.multiprocessing.spawn, or as by torchrun"
+    )
+    alarm, bell = multiprocessing.Pipe(duplex=False)
+
+    def listen() -> None:
+        with alarm, suppress(EOFError):
+            alarm.recv_bytes()
+            reporter.send(Ending("refused", message))
+            os._exit(1)
+
+    vars(process)["run"] = partial(_run_as_no_rank, process, bell)
+    with bell:
+        start(process)
+    threading.Thread(target=listen, daemon=True).start()
+
+
+def _run_as_no_rank(process: BaseProcess, bell: Connection) -> None:
+    @around(dist.distributed_c10d, "rendezvous")  # modules may have imported `init_process_group` by its name
+    def ring(*_: Any, **__: Any) -> None:
+        bell.send_bytes(b"rank")
+        threading.Event().wait()
+
+    type(process).run(process)
 
 
 def _names_in(objects: Iterable[Any], seen: set[Any]) -> Iterator[str]:

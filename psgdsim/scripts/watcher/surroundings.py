@@ -36,7 +36,7 @@ def install(reporter: Reporter, listening: socket.socket | None) -> None:
     _seed(reporter.job.seed, reporter.news.rank)
     _keep_rendezvous()
     _notice_unwatched_calls(reporter)
-    own_ranks.install()
+    own_ranks.install(reporter)
     around(DataLoader, "__iter__")(_unwatched)
     around(dataloader._BaseDataLoaderIter, "__next__")(_unwatched)
 

@@ -33,9 +33,15 @@ def work(rank, size, function):
     function(rank)
 
 
+def disguised(*args):
+    globals()["work"](*args)
+
+
 if __name__ == "__main__":
     helper = multiprocessing.get_context("fork").Process(target=sys.exit, args=(3,))
-    processes = [torch.multiprocessing.get_context("spawn").Process(target=work, args=(i, 2, train)) for i in range(2)]
+    context = torch.multiprocessing.get_context(sys.argv[1])
+    target = disguised if "disguised" in sys.argv else work
+    processes = [context.Process(target=target, args=(i, 2, train)) for i in range(2)]
     for process in [helper, *processes]:
         process.start()
     for process in [helper, *processes]:
