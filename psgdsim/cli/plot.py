@@ -18,7 +18,7 @@ def plot(
         typer.Option(
             metavar="speedup|accuracy|bytes|loss|loss-bytes|target|throughput|breakdown|staleness|timeline|utilisation"
             "|workers",
-            help="What to draw (default: speedup if the number of workers varies; else, or with --x, --y or "
+            help="What to draw (default: speedup if a method has several sizes; else, or with --x, --y or "
             "--best-of, a metric; with --target but no --x, or for a plan, target).",
         ),
     ] = None,

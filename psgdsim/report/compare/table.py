@@ -296,7 +296,7 @@ def _measures(
     added = [name for name in added_metrics(results) if name == metric or not name.endswith(SUFFIXES)]
     measures = MEASURES | {name: partial(value_of, metric=name) for name in added}
     if any("script" in each.summary for each in results):  # it is the only metric of a script that logs none
-        measures["train loss"] = partial(value_of, metric="train_loss")
+        measures[label_of("train_loss")] = partial(value_of, metric="train_loss")
     for name, key in OF_FAULTS.items():
         if any(key in each.summary for each in results):
             measures[name] = partial(summary_number, key=key)

@@ -33,6 +33,7 @@ from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.kinds import CURVES, KINDS, Request, write_numbers
 from psgdsim.report.plots.scaling import other_differences
 from psgdsim.report.series import AXIS_LABELS
+from psgdsim.runs.sweeps.table import added_baselines
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -78,7 +79,7 @@ def plot(
             over bytes), `loss` over time, `loss-bytes`, `target` (time to a test accuracy), `throughput` (samples
             per second), `breakdown` of ranks' time, `staleness`, or of a single run `timeline`, `utilisation` or
             `workers` (a metric for each worker). By default the metric if there is an `x`, else `target` if there is
-            one, else `speedup` if the number of workers varies and there is no `y` or `best_of`, else the metric.
+            one, else `speedup` if a method has several sizes and there is no `y` or `best_of`, else the metric.
             For a plan, the default is the time to its target, over its setting. With simulated and real runs,
             `speedup` draws the real ones as points on the simulated curves.
         target: a test accuracy, or a value of `y`. `accuracy` and `bytes` have a line at it.
@@ -176,9 +177,17 @@ def default_kind(
         return "target"
     if x is not None or y is not None or best_of is not None:
         return "accuracy"
-    if all_models or len({run.result.summary[SIZE] for run in runs}) > 1:
+    if all_models or _is_scaling(runs):
         return "speedup"
     return "accuracy" if first_metric([run.result for run in runs]) else "breakdown"
+
+
+def _is_scaling(runs: Sequence[Run]) -> bool:
+    """Return whether runs of several sizes have a baseline, or a setting that is tried at several sizes."""
+    results = [run.result for run in runs]
+    sizes = {result.summary[SIZE] for result in results}
+    has_curve = any(len({each.summary[SIZE] for each in group.runs}) > 1 for group in groups(runs, SIZE))
+    return len(sizes) > 1 and (has_curve or 1 in sizes or bool(added_baselines(results)))
 
 
 def _speedup_panels(parts: dict[str, list[Group]], runs: Sequence[Run]) -> dict[str, list[Group]]:

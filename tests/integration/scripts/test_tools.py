@@ -104,7 +104,10 @@ def test_a_script_stands_beside_a_built_in_method(record, tiny, tmp_path):
     settings = {row.settings["strategy"]: row.settings for row in psgdsim.compare(runs).rows}
     assert len(settings) == 2
     assert not {"model", "data", "batch_size", "script"} & {key for each in settings.values() for key in each}
-    assert psgdsim.compare(runs[0]).rows[0].measures["train loss"].mean == pytest.approx(0.3)
+    assert psgdsim.compare(runs[0]).rows[0].measures["training loss"].mean == pytest.approx(0.3)
+    assert sum("train" in name for name in psgdsim.compare(runs, metric="train_loss").rows[0].measures) == 1
+    assert runs[0].summary["world_size"] != runs[1].summary["world_size"]
+    assert psgdsim.plot(runs).get_ylabel() == "test accuracy"  # no method has several sizes, so there is no speed-up
     lines = psgdsim.plot(runs, kind="loss").get_lines()
     assert max(line.get_xdata()[-1] for line in lines if len(line.get_xdata())) == pytest.approx(25, rel=1e-3)
     psgdsim.save_report(runs, out=tmp_path / "report.html")
