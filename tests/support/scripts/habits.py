@@ -3,6 +3,7 @@
 import os
 import shutil
 import sys
+import tempfile
 from pathlib import Path
 
 import torch
@@ -47,3 +48,5 @@ if __name__ == "__main__":
     torch.save(net, f"{checkpoint}.new")
     os.replace(f"{checkpoint}.new", checkpoint)  # noqa: PTH105
     shutil.copyfile(checkpoint, f"{checkpoint}.best")
+    with tempfile.TemporaryDirectory() as folder:
+        shutil.move(shutil.copy(checkpoint, folder), f"{checkpoint}.moved")

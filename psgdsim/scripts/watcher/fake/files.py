@@ -7,6 +7,7 @@ import io
 import os
 import shutil
 from concurrent.futures import Future
+from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
@@ -76,8 +77,9 @@ class Checkpoints:
         """Leave out the second half of an atomic write, and copies such as that of the best model."""
         if os.path.realpath(src) not in self._skipped:
             return original(src, dst, *args, **kwargs)
-        self._skipped.add(os.path.realpath(dst))
-        return dst
+        target = Path(dst, Path(src).name) if Path(dst).is_dir() else dst
+        self._skipped.add(os.path.realpath(target))
+        return target
 
     def _skip_writers(self, module: ModuleType) -> None:
         for path in WRITERS[module.__name__]:
