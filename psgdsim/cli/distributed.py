@@ -10,7 +10,7 @@ from pathlib import Path
 import typer
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.cli.launched import refuse_script
+from psgdsim.cli.launched import refuse_launched_script
 
 
 def join(file: Path, mode: str, changes: list[str], out: Path | None, stack: contextlib.ExitStack) -> None:
@@ -29,7 +29,7 @@ def join(file: Path, mode: str, changes: list[str], out: Path | None, stack: con
     group = find_group(os.environ)
     if group is None:
         raise ScenarioError("--distributed: expected several processes of srun, mpirun or torchrun; this one is alone")
-    refuse_script(file, group.launcher)
+    refuse_launched_script(file, group.launcher)
     resolved = scenario.load(file, changes)
     preflight.check(resolved, "sim", out)  # fail early, before other processes wait for this one
     prepare(resolved, is_real=False)

@@ -66,7 +66,7 @@ def _has_checkpoint(folder: Path) -> bool:
     return (folder / run_checkpoints.FOLDER).is_dir() and last_steps.gather(folder, None)[0] is not None
 
 
-def refuse_script(file: Path, launcher: str) -> None:
+def refuse_launched_script(file: Path, launcher: str) -> None:
     """End each of a launcher's processes if the scenario has a script; its plugins must not be imported yet."""
     from psgdsim.scenario.yaml.reader import parse
 
@@ -92,7 +92,7 @@ def join_group(file: Path, changes: list[str], restarts: int, stack: contextlib.
     group = find_group(os.environ)
     if group is None:
         return []
-    refuse_script(file, group.launcher)
+    refuse_launched_script(file, group.launcher)
     if group.rank > 0:
         code = take_part(group)
         raise typer.Exit(code)

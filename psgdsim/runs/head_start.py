@@ -18,14 +18,13 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
 from psgdsim.scenario.schema import TIME_KEYS
-from psgdsim.scenario.script import TIME_KEYS_OF_SCRIPT
+from psgdsim.scenario.script import of_execution
 from psgdsim.scripts import files
 
 if TYPE_CHECKING:
     from psgdsim.sim.values.shapes import Shapes
 
-_OF_EXECUTION: Final = ("world_size", "seed", "max_steps", "target", "target_accuracy")
-"""With `script`, the only keys that a script's execution depends on."""
+_STOP_RULES: Final = ("max_steps", "target", "target_accuracy")
 
 
 class HeadStart(NamedTuple):
@@ -116,8 +115,7 @@ def values_key(scenario: Scenario, identity: Identity) -> str:
     """Return the key of a run without its clock, and without the files that only the clock reads."""
     untimed = _untimed_settings(scenario)
     if scenario.script is not None:
-        untimed = {name: value for name, value in untimed.items() if name in _OF_EXECUTION}
-        untimed["script"] = scenario.script.model_dump(mode="json", exclude=TIME_KEYS_OF_SCRIPT)
+        untimed = of_execution(scenario.model_dump(mode="json")) | {name: untimed.get(name) for name in _STOP_RULES}
     text = json.dumps(untimed)
     is_read = {name: name.startswith((*CODE, files.PREFIX)) or json.dumps(name) in text for name in identity.inputs}
     inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}

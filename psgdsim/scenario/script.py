@@ -87,6 +87,12 @@ TIME_KEYS_OF_SCRIPT: Final = {"backend", "chunk"}
 """The keys of `Script` that change only the clock."""
 
 
+def of_execution(data: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings in a scenario's data that its script's record depends on, other than the rules to stop."""
+    own = {f"script.{key}": value for key, value in data["script"].items() if key not in TIME_KEYS_OF_SCRIPT}
+    return {"world_size": data["world_size"], "seed": data["seed"], **own}
+
+
 def backend_of(scenario: Scenario) -> Backend:
     """Return the library whose algorithms and streams the simulation of a script has."""
     assert scenario.script is not None

@@ -11,9 +11,7 @@ from collections import Counter
 from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple
 
-from psgdsim.scripts.record import Call, Compute, Group, RankRecord, flattened
-
-POINT_TO_POINT: Final = ("send", "recv")
+from psgdsim.scripts.record import POINT_TO_POINT, Call, Compute, Group, RankRecord, flattened
 
 MAX_GUESSED: Final = 16
 """The most ranks that are executed at once because they look like the stages of a pipeline."""

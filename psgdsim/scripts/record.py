@@ -35,6 +35,8 @@ Op = Literal[
     "recv",
 ]
 
+POINT_TO_POINT: Final = ("send", "recv")
+
 Whole = Annotated[int, Meta(ge=0)]
 Back = Annotated[int, Meta(ge=1)]
 Number = float | Literal["nan", "inf", "-inf"]

@@ -11,6 +11,7 @@ from psgdsim.core.trace import Outcome
 from psgdsim.runs.of_scripts.outcome import timed_outcome
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.script import of_execution
 from psgdsim.scenario.stored import scenario_data
 from psgdsim.scripts import record as records
 
@@ -33,6 +34,6 @@ def timed_again(changed: Scenario, folder: Path) -> tuple[Experiment, Outcome]:
 
 
 def _of_execution(data: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings that a record depends on, other than its length; a path may be written in several ways."""
-    script = {f"script.{key}": data["script"][key] for key in ("module", "args", "values", "nproc_per_node")}
-    return {"world_size": data["world_size"], "script.path": Path(data["script"]["path"] or "").name, **script}
+    """Leave out folders, which may be written in several ways, and the seed, which also draws the clock's times."""
+    path = Path(data["script"]["path"] or "").name
+    return of_execution(data) | {"script.path": path, "script.record": None, "seed": None}

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from psgdsim.scripts.record import Call, Entry, Group, RankRecord, Record, flattened
+from psgdsim.scripts.record import POINT_TO_POINT, Call, Entry, Group, RankRecord, Record, flattened
 
 
 class Channel(NamedTuple):
@@ -26,7 +26,7 @@ class Channel(NamedTuple):
 def channel_of(call: Call, own: RankRecord) -> Channel:
     """Return the channel of one of a rank's calls."""
     group = own.groups[call.group]
-    if call.op not in ("send", "recv"):
+    if call.op not in POINT_TO_POINT:
         return Channel(group)
     place = group.ranks.index(own.rank)
     src, dst = (place, call.peer) if call.op == "send" else (call.peer, place)

@@ -12,7 +12,7 @@ from psgdsim.core.collectives.base import Group
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.scripts import copies
-from psgdsim.scripts.record import Line, Record
+from psgdsim.scripts.record import POINT_TO_POINT, Line, Record
 from psgdsim.scripts.timing.backends import Backend, Exchange
 from psgdsim.scripts.timing.matching import timed_calls
 from psgdsim.scripts.timing.plan import Busy, Instruction, Join, Planner, Start, Transfer
@@ -137,7 +137,7 @@ class _Rank:
         call = transfer.call
         group = self._groups[call.group]
         number = self._replay.group_numbers[self._own.groups[call.group].name]
-        name = f"p2p {call.tag}" if call.op in copies.POINT_TO_POINT else call.op.rpartition("_")[2]
+        name = f"p2p {call.tag}" if call.op in POINT_TO_POINT else call.op.rpartition("_")[2]
         peer = copies.peer_place(call, self._own, group.ranks, self._node.rank)
         exchange = Exchange(group, call, peer, f"{name} {number}.{transfer.number}", self._replay.are_parts_even)
         await self._replay.backend.algorithms[call.op](exchange)
