@@ -49,4 +49,5 @@ if __name__ == "__main__":
     os.replace(f"{checkpoint}.new", checkpoint)  # noqa: PTH105
     shutil.copyfile(checkpoint, f"{checkpoint}.best")
     with tempfile.TemporaryDirectory() as folder:
-        shutil.move(shutil.copy(checkpoint, folder), f"{checkpoint}.moved")
+        shutil.copy(checkpoint, folder)
+        shutil.move(Path(folder, checkpoint.name), f"{checkpoint}.moved")
