@@ -160,11 +160,12 @@ class Step(Struct, omit_defaults=True):
     blocked: dict[int, float] = {}
 
 
-class Logged(Struct):
-    """The values of a call of `psgdsim.log`, and the number of steps before it."""
+class Logged(Struct, omit_defaults=True):
+    """The values of a call of `psgdsim.log`, and the numbers of steps and of calls before it."""
 
     step: Whole
     values: dict[str, Number]
+    calls: Whole = 0
 
 
 class RankRecord(Struct, omit_defaults=True):
@@ -182,6 +183,7 @@ class RankRecord(Struct, omit_defaults=True):
         device: the device of its parameters.
         has_missed_gpu: whether it has asked for a GPU, and heard that there is none.
         peak_nbytes: the most memory that its tensors took at once, if that was tracked [byte].
+        rest: the entries after the last step, which are not timed; None if the script was cut short.
     """
 
     rank: Whole
@@ -195,11 +197,18 @@ class RankRecord(Struct, omit_defaults=True):
     device: str = ""
     has_missed_gpu: bool = False
     peak_nbytes: Whole | None = None
+    rest: Step | None = None
+
+    @property
+    def is_worker(self) -> bool:
+        """Whether it computes gradients, as a parameter server does not."""
+        return any(step.samples or step.losses for step in self.steps)
 
     def extend(self, news: RankRecord) -> None:
         """Add a later report of the same rank."""
         for name in ("groups", "lines", "patterns", "setup", "steps", "logged", "notes"):
             getattr(self, name).extend(getattr(news, name))
+        self.rest = news.rest or self.rest
         self.device = news.device or self.device
         self.has_missed_gpu |= news.has_missed_gpu
         self.peak_nbytes = news.peak_nbytes or self.peak_nbytes
@@ -293,7 +302,7 @@ def _problems(own: RankRecord, world_size: int) -> Iterator[str]:
         if isinstance(call, Call) and not _fits(call, own):
             yield f"a call of {call.op} names a group, a peer or a line that does not exist"
     computes = [sum(isinstance(entry, Compute) for entry in entries) for entries in patterns]
-    for number, step in enumerate(own.steps, 1):
+    for number, step in enumerate([*own.steps, *filter(None, [own.rest])], 1):
         if step.pattern >= len(patterns) or len(step.seconds) != computes[step.pattern]:
             yield f"step {number} does not fit its pattern"
 

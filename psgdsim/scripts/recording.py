@@ -16,7 +16,7 @@ from psgdsim.base.errors import Interrupted, PsgdsimError, RankFailed, ScenarioE
 from psgdsim.base.log import logger
 from psgdsim.base.signals import signals_to
 from psgdsim.scenario.building.memory import machine_memory
-from psgdsim.scripts import copies, mailbox
+from psgdsim.scripts import copies, mailbox, servers
 from psgdsim.scripts.messages import Job
 from psgdsim.scripts.processes import Launcher, Processes
 from psgdsim.scripts.record import RankRecord, Record
@@ -144,10 +144,15 @@ class Recording:
                 for note in dict.fromkeys(note for own in records for note in own.notes):
                     error.add_note(f"script: {note}")
                 raise
+        is_fake = self._job.engine == "fake"
+        if not is_fake:
+            servers.follow_workers(records)
+            follow(records)
         for own in (own for own in records if not own.steps):
+            hint = "; a server without one needs values" if is_fake and any(each.steps for each in records) else ""
             raise NoStep(
                 f"script {self._job.target}: rank {own.rank} has ended without a step; expected it to call an "
-                f"optimizer's step, or backward, in its own process; "
+                f"optimizer's step, or backward with an update, in its own process{hint}; "
                 f"its output is in {processes.ranks[own.rank].output}"
             )
         return records
@@ -193,6 +198,8 @@ class Recording:
             self._job = replace(self._job, variables=self._job.variables | {mailbox.VARIABLE: folder})
             executed = self._execute_enough(mailbox.Mailbox(Path(folder)))
         found = copies.originals(executed, self._world_size)
+        if len(found.ranks) == self._world_size:
+            servers.follow_workers(found.ranks)
         found.ranks[0].notes += copies.unequal_work(executed, found)[:1]
         return self._record_of(*found)
 

@@ -101,7 +101,30 @@ def test_an_update_by_hand_belongs_to_its_step_and_neither_the_set_up_nor_the_fi
     assert run.evals["step"].tolist() == run.evals["number"].tolist() == [1, 2, 3, 4]
     losses = np.array(re.findall(r"loss (\S+)", printed(run, 0)), float)
     assert run.steps["loss"][::2] == pytest.approx(losses.reshape(4, -1).sum(axis=1))
-    assert way == "without_modules" or run.summary["samples"] == 4 * 2 * 8
+    if way != "without_modules":
+        assert run.summary["samples"] == 4 * 2 * 8
+        assert any(re.search(r"not counted, such as all_reduce at \S+:76", text) for text in run.summary["remarks"])
+
+
+@pytest.mark.parametrize(("sent", "max_steps"), [("gradients", 2), ("weights", None)])
+def test_a_server_and_its_worker_make_the_same_steps(sent, max_steps, tmp_path):
+    topology = {"kind": "star", "bandwidth": "32 kbit/s", "latency": "0 s"}
+    compute = {"kind": "constant", "time": "1 s"}
+    given = scenario("with_server.py", sent, topology=topology, compute=compute, max_steps=max_steps)
+    run = psgdsim.run(given, out=tmp_path / "run", quiet=True)
+    numbers = np.arange(1, 1 + (max_steps or 4))
+    assert run.evals["step"].tolist() == run.evals["number"].tolist() == numbers.tolist()
+    assert run.evals["time"] == pytest.approx(3 * numbers, rel=0.03)  # the server computes a little too
+    assert run.summary["bytes"]["total"] == pytest.approx(8000 * len(numbers), rel=0.03)
+    per_step = 1 + (sent == "weights")
+    losses = np.array(re.findall(r"loss (\S+)", printed(run, 1))[: per_step * len(numbers)], float)
+    assert run.evals["train_loss"] == pytest.approx(losses.reshape(-1, per_step).sum(axis=1))
+
+
+def test_a_server_sends_the_same_without_values(tmp_path):
+    given = scenario("with_server.py", "gradients", world_size=3, max_steps=2)
+    run = psgdsim.run(given, overrides=["script.values=false"], out=tmp_path / "run", quiet=True)
+    assert run.summary["bytes"]["sent"] == pytest.approx([16000, 8000, 8000], rel=0.03)
 
 
 def test_each_rank_runs_one_of_the_processes_that_a_script_starts(tmp_path):

@@ -16,10 +16,13 @@ from psgdsim.scenario.script import backend_of
 from psgdsim.scenario.warnings.rules import after_the_end
 from psgdsim.scenario.warnings.skipped_faults import skipped_faults
 from psgdsim.scripts import tables
-from psgdsim.scripts.record import Record
+from psgdsim.scripts.record import Call, Record, flattened
 
 REAL_CLOCKS: Final = "the script's own clocks and timers show this machine's time, not the simulated one"
 MEASURED: Final = "script: times are measured while it is watched; bytes are counted by the back end's algorithms"
+
+NOTABLE: Final = 0.01
+"""A share of the bytes that is worth a remark if it is left out."""
 
 
 def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> Iterator[str]:
@@ -27,6 +30,7 @@ def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> It
     yield from (f"script: {note}" for note in dict.fromkeys(note for own in record.ranks for note in own.notes))
     yield from [MEASURED] if mode == "real" else _on_time(scenario, timed)
     yield from _on_ranks(record)
+    yield from _on_rest(record)
     yield from _on_memory(scenario, record)
     if not scenario.global_rows:
         yield (
@@ -79,6 +83,19 @@ def _on_ranks(record: Record) -> Iterator[str]:
     alone = not any(own.groups for own in record.ranks)
     if alone and record.world_size > 1:
         yield f"script: its {record.world_size} ranks never communicate, so each trains alone"
+
+
+def _on_rest(record: Record) -> Iterator[str]:
+    """Name the largest call after the last step, if such calls would have added to the bytes."""
+    for own in record.ranks:
+        if own.rest is None:
+            continue
+        calls = [[each for each in flattened(pattern) if isinstance(each, Call)] for pattern in own.patterns]
+        nbytes = [sum(call.nbytes for call in each) for each in calls]
+        if nbytes[own.rest.pattern] > NOTABLE * sum(nbytes[step.pattern] for step in own.steps):
+            line = own.lines[max(calls[own.rest.pattern], key=lambda call: call.nbytes).line]
+            yield f"script: the calls after its last step are not counted, such as {line.op} at {line.place}"
+            return
 
 
 def _on_memory(scenario: Scenario, record: Record) -> Iterator[str]:

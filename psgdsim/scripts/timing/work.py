@@ -31,7 +31,7 @@ class Work:
     """The times of all computations of a record, on a device or, without one, as they were measured.
 
     Attributes:
-        usual: the time of a usual step [s]: the mean over the ranks of their medians.
+        usual: the time of a usual step [s]: the mean over the workers of their medians.
     """
 
     def __init__(self, record: Record, device: Accelerator | None) -> None:
@@ -42,7 +42,9 @@ class Work:
             statistics.median(sum(self.seconds(index, step)) for step in own.steps)
             for index, own in enumerate(record.ranks)
         ]
-        self.usual = sum(medians[index] * num for index, num in Counter(record.copies).items()) / record.world_size
+        is_worker = [own.is_worker for own in record.ranks]
+        counts = Counter(index for index in record.copies if is_worker[index] or not any(is_worker))
+        self.usual = sum(medians[index] * num for index, num in counts.items()) / counts.total()
 
     def seconds(self, index: int, step: Step) -> Sequence[float]:
         """Return the time of each `Compute` in a step of an executed rank [s]."""

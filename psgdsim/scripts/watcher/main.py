@@ -16,7 +16,7 @@ from psgdsim.scripts.watcher.lines import is_watchers
 from psgdsim.scripts.watcher.reporter import Refusal, Reporter
 
 if TYPE_CHECKING:
-    from psgdsim.scripts.watcher.steps import Steps
+    from psgdsim.scripts.watcher.loop import Loop
 
 ON_THE_CPU: Final = {"CUDA_VISIBLE_DEVICES": "", "ACCELERATE_USE_CPU": "true"}
 """Without the second, accelerate would let each rank train alone."""
@@ -34,7 +34,7 @@ def main() -> int:
         if reporter.job.engine != "own":
             os.environ |= ON_THE_CPU
         # PyTorch is imported last: it reads the variables, and meanwhile the other ranks can start.
-        steps = _install(reporter, _listen(reporter))
+        loop = _install(reporter, _listen(reporter))
     except ConnectionError as error:
         reporter.send(Ending("failed", str(error)))
         return 1
@@ -46,7 +46,7 @@ def main() -> int:
         sys.stderr.write(f"{ending.message}\n")
     if reporter.job.engine == "own" and _has_missed_gpu(ending):
         reporter.note(NEEDS_GPUS)
-    steps.finish()
+    loop.finish(is_complete=ending.how == "finished")
     reporter.send(ending)
     return int(bool(ending.message))
 
@@ -76,12 +76,12 @@ def _reach(host: str, port: int) -> None:
         ) from None
 
 
-def _install(reporter: Reporter, listening: socket.socket | None) -> Steps:
+def _install(reporter: Reporter, listening: socket.socket | None) -> Loop:
     import torch
 
     from psgdsim.scripts.watcher import surroundings, without_cuda
     from psgdsim.scripts.watcher.dispatch import Watch
-    from psgdsim.scripts.watcher.steps import Steps
+    from psgdsim.scripts.watcher.loop import Loop
     from psgdsim.scripts.watcher.streams import Streams
     from psgdsim.scripts.watcher.waits import watch_waits
 
@@ -96,10 +96,9 @@ def _install(reporter: Reporter, listening: socket.socket | None) -> Steps:
     watch = Watch(reporter)
     watch_waits(watch, is_ordered=engine != "own")
     Streams(watch, has_cuda=engine == "own" and torch.cuda.is_available())
-    steps = Steps(watch, reporter)
-    steps.install()
+    loop = Loop(watch, reporter)
     watch.__enter__()
-    return steps
+    return loop
 
 
 def _run(job: Job) -> Ending:

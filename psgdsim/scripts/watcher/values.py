@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import torch
@@ -32,10 +33,15 @@ class Losses:
     """The scalars that `backward` was called on since an optimizer's last step."""
 
     def __init__(self) -> None:
-        self._kept: list[torch.Tensor] = []
+        self._kept: list[torch.Tensor | float] = []
         self._is_averaged = False
         self._scaler: Any = None
         around(torch.amp.GradScaler, "scale")(self._scale)
+
+    @property
+    def has_any(self) -> bool:
+        """Whether there is one."""
+        return bool(self._kept)
 
     def _scale(self, original: Wrapper, scaler: Any, *args: Any, **kwargs: Any) -> Any:
         self._scaler = scaler
@@ -57,9 +63,13 @@ class Losses:
         with _disable_current_modes(), torch.no_grad():
             for loss in map(local_part, tensors_in([tensors], [])):
                 if loss.numel() == 1 and is_fake(loss):  # only the fact that this rank has a loss is of use
-                    self._kept.append(torch.tensor(float("nan")))
+                    self._kept.append(float("nan"))
                 elif loss.numel() == 1:
                     self._kept.append(loss.detach() / (1.0 if scale is None else scale))
+
+    def put_back(self, taken: Iterable[Number | None]) -> None:
+        """Keep some results of `take` again."""
+        self._kept += [float(loss) for loss in taken if loss is not None]
 
     def take(self) -> Number | None:
         """Return the loss whose gradient the optimizer has used, and forget it; None if there is none."""
