@@ -6,8 +6,11 @@ Source: Hu et al., "Demystifying NCCL", arXiv 2507.04786, sections IV and V.
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from functools import partial
 from typing import Final
+
+import msgspec
 
 from psgdsim.core import collectives
 from psgdsim.core.fast_paths import Pattern
@@ -17,6 +20,15 @@ from psgdsim.scripts.timing.backends import Algorithm, Backend, Exchange
 
 BUFFER_NBYTES: Final = 4 * 2**20
 """The default of `NCCL_BUFFSIZE`; a larger message leaves only once its receiver asks for it [byte]."""
+
+PIECE_NBYTES: Final = BUFFER_NBYTES // 8
+"""By default, the most that a member of a chain holds before it forwards it: one slot of the buffer [byte]."""
+
+MIN_PIECES: Final = 32
+"""A smaller vector has smaller pieces, as NCCL spreads it over its channels."""
+
+MAX_CHAINED: Final = 32
+"""Among more ranks that are all alike, chains count as rings, so that one rank can stand for all."""
 
 
 def nccl(chunk: float | None, *, is_fluid: bool) -> Backend:
@@ -32,8 +44,8 @@ def nccl(chunk: float | None, *, is_fluid: bool) -> Backend:
         "barrier": partial(_all_reduce, chunk),
         "all_gather": around,
         "reduce_scatter": around,
-        "broadcast": around,
-        "reduce": around,
+        "broadcast": partial(_along_chain, chunk, around),
+        "reduce": partial(_along_chain, chunk, around),
         "all_to_all": backends.all_to_all,
         "gather": backends.gather,
         "scatter": backends.scatter,
@@ -56,6 +68,32 @@ async def _all_reduce(chunk: float | None, it: Exchange) -> None:
 async def _once_around(chunk: float, it: Exchange) -> None:
     """Pass a vector around the ring; each link carries it once, except for one member's part."""
     await _in_chunks(Pattern.RING_PASS, chunk, it)
+
+
+async def _along_chain(chunk: float | None, around: Algorithm, it: Exchange) -> None:
+    """Pass the whole vector from member to member in a pipeline: from the root of a broadcast, to that of a reduce."""
+    size, nbytes = it.group.size, it.call.nbytes
+    if it.is_even and it.node.world_size > MAX_CHAINED:
+        whole = size * it.call.itemsize * math.ceil(nbytes / it.call.itemsize / (size - 1))  # a link carries `nbytes`
+        await around(replace(it, call=msgspec.structs.replace(it.call, nbytes=whole)))
+        return
+    position = (it.group.place - it.peer - (it.call.op == "reduce")) % size
+    src = (it.group.place - 1) % size if position else None
+    dst = (it.group.place + 1) % size if position < size - 1 else None
+    piece = int(min(chunk or PIECE_NBYTES, nbytes / MIN_PIECES))
+    await _forward(it, src, dst, [piece, nbytes - 2 * piece, piece] if size > 2 and piece > MIN_PIECES else [nbytes])
+
+
+async def _forward(it: Exchange, src: int | None, dst: int | None, sizes: list[int]) -> None:
+    """Forward the first and the last part once they are here; those between flow through meanwhile."""
+    tags = [f"{it.tag} {i}" for i in range(len(sizes))]
+    due = {0: tags[:1], len(sizes) - 1: tags[1:] or tags}
+    for i, (tag, nbytes) in enumerate(zip(tags, sizes, strict=True)):
+        if src is not None:
+            for awaited in due.get(i, ()):
+                await it.group.recv(src, awaited)
+        if dst is not None:
+            await it.group.send(dst, await it.vector(nbytes), tag)
 
 
 async def _in_chunks(pattern: Pattern, chunk: float, it: Exchange) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 
 import pytest
 from script_records import MB, alike, call, rank_record, record_of, run_record, work
@@ -50,7 +51,8 @@ def test_a_collective_may_be_waited_for_in_a_later_step(run):
         ("all_reduce", "nccl", 1.5, [1.5] * 4),
         ("all_gather", "nccl", 0.75, [0.75] * 4),
         ("reduce_scatter", "nccl", 0.75, [0.75] * 4),
-        ("broadcast", "nccl", 0.75, [0.75] * 4),
+        ("broadcast", "nccl", 1 + 2 / 32, [0, 1, 1, 1]),
+        ("reduce", "nccl", 1 + 2 / 32, [1, 0, 1, 1]),
         ("reduce_scatter", "gloo", 1.5, [1.5] * 4),
         ("all_gather", "gloo", 0.75, [0.75] * 4),
         ("gather", "nccl", 0.75, [0.25, 0, 0.25, 0.25]),
@@ -61,6 +63,20 @@ def test_a_call_takes_the_time_and_the_bytes_of_its_algorithm(run, op, backend, 
     summary = run(alike(4, [call(op, MB, peer=1), Wait(1)]), backend=backend).summary
     assert summary["time_s"] == seconds(expected)
     assert [nbytes / MB for nbytes in summary["bytes"]["sent"]] == pytest.approx(sent, abs=2e-3)
+
+
+@pytest.mark.parametrize("backend", ["nccl", "gloo"])
+@pytest.mark.parametrize("size", [2, 3, 40])
+@pytest.mark.parametrize(
+    "op", ["all_reduce", "broadcast", "reduce", "all_gather", "reduce_scatter", "gather", "scatter"]
+)
+def test_no_call_is_faster_than_the_link_of_a_member_allows(run, op, size, backend):
+    """The bounds are the factors of bus bandwidth in nccl-tests (doc/PERFORMANCE.md)."""
+    least = {"all_reduce": 2 * (size - 1) / size, "broadcast": 1, "reduce": 1}.get(op, (size - 1) / size)
+    ranks = [rank_record(0, [[call(op, 12 * MB, peer=1), Wait(1)]], [range(size)])]
+    record = Record(world_size=size, has_values=False, torch="2", ranks=ranks, copies=[0] * size)
+    time = run(record, backend=backend).summary["time_s"] / 12
+    assert least <= time < (1.05 * least if backend == "nccl" else math.inf)
 
 
 @pytest.mark.parametrize(("op", "num_phases"), [("all_reduce", 6), ("all_gather", 3)])
