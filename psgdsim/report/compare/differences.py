@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -20,6 +21,7 @@ from psgdsim.scenario.yaml.writer import as_yaml
 SEED: Final = "seed"
 MODE: Final = "mode"
 SCRIPT: Final = "script"
+ARGS: Final = "script.args"
 
 _NO_DIFFERENCE: Final = frozenset({"plugins", *NO_EFFECT})
 _ONLY_OF_BUILT_INS: Final = frozenset(
@@ -49,6 +51,7 @@ def differences(results: Sequence[RunResult], listed: Mapping[Path, Mapping[str,
         labels = _labels(swept, documents, [str(result.summary["scenario"]) for result in results])
         keys = [SEED, *_varying(documents)]
         found = _telling([names | _values(data, keys) for names, data in zip(labels, documents, strict=True)])
+    found = _without_shared_args(found)
     known = [identity for identity in identities if identity is not None]
     if len(known) == len(results):
         found = [_briefly(*each) for each in zip(found, swept, known, strict=True)]
@@ -201,6 +204,19 @@ def _scripts_as_strategies(documents: list[dict[str, Any]]) -> list[dict[str, An
         | ({"strategy": strategy(data[SCRIPT])} if data.get(SCRIPT) else {})
         for data in documents
     ]
+
+
+def _without_shared_args(found: list[Settings]) -> list[Settings]:
+    """Leave out the options that a script has in all runs, which are often most of them."""
+    if not all(ARGS in settings for settings in found):
+        return found
+    texts = [re.sub(r"""[][]|['"]|,(?= )""", "", settings[ARGS]) for settings in found]  # a list or a line
+    options = [re.split(r" (?=--?[a-zA-Z])", text) for text in texts]
+    shared = set.intersection(*map(set, options)) if options else set()
+    short = [" ".join(option for option in each if option not in shared) or "none" for each in options]
+    if not shared or len({*short}) != len({settings[ARGS] for settings in found}):
+        return found
+    return [settings | {ARGS: text} for settings, text in zip(found, short, strict=True)]
 
 
 def _without_new_defaults(values: Sequence[Any], given: Sequence[Any]) -> list[Any]:

@@ -49,10 +49,10 @@ _FOR_MODELS: Final = ("{kind: cast}",)
 _FOR_UPDATES: Final = ("{kind: qsgd}", "{kind: error_feedback, codec: {kind: power_sgd}}", *_FOR_MODELS)
 """The codecs to recommend, of which the first that fits is named; parameters tolerate only small errors."""
 
-_ACCUMULATION: Final = "gradient accumulation under no_sync()"
+_ACCUMULATION: Final = "more local steps or accumulation (no_sync in DDP)"
 _IN_A_SCRIPT: Final = {
-    SEND_LESS: ("16-bit or compressed gradients (register_comm_hook)", _ACCUMULATION, "faster links"),
-    SEND_LESS_OFTEN: ("fewer and larger collectives (bucket_cap_mb)", _ACCUMULATION, "links with less latency"),
+    SEND_LESS: ("16-bit or compressed gradients (register_comm_hook in DDP)", _ACCUMULATION, "faster links"),
+    SEND_LESS_OFTEN: ("fewer and larger collectives (bucket_cap_mb in DDP)", _ACCUMULATION, "links with less latency"),
 }
 """The remedies that a script's author has; its scenario cannot change the method."""
 

@@ -114,6 +114,13 @@ def test_a_script_stands_beside_a_built_in_method(record, tiny, tmp_path):
     assert "train.py:10" in (tmp_path / "report.html").read_text(encoding="utf-8")
 
 
+def test_a_comparison_leaves_out_the_arguments_that_all_runs_have(record, tmp_path):
+    given = scenario_of(record, tmp_path / "run")
+    axes = {"script.args": ["--lr -1 --hook fp16 --quiet", "--lr -1 --quiet", ["--lr", -1, "--period", 4, "--quiet"]]}
+    rows = psgdsim.compare(psgdsim.sweep(given, axes, out=tmp_path / "sweep")).rows
+    assert {row.settings["script.args"] for row in rows} == {"--hook fp16", "none", "--period 4"}
+
+
 def test_the_run_of_a_script_is_reused_but_neither_resumed_nor_exported(record, tmp_path):
     run = run_record(record, tmp_path / "run")
     assert psgdsim.run(run.scenario, out=run, quiet=True).summary == run.summary
