@@ -204,6 +204,11 @@ class RankRecord(Struct, omit_defaults=True):
         """Whether it computes gradients, as a parameter server does not."""
         return any(step.samples or step.losses for step in self.steps)
 
+    @property
+    def busy_steps(self) -> list[Step]:
+        """Its steps without the empty ones, in which only other ranks work; or all, if it never does."""
+        return [step for step in self.steps if self.patterns[step.pattern]] or self.steps
+
     def extend(self, news: RankRecord) -> None:
         """Add a later report of the same rank."""
         for name in ("groups", "lines", "patterns", "setup", "steps", "logged", "notes"):
@@ -237,6 +242,12 @@ class Record(Struct, kw_only=True):
     def num_steps(self) -> int:
         """The number of steps that all ranks have ended."""
         return min(len(each.steps) for each in self.ranks)
+
+    @property
+    def workers(self) -> list[int]:
+        """The ranks that compute gradients; all, if none is known to."""
+        is_worker = [own.is_worker for own in self.ranks]
+        return [rank for rank, index in enumerate(self.copies) if is_worker[index] or not any(is_worker)]
 
 
 def flattened(entries: Iterable[Entry]) -> Iterator[Entry]:

@@ -16,7 +16,7 @@ from psgdsim.base.errors import Interrupted, PsgdsimError, RankFailed, ScenarioE
 from psgdsim.base.log import logger
 from psgdsim.base.signals import signals_to
 from psgdsim.scenario.building.memory import machine_memory
-from psgdsim.scripts import copies, mailbox, servers
+from psgdsim.scripts import copies, mailbox, rounds, servers
 from psgdsim.scripts.messages import Job
 from psgdsim.scripts.processes import Launcher, Processes
 from psgdsim.scripts.record import RankRecord, Record
@@ -146,7 +146,7 @@ class Recording:
                 raise
         is_fake = self._job.engine == "fake"
         if not is_fake:
-            servers.follow_workers(records)
+            _agree_on_steps(records)
             follow(records)
         for own in (own for own in records if not own.steps):
             hint = "; a server without one needs values" if is_fake and any(each.steps for each in records) else ""
@@ -199,7 +199,7 @@ class Recording:
             executed = self._execute_enough(mailbox.Mailbox(Path(folder)))
         found = copies.originals(executed, self._world_size)
         if len(found.ranks) == self._world_size:
-            servers.follow_workers(found.ranks)
+            _agree_on_steps(found.ranks)
         found.ranks[0].notes += copies.unequal_work(executed, found)[:1]
         return self._record_of(*found)
 
@@ -234,6 +234,11 @@ class Recording:
         is_enough = self._follow([replace(first, steps=first.steps[: len(last.steps)])])
         self.record = None  # the other ranks may be no copies
         return is_enough
+
+
+def _agree_on_steps(records: Sequence[RankRecord]) -> None:
+    rounds.align(records)
+    servers.follow_workers(records)
 
 
 def _own_memory(pid: int) -> int:

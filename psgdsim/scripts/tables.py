@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from psgdsim.core.columns import RECORDED
 from psgdsim.core.metrics.base import GOALS, RESERVED, Goal
-from psgdsim.scripts.record import Record, Step
+from psgdsim.scripts.record import RankRecord, Record, Step
 
 MAX_ROWS: Final = 100
 """By default, a script that logs nothing gets at most this many rows in `evals.csv`."""
@@ -97,8 +97,13 @@ def latest(rows: Iterable[Mapping[str, Any]], names: Iterable[str]) -> dict[str,
     return {name: next((row[name] for row in backwards if row.get(name) is not None), None) for name in names}
 
 
+def _usual_samples(own: RankRecord) -> int:
+    busy = own.busy_steps
+    return round(statistics.median_low(step.samples for step in busy) * len(busy) / len(own.steps))
+
+
 def guess_samples(record: Record) -> int:
     """Return the samples of a usual step: the inputs of the ranks that have a loss, or else of all."""
-    usual = [statistics.median_low(step.samples for step in own.steps) for own in record.ranks]
+    usual = list(map(_usual_samples, record.ranks))
     has_loss = [any(step.losses for step in own.steps) for own in record.ranks]
     return sum(usual[index] for index in record.copies if has_loss[index] or not any(has_loss))

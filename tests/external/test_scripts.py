@@ -141,6 +141,30 @@ def test_a_process_that_becomes_a_rank_unforeseen_is_refused(method, tmp_path):
         psgdsim.run(scenario("by_processes.py", method, "disguised"), out=tmp_path / "run", quiet=True)
 
 
+TWICE = """
+import sys, time, torch, torch.distributed as dist
+with open(f"{sys.argv[2]}.txt", "w") as sys.stdout:
+    for _ in range(2):
+        time.sleep(0.5 * int(sys.argv[1]))  # rank 0 must not take the last group's address meanwhile
+        dist.init_process_group("gloo", rank=int(sys.argv[1]), world_size=2)
+        net = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(4, 4))
+        optimizer = torch.optim.SGD(net.parameters(), lr=0.1)
+        for _ in range(3):
+            net(torch.ones(5, 4)).sum().backward()
+            optimizer.step()
+        dist.destroy_process_group()
+"""
+
+
+def test_a_script_takes_its_rank_from_its_arguments_trains_twice_and_closes_its_output(tmp_path):
+    (tmp_path / "twice.py").write_text(TWICE, encoding="utf-8")
+    run = psgdsim.run(scenario(tmp_path / "twice.py", "${rank}", f"{tmp_path}/log${{rank}}"), out=tmp_path / "run")
+    assert (run.summary["steps"], run.summary["samples"]) == (6, 60)
+    assert sorted(file.name for file in tmp_path.glob("log*")) == ["log0.txt", "log1.txt"]
+    with pytest.raises(ScenarioError, match=r"rank 1: \S+:6: expected rank=1, that of this process; got 0"):
+        psgdsim.run(scenario(tmp_path / "twice.py", 0, tmp_path / "log"), out=tmp_path / "refused")
+
+
 def test_real_mode_says_that_it_does_not_replace_a_gpu(tmp_path, monkeypatch):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     run = psgdsim.run(scenario("on_gpus.py", world_size=1), mode="real", out=tmp_path / "run", quiet=True, check=False)

@@ -46,13 +46,20 @@ def samples_per_step(scenario: Scenario, record: Record) -> int:
     return scenario.global_rows or tables.guess_samples(record)
 
 
+def _samples_by_rank(scenario: Scenario, record: Record) -> dict[int, int]:
+    """Divide the samples of a step among the workers."""
+    ranks = record.workers
+    quotient, rest = divmod(samples_per_step(scenario, record), len(ranks))
+    return {rank: quotient + (place < rest) for place, rank in enumerate(ranks)}
+
+
 def _add_values(outcome: Outcome, scenario: Scenario, record: Record, ends: dict[int, float]) -> None:
-    quotient, rest = divmod(samples_per_step(scenario, record), record.world_size)
+    samples = _samples_by_rank(scenario, record)
     for report in outcome.reports:
         steps = record.ranks[record.copies[report.rank]].steps
         for row in report.rows:
             losses = tables.loss_columns(steps[row["step"] - 1]) if record.has_values else {}
-            row |= {"samples": quotient + (report.rank < rest), **losses}
+            row |= {"samples": samples.get(report.rank, 0), **losses}
     rows = tables.evaluations(record, max(ends), interval_of(scenario)) if ends else []
     outcome.evals = [{"time": ends.get(row["step"], 0.0), **row} for row in rows]
 

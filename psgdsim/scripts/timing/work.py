@@ -39,11 +39,10 @@ class Work:
         self._device = device
         self._of_pattern = cache(self._on_device)
         medians = [
-            statistics.median(sum(self.seconds(index, step)) for step in own.steps)
+            statistics.median(sum(self.seconds(index, step)) for step in own.busy_steps)
             for index, own in enumerate(record.ranks)
         ]
-        is_worker = [own.is_worker for own in record.ranks]
-        counts = Counter(index for index in record.copies if is_worker[index] or not any(is_worker))
+        counts = Counter(record.copies[rank] for rank in record.workers)
         self.usual = sum(medians[index] * num for index, num in counts.items()) / counts.total()
 
     def seconds(self, index: int, step: Step) -> Sequence[float]:

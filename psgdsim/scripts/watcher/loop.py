@@ -24,6 +24,7 @@ from psgdsim.scripts.watcher.updates import Update, leaves_of
 
 WITHOUT_OPTIMIZER: Final = "without a torch.optim.Optimizer, a step ends once its gradients are used, or it has sent"
 IDLE_OPTIMIZER: Final = "where no optimizer steps, a step ends once the parameters have changed after backward"
+NEW_OPTIMIZER: Final = "a new optimizer takes over after some steps; the steps of both are one run"
 
 MAX_DOUBTFUL: Final = 32
 """So many updates by hand may precede an optimizer's first step, as SAM's perturbations do, and be part of it."""
@@ -38,7 +39,7 @@ class Loop:
         self._watch = watch
         self._reporter = reporter
         self._steps = Steps(watch, reporter)
-        self._model: torch.nn.Module | None = None  # the module that the first step has begun with
+        self._model: torch.nn.Module | None = None  # the first module that was called after an optimizer was made
         self._update: Update | None = None  # the one by hand that may come before the next forward pass
         self._is_set_up = False
         self._has_forward = False
@@ -79,7 +80,9 @@ class Loop:
             if self._steps.updaters or self._has_optimizer:  # otherwise the gradients may be used later
                 self._expect(None)
         if self._model is None and torch.is_grad_enabled():
-            self._begin(module)
+            self._begin()
+            self._model = module
+            self._expect(self._update)
         if module is self._model and torch.is_grad_enabled() and not self._is_in_backward:
             batches = (each for each in tree_leaves((args, kwargs)) if isinstance(each, torch.Tensor) and each.ndim)
             self._steps.samples += next((int(batch.shape[0]) for batch in batches), 0)
@@ -90,17 +93,15 @@ class Loop:
         if self._model is None and not self._is_in_backward and is_forward(op, args):
             if not self._has_forward:
                 self._has_forward = True
-                self._begin(None)
+                self._begin()
             self._end_update()
         if self._update is not None:
             self._update.see(op, args, kwargs)
 
-    def _begin(self, model: torch.nn.Module | None) -> None:
+    def _begin(self) -> None:
         """Count all so far as set-up, unless there has been a gradient."""
         if not self._is_set_up:
             self._steps.begin()
-            self._model = model
-            self._expect(None)
 
     # --- backward passes ------------------------------------------------------------------------------------------
 
@@ -155,9 +156,12 @@ class Loop:
             self._is_set_up = False
             self._steps.take_back()
             self._steps.losses.take()
+            self._update = None
         self._has_optimizer = self._has_new_optimizer = True
         self._has_forward = False
-        self._begin(None)
+        self._model = None  # it may be for a new one
+        self._expect(self._update)
+        self._begin()
 
     def _before_optimizer(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
         if not self._num_stepping:
@@ -167,6 +171,8 @@ class Loop:
                 self._steps.take_back()
             self._has_stepped = True
             is_replaced = self._has_new_optimizer and self._steps.losses.has_any  # a client makes one for each round
+            if is_replaced and self._steps.updaters:
+                self._reporter.note(NEW_OPTIMIZER)
             if is_replaced or id(optimizer) in self._steps.updaters:
                 self._steps.end()
             self._steps.report()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import runpy
 import socket
 import sys
@@ -43,7 +44,7 @@ def main() -> int:
         return 1
     ending = _run(reporter.job)
     if ending.message:
-        sys.stderr.write(f"{ending.message}\n")
+        os.write(2, f"{ending.message}\n".encode(errors="replace"))  # the script may have closed `sys.stderr`
     if reporter.job.engine == "own" and _has_missed_gpu(ending):
         reporter.note(NEEDS_GPUS)
     loop.finish(is_complete=ending.how == "finished")
@@ -104,7 +105,7 @@ def _install(reporter: Reporter, listening: socket.socket | None) -> Loop:
 def _run(job: Job) -> Ending:
     from psgdsim.scripts.watcher.steps import Stop
 
-    sys.argv = [job.target, *job.args]
+    sys.argv = [job.target, *map(_with_variables, job.args)]
     sys.path.insert(0, str(Path.cwd() if job.is_module else Path(job.target).resolve().parent))
     try:
         if job.is_module:
@@ -121,6 +122,11 @@ def _run(job: Job) -> Ending:
     except BaseException as error:
         return Ending("failed", _traceback(error))
     return Ending("finished")
+
+
+def _with_variables(argument: str) -> str:
+    """Fill in `${rank}` and the like; `torchrun` does so with `${local_rank}`."""
+    return re.sub(r"\$\{(rank|local_rank|world_size)\}", lambda found: os.environ[found[1].upper()], argument)
 
 
 def _has_missed_gpu(ending: Ending) -> bool:

@@ -7,6 +7,7 @@ import signal
 import sys
 import threading
 from collections.abc import Hashable
+from contextlib import suppress
 from typing import BinaryIO
 
 import msgspec
@@ -79,5 +80,6 @@ class Reporter:
             return
         with self._lock:
             news, self.news = self.news, RankRecord(self.news.rank)
-        sys.stdout.flush()
+        with suppress(ValueError, AttributeError):  # the script may have closed or replaced it
+            sys.stdout.flush()
         self._pipe.write(msgspec.json.encode(Report(news, ending, port)).decode() + "\n")

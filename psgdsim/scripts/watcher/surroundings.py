@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import random
 import socket
 import threading
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -58,14 +60,23 @@ def _seed(seed: int, rank: int) -> None:
 def _keep_rendezvous() -> None:
     """Let all ranks meet at psgdsim's address, also if the script names one of its own."""
     kept = {name: os.environ[name] for name in ("MASTER_ADDR", "MASTER_PORT")}
+    meetings = itertools.count()
 
     @around(dist, "init_process_group")
     def init(original: Wrapper, *args: Any, **kwargs: Any) -> None:
         os.environ.update(kept)
         original(*args, **kwargs)
 
+    @around(dist.distributed_c10d, "rendezvous")
+    def meet(original: Wrapper, *args: Any, **kwargs: Any) -> Iterator[tuple[Any, int, int]]:
+        """Hide the addresses of a destroyed group from the next, as a new store would."""
+        prefix = f"meeting {next(meetings)}"
+        for store, rank, world_size in original(*args, **kwargs):
+            yield dist.PrefixStore(prefix, store), rank, world_size
+
     with_argument(dist, "init_process_group", "init_method", lambda _: None)
     with_argument(dist, "init_process_group", "world_size", partial(_checked_size, int(os.environ["WORLD_SIZE"])))
+    with_argument(dist, "init_process_group", "rank", partial(_checked_rank, int(os.environ["RANK"])))
 
 
 def _checked_size(expected: int, size: int) -> int:
@@ -73,6 +84,16 @@ def _checked_size(expected: int, size: int) -> int:
     if size not in (-1, expected):
         raise Refusal(f"{current_place()}: expected world_size={expected}, as in the scenario; got {size}")
     return size
+
+
+def _checked_rank(expected: int, rank: int) -> int:
+    """Refuse a rank that another process has."""
+    if rank not in (-1, expected):
+        raise Refusal(
+            f"{current_place()}: expected rank={expected}, that of this process; got {rank}; "
+            "in script.args, ${rank} stands for it"
+        )
+    return rank
 
 
 def _notice_unwatched_calls(reporter: Reporter) -> None:
