@@ -52,8 +52,8 @@ def _follow(server: RankRecord, steps_of: _StepsOfCalls, times: list[float]) -> 
     seconds = itertools.chain([0.0] * _num_computes(server.setup), *(step.seconds for step in own_steps))
     server.setup = parts[0]
     _set_steps(server, [tuple(parts[i + 1]) for i in range(len(times))], seconds, times)
-    after_calls = [0, *(number for number in sorted(parts) for _ in _calls(parts[number]))]
-    server.logged = [Logged(after_calls[min(each.calls, len(after_calls) - 1)], each.values) for each in server.logged]
+    after_calls = dict(enumerate([0, *(number for number in sorted(parts) for _ in _calls(parts[number]))]))
+    server.logged = [Logged(after_calls.get(each.calls, len(times)), each.values) for each in server.logged]
     server.notes.append(f"rank {server.rank} computes no gradient, so its calls count for the steps of its peers")
 
 

@@ -121,6 +121,16 @@ def test_a_server_and_its_worker_make_the_same_steps(sent, max_steps, tmp_path):
     assert run.evals["train_loss"] == pytest.approx(losses.reshape(-1, per_step).sum(axis=1))
 
 
+def test_clients_with_unequal_data_download_train_and_upload_in_each_round(tmp_path):
+    topology = {"kind": "star", "bandwidth": "1 MB/s", "latency": "0 s"}
+    given = scenario("federated.py", world_size=3, topology=topology, compute={"kind": "constant", "time": "1 s"})
+    run = psgdsim.run(given, out=tmp_path / "run", quiet=True)
+    assert (run.evals["step"].tolist(), run.evals["round"].tolist()) == ([4, 8, 12], [1, 2, 3])
+    # The second client waits for two downloads, makes four steps and uploads; the first downloads are set-up.
+    assert run.evals["time"].tolist() == pytest.approx([5, 12, 19], rel=0.02)
+    assert run.summary["bytes"]["sent"] == pytest.approx([4e6, 3e6, 3e6], rel=1e-3)
+
+
 def test_a_server_sends_the_same_without_values(tmp_path):
     given = scenario("with_server.py", "gradients", world_size=3, max_steps=2)
     run = psgdsim.run(given, overrides=["script.values=false"], out=tmp_path / "run", quiet=True)

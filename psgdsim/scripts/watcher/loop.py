@@ -44,6 +44,7 @@ class Loop:
         self._is_set_up = False
         self._has_forward = False
         self._has_optimizer = False
+        self._idle: list[torch.optim.Optimizer] = []  # all, until one steps
         self._has_stepped = False
         self._has_new_optimizer = False  # since the last step
         self._num_stepping = 0  # an optimizer may call another
@@ -96,6 +97,7 @@ class Loop:
                 self._begin()
             self._end_update()
         if self._update is not None:
+            self._end_sending(self._update)
             self._update.see(op, args, kwargs)
 
     def _begin(self) -> None:
@@ -108,13 +110,13 @@ class Loop:
     def _backward(self, original: Wrapper, tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any) -> Any:
         if self._is_in_backward:
             return original(tensors, grad_tensors, *args, **kwargs)
-        parameters = [] if self._has_stepped or self._num_stepping else [*leaves_of(tensors)]
+        leaves = [] if self._has_optimizer else [*leaves_of(tensors)]
         with self._differentiating(tensors, grad_tensors):
             result = original(tensors, grad_tensors, *args, **kwargs)
         if not self._has_optimizer:
-            self._expect_use(parameters, [each.grad for each in parameters])
-        elif parameters:
-            self._expect(Update(parameters))
+            self._expect_use(leaves, [each.grad for each in leaves])
+        elif self._idle:
+            self._expect(Update(_parameters_of(self._idle)))
         return result
 
     def _grad(self, original: Wrapper, outputs: Any, inputs: Any, *args: Any, **kwargs: Any) -> Any:
@@ -150,8 +152,12 @@ class Loop:
 
     # --- optimizers -----------------------------------------------------------------------------------------------
 
-    def _make_optimizer(self, original: Wrapper, *args: Any, **kwargs: Any) -> None:
-        original(*args, **kwargs)
+    def _make_optimizer(
+        self, original: Wrapper, optimizer: torch.optim.Optimizer, /, *args: Any, **kwargs: Any
+    ) -> None:
+        original(optimizer, *args, **kwargs)
+        if not self._has_stepped:
+            self._idle.append(optimizer)
         if not (self._has_optimizer or self._steps.num_reported):  # a gradient so far was a trial, and no step
             self._is_set_up = False
             self._steps.take_back()
@@ -170,6 +176,7 @@ class Loop:
             if not self._has_stepped:
                 self._steps.take_back()
             self._has_stepped = True
+            self._idle = []
             is_replaced = self._has_new_optimizer and self._steps.losses.has_any  # a client makes one for each round
             if is_replaced and self._steps.updaters:
                 self._reporter.note(NEW_OPTIMIZER)
@@ -186,7 +193,7 @@ class Loop:
             return
         self._is_set_up = True
         self._has_new_optimizer = False
-        update = Update(each for group in optimizer.param_groups for each in group["params"])
+        update = Update(_parameters_of([optimizer]))
         self._finish_device(update)
         self._steps.add_update(id(optimizer))
         self._expect(update)
@@ -214,6 +221,7 @@ class Loop:
         """Let the step last until now, if the script has updated something by hand."""
         if self._update is None:
             return
+        self._end_sending(self._update)
         has_sent = not (self._has_optimizer or self._steps.updaters) and self._watch.num_calls != self._num_calls
         if not (self._update.take() or has_sent):
             return
@@ -223,6 +231,11 @@ class Loop:
         else:
             self._steps.add_update(_BY_HAND)
 
+    def _end_sending(self, update: Update) -> None:
+        """Let the step last until now, if the script has just passed on its result, as a client uploads its model."""
+        if update.has_just_sent and self._steps.updaters:
+            self._steps.extend()
+
     def _finish_device(self, update: Update) -> None:
         """Wait until the device has computed all that it was given, and note its name."""
         for device in (each.device for each in update.parameters[:1]):
@@ -230,3 +243,7 @@ class Loop:
             if device.type == "cuda":
                 torch.cuda.synchronize(device)
                 self._reporter.news.device = f"gpu {device.index} ({torch.cuda.get_device_name(device)})"
+
+
+def _parameters_of(optimizers: list[torch.optim.Optimizer]) -> list[torch.Tensor]:
+    return [each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"]]

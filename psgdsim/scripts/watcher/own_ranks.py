@@ -31,7 +31,8 @@ def install(reporter: Reporter) -> None:
     """Take over `spawn`, and the start of each `Process` that is a rank."""
     for name in ("spawn", "start_processes"):
         around(torch.multiprocessing, name)(_spawn_here)
-    around(BaseProcess, "start")(partial(_start_here, itertools.count(), reporter))
+    local_ranks = itertools.cycle(range(int(os.environ["LOCAL_WORLD_SIZE"])))  # a script may train several times
+    around(BaseProcess, "start")(partial(_start_here, local_ranks, reporter))
 
 
 def _spawn_here(original: Wrapper, fn: Wrapper, args: Any = (), nprocs: int = 1, *more: Any, **options: Any) -> Any:

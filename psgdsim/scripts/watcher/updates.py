@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
@@ -12,6 +12,9 @@ from psgdsim.scripts.watcher.costs import tensors_in
 from psgdsim.scripts.watcher.results import address_of
 from psgdsim.scripts.watcher.values import local_part
 
+SENDS: Final = frozenset({"c10d::send", "c10d::reduce_", "c10d::allreduce_"})
+"""The calls that pass on the result of an update; gathers and barriers are more often those of a checkpoint."""
+
 
 class Update:
     """Notices when some parameters are written or replaced, and when some gradients are used.
@@ -19,6 +22,10 @@ class Update:
     Args:
         parameters: the parameters.
         gradients: their gradients, if no optimizer will use them.
+
+    Attributes:
+        has_begun: whether that has happened since the last `take`.
+        has_just_sent: whether the last operation was one of `SENDS`.
     """
 
     def __init__(self, parameters: Iterable[torch.Tensor], gradients: Iterable[torch.Tensor] = ()) -> None:
@@ -26,6 +33,7 @@ class Update:
         self._written = _storages(self.parameters)
         self._used = _storages(gradients)
         self.has_begun = False
+        self.has_just_sent = False
 
     @property
     def has_gradients(self) -> bool:
@@ -34,6 +42,7 @@ class Update:
 
     def see(self, op: Any, args: Any, kwargs: Any) -> None:
         """Look at an operation before it runs."""
+        self.has_just_sent = op.name() in SENDS
         if self.has_begun:
             return
         is_used = any(address_of(each) in self._used for each in tensors_in(args, []))
