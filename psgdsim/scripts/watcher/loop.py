@@ -22,8 +22,8 @@ from psgdsim.scripts.watcher.reporter import Reporter
 from psgdsim.scripts.watcher.steps import Steps
 from psgdsim.scripts.watcher.updates import Update, leaves_of
 
-WITHOUT_OPTIMIZER: Final = "without a torch.optim.Optimizer, a step ends once its gradients are used, or it has sent"
-IDLE_OPTIMIZER: Final = "where no optimizer steps, a step ends once the parameters have changed after backward"
+WITHOUT_OPTIMIZER: Final = "where it has no optimizer, a step ends once it has used the gradients or has communicated"
+IDLE_OPTIMIZER: Final = "where its optimizer never steps, a step ends once the parameters have changed after backward"
 NEW_OPTIMIZER: Final = "a new optimizer takes over after some steps; the steps of both are one run"
 
 MAX_DOUBTFUL: Final = 32
