@@ -84,7 +84,7 @@ def test_a_gan_for_gpus_runs_on_the_cpu_and_stops_at_its_target(tmp_path):
     expected = [[*map(float, pair)] for pair in re.findall(r"losses (\S+) (\S+)", text)]
     assert 3 < len(expected) < 1000
     assert [*zip(run.steps["loss_1"][::2], run.steps["loss_2"][::2], strict=True)] == [*map(tuple, expected[:3])]
-    assert [(call.nbytes, call.stream) for call in calls_of(run)] == [(4000, 1), (68, 0), (68, 0), (576, 0)]
+    assert [(call.nbytes, call.stream) for call in calls_of(run)] == [(68, 0), (68, 0), (576, 0), (4000, 1)]
     remarks = "\n".join(run.summary["remarks"])
     assert all(words in remarks for words in ("computes on the CPU", "torch.compile runs eagerly", "own clocks"))
 
