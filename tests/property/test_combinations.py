@@ -297,6 +297,8 @@ def test_one_worker_keeps_every_law(tmp_path, monkeypatch, capsys):
         ({"kind": "all_reduce"}, "strategy.assignment"),
         ({"kind": "d_psgd"}, "strategy.graph_seed"),
         ({"kind": "gradient_coding", "stragglers": 1, "code": "stochastic"}, "strategy.code_seed"),
+        ({"kind": "demo", "chunk": 2}, "strategy.decay"),
+        ({"kind": "sparse_loco", "density": 1.0, "bits": None}, "strategy.decay"),
         ({"kind": "fedavg"}, "strategy.drop_stragglers"),
         ({"kind": "fedavg"}, "strategy.local_state"),
         ({"kind": "fedbuff", "full_batch": True}, "strategy.drop_last"),

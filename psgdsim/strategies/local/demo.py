@@ -46,6 +46,11 @@ def _check_sizes(task: Task, _world_size: int) -> None:
             raise ValueError(f"model: expected arrays of at most {MAX_VALUES} values; got {leaf.size} in {name}")
 
 
+def _needs(*, sends_all: bool) -> Needs:
+    reason = "when each chunk is sent whole and in float32, because nothing remains"
+    return Needs(matrices=True, idle_keys={"decay": reason} if sends_all else {})
+
+
 @register_strategy("demo")
 def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | None = None) -> Strategy:
     """Exchange only the strongest frequencies of each worker's momentum: DeMo.
@@ -92,7 +97,7 @@ def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | No
         check_task=_check_sizes,
         updates=Updates(takes_signed_steps=True, is_encoded=False),
         steps=Steps(depends_on_time=False),
-        needs=Needs(matrices=True),
+        needs=_needs(sends_all=k >= chunk**2 and bits is None),
     )
 
 
@@ -148,7 +153,7 @@ def sparse_loco(
         _CHECK,
         check_task=_check_sizes,
         steps=Steps(period=period, depends_on_time=False),
-        needs=Needs(matrices=True),
+        needs=_needs(sends_all=(density == 1 or chunk == 1) and bits is None),
         updates=Updates(is_encoded=False),
     )
     return rounds.elastic(on_islands(strategy, shard), on_peer_loss, min_workers, _with_own_residual)
