@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Annotated, Final
 
 from pydantic import Field
@@ -21,6 +22,7 @@ from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.attacks import Attackers
 from psgdsim.strategies.common.peer_loss import FailOrDrop
 from psgdsim.strategies.federated.client import Clients
+from psgdsim.strategies.federated.client_program import work
 from psgdsim.strategies.federated.privacy import Privacy, PrivateServer, check_state
 from psgdsim.strategies.federated.selection import ClientSelection
 from psgdsim.strategies.federated.server import Rounds, RoundServer
@@ -174,7 +176,7 @@ def fedavg(
 def federated(clients: Clients, server: Program) -> Strategy:
     """Return a federated strategy with these clients and this server program."""
     return Strategy(
-        clients.work,
+        partial(work, clients),
         server=server,
         num_servers=1,
         is_lock_step=False,

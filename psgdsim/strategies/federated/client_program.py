@@ -1,0 +1,144 @@
+"""A federated client: on each call from the server, it trains on its local data and sends the model update.
+
+It sends None when it starts, then its replies, and finally `LEAVE`. A reply holds the call's `serial`, the encoded
+update, the change in the client's control variate if the call had one, and its loss if the server needs that.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from functools import cached_property
+from typing import Any
+
+from psgdsim.base import trees
+from psgdsim.base.lazy import np
+from psgdsim.base.types import Params
+from psgdsim.core.node import Job, Kernel, Node
+from psgdsim.core.task import Task, TrainState
+from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, ZEROS
+from psgdsim.strategies.common.workers import LEAVE, PUSH
+from psgdsim.strategies.federated.client import MODEL, Call, Clients
+from psgdsim.strategies.federated.local_steps import Settings, train
+
+
+async def work(clients: Clients, node: Node, task: Task) -> None:
+    """Run one client."""
+    with contextlib.suppress(*clients.tolerated):  # a worker exits when the server is lost
+        await _Client(node, task, clients).run()
+
+
+class _Client:
+    """The program of a worker.
+
+    Args:
+        node: its node.
+        task: the training task.
+        clients: the client settings.
+    """
+
+    def __init__(self, node: Node, task: Task, clients: Clients) -> None:
+        self._node, self._task, self._clients = node, task, clients
+        [self._server] = node.servers
+        self._counts = itertools.count(1)
+        self._is_sending = False
+        self._control: Any = None
+        self._open: tuple[Any, int, Any] | None = None  # loss, round and end time of an update of unknown staleness
+
+    async def run(self) -> None:
+        """Train whenever the server calls, until it says that the run is over."""
+        node = self._node
+        self._fresh = await node.compute(self._task.init, 0, None)
+        if self._clients.sharing.local:
+            self._restore_local()
+        self._encoder = await node.compute(self._task.init_codec, self._clients.sharing.shared(self._fresh.params))
+        if self._clients.may_be_lost:
+            await node.send(self._server, None, tag=PUSH)
+        job: Job | None = None
+        while True:
+            call = Call(*(await node.recv(self._server, tag=MODEL)).payload)
+            if job is not None:
+                await self._end(job)
+            self._end_open_step(call.staleness)
+            if call.params is None:
+                if self._clients.sends_leave:
+                    await node.send(self._server, LEAVE, tag=PUSH)
+                return
+            job = node.spawn(self._take_part(call))
+
+    def _restore_local(self) -> None:
+        """Begin with the local parameters of a resumed run; after a restart there are none."""
+        saved = self._node.saved_local()
+        self._node.keep_local(saved)
+        self._fresh = self._fresh._replace(params=trees.with_leaves(self._fresh.params, saved))
+
+    async def _end(self, job: Job) -> None:
+        """Cancel the job if it is computing; wait for it if it is sending."""
+        if self._is_sending:
+            await job.wait()
+        else:
+            job.cancel()
+
+    def _end_open_step(self, staleness: int | None) -> None:
+        """End the step of the last update, if the server has used it."""
+        if self._open is not None and staleness is not None:
+            loss, number, moment = self._open
+            self._node.record(loss=loss, staleness=staleness, version=number + staleness)
+            self._node.end_step(next(self._counts), moment)
+        self._open = None
+
+    async def _take_part(self, call: Call) -> None:
+        """Train from the call's parameters and send the update."""
+        node, task = self._node, self._task
+        self._is_sending = False
+        if call.control is not None and self._control is None:
+            self._control = await node.compute(ZEROS, call.control)
+        state, loss, control_change = await self._train(call)
+        self._is_sending = True
+        if self._clients.sharing.local:
+            self._fresh = self._fresh._replace(params=state.params)
+            node.keep_local(self._clients.sharing.kept(state.params))
+        change = await node.compute(DIFFERENCE, self._clients.sharing.shared(state.params), call.params)
+        payload, self._encoder = await node.compute(task.encode, change, self._encoder, node.rank, call.serial)
+        answer: tuple[Any, ...] = call.serial, payload
+        if control_change is not None:
+            self._control = await node.compute(MOVE, self._control, control_change)
+            answer = *answer, control_change
+        if self._clients.sends_loss:
+            answer = *answer, loss
+        with contextlib.suppress(*self._clients.tolerated):  # the receive loop sees the loss too
+            await node.send(self._server, answer, tag=PUSH)
+        if call.turn is None:
+            node.record(loss=loss, version=call.number)
+            # An extended simulation must repeat the calls that it made before its checkpoint.
+            is_scored = task.schedule.is_evaluation(call.number) or call.number in task.schedule.former_ends
+            if self._clients.sharing.local and task.measures.of_workers and is_scored:
+                node.record(**await node.compute(self._evaluate, state.params))
+            node.end_step(next(self._counts))
+        else:
+            self._open = loss, call.number, node.moment()
+
+    @cached_property
+    def _evaluate(self) -> Kernel:
+        """`(params) -> columns`: the scores of this client's personal model, which no other rank has."""
+
+        def evaluate(params: Params) -> dict[str, Any]:
+            scores = self._task.evaluator.evaluate_worker(params, self._node.rank)
+            return {f"own_{name}": np.float32(score) for name, score in scores.items()}
+
+        return Kernel("evaluate", evaluate)
+
+    async def _train(self, call: Call) -> tuple[TrainState, Any, Any]:
+        """Return the state after all local steps, their mean loss, and the change in the control variate."""
+        node, task, clients = self._node, self._task, self._clients
+        state = self._fresh._replace(params=clients.sharing.joined(call.params, self._fresh.params))
+        batches = clients.batches(task, node.world_size, node.rank, call.serial)
+        settings = Settings(
+            step=None if task.optimizer.schedule is None else call.number - 1,
+            proximal=(clients.proximal, call.params) if clients.proximal else None,
+            controls=None if call.control is None else (call.control, self._control),
+        )
+        state, loss, total = await train(node, task, clients.sharing, state, settings, batches, call.number)
+        if total is None:
+            return state, loss, None
+        return state, loss, await node.compute(task.weighted_sum, [1 / len(batches), -1.0], [total, self._control])
