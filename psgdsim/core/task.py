@@ -326,6 +326,8 @@ class Task:
             slopes, changes = _split(gradient, has_state=has_state)
             direction, opt_state = transform.update(slopes, state.opt_state, trained)
             factor = 1.0 if schedule is None else schedule.factor(state.step + 1)
+            if schedule is not None and schedule.per_array is not None:
+                direction = schedule.per_array(state.step + 1, direction)
             params = _moved(trained, state.learning_rate * factor, direction)
             if has_state:
                 # The gradient of model state is its change with the opposite sign, and no learning rate applies.

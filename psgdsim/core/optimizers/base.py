@@ -29,9 +29,12 @@ class LearningRateSchedule:
     Args:
         factor: a jittable function from the step (1-based, a scalar array or number) to the factor on the learning
             rate.
+        per_array: a jittable `(step, direction) -> direction` that scales each array further, if their rates follow
+            different curves.
     """
 
     factor: Callable[[jax.Array | int], jax.Array | float]
+    per_array: Callable[[jax.Array | int, PyTree], PyTree] | None = None
 
 
 @dataclass(frozen=True)

@@ -41,6 +41,8 @@ def cosine(
     total_steps: Count,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,
     final_factor: Annotated[float, Field(ge=0, le=1)] = 0.0,
+    *,
+    warmup_from_zero: bool = False,
 ) -> LearningRateSchedule:
     """Reduce the learning rate along half a cosine, after a linear warm-up; constant afterwards.
 
@@ -53,12 +55,14 @@ def cosine(
         total_steps: length of the schedule, warm-up included; usually the number of steps of the run.
         warmup_steps: length of the warm-up; its step s has the factor s / warmup_steps.
         final_factor: factor after the schedule has ended.
+        warmup_from_zero: whether step s of the warm-up has the factor (s - 1) / warmup_steps instead, as in
+            transformers' `get_cosine_schedule_with_warmup`.
     """
 
     def falling(progress: jax.Array) -> jax.Array:
         return final_factor + (1.0 - final_factor) * 0.5 * (1.0 + jnp.cos(jnp.pi * progress))
 
-    return _after_warmup(falling, total_steps, warmup_steps)
+    return _after_warmup(falling, total_steps, warmup_steps, is_from_zero=warmup_from_zero)
 
 
 @register_schedule("linear_decay", gives_way=True)
@@ -66,6 +70,8 @@ def linear_decay(
     total_steps: Count,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,
     final_factor: Annotated[float, Field(ge=0, le=1)] = 0.0,
+    *,
+    warmup_from_zero: bool = False,
 ) -> LearningRateSchedule:
     """Reduce the learning rate along a straight line, after a linear warm-up; constant afterwards.
 
@@ -75,20 +81,27 @@ def linear_decay(
         total_steps: length of the schedule, warm-up included; usually the number of steps of the run.
         warmup_steps: length of the warm-up; its step s has the factor s / warmup_steps.
         final_factor: factor after the schedule has ended.
+        warmup_from_zero: whether step s of the warm-up has the factor (s - 1) / warmup_steps instead, as in
+            transformers' `get_linear_schedule_with_warmup`.
     """
-    return _after_warmup(lambda progress: 1.0 - (1.0 - final_factor) * progress, total_steps, warmup_steps)
+
+    def falling(progress: jax.Array) -> jax.Array:
+        return 1.0 - (1.0 - final_factor) * progress
+
+    return _after_warmup(falling, total_steps, warmup_steps, is_from_zero=warmup_from_zero)
 
 
 def _after_warmup(
-    falling: Callable[[jax.Array], jax.Array], total_steps: int, warmup_steps: int
+    falling: Callable[[jax.Array], jax.Array], total_steps: int, warmup_steps: int, *, is_from_zero: bool
 ) -> LearningRateSchedule:
     """Return a linear warm-up, followed by a function of the progress from 0 to 1."""
     if warmup_steps >= total_steps:
         raise ValueError(f"warmup_steps: expected fewer than total_steps ({total_steps}); got {warmup_steps}")
+    lag = int(is_from_zero and warmup_steps > 0)
 
     def value(step: jax.Array | int) -> jax.Array:
         progress = jnp.clip((jnp.asarray(step) - 1 - warmup_steps) / (total_steps - warmup_steps), 0.0, 1.0)
-        return jnp.minimum(falling(progress), jnp.asarray(step) / max(warmup_steps, 1))
+        return jnp.minimum(falling(progress), (jnp.asarray(step) - lag) / max(warmup_steps, 1))
 
     return LearningRateSchedule(value)
 

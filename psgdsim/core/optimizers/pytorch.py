@@ -1,0 +1,224 @@
+"""PyTorch's optimizers and schedulers, translated into psgdsim's."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from psgdsim.base import trees
+from psgdsim.base.lazy import jax, jnp, np, optax
+from psgdsim.base.log import logger
+from psgdsim.base.types import Array, PyTree
+from psgdsim.core.optimizers.adaptive import adadelta, adagrad, adam, adamw, rmsprop
+from psgdsim.core.optimizers.arrays import Arrays, PerArray
+from psgdsim.core.optimizers.base import LearningRateSchedule, Optimizer
+from psgdsim.core.optimizers.plain import momentum, sgd
+
+ParamGroup = Mapping[str, Any]
+
+UNSUPPORTED: Final = ("amsgrad", "dampening", "differentiable", "maximize")
+"""Options that must be off."""
+
+STAYS: Final = -1
+"""The group of parameters that the optimizer does not hold."""
+
+
+def translated(optimizer: Any, scheduler: Any, names: Mapping[int, str]) -> Optimizer:
+    """Return the optimizer that makes the steps of one of PyTorch's.
+
+    Note:
+        PyTorch skips a parameter that the loss does not use. Here its gradient is 0, so decay and momentum apply.
+
+    Args:
+        optimizer: a `torch.optim.Optimizer` that has made no step.
+        scheduler: its `LRScheduler`, which steps after each step of the optimizer, or None. The result keeps it, and
+            advances it as far as a run gets; the caller must not use either object again.
+        names: the key of each of the model's parameters, by its `id`. Those that the optimizer lacks do not change.
+
+    Raises:
+        ValueError: the class, an option or the scheduler has no exact translation.
+    """
+    groups = optimizer.param_groups
+    rules = [_rule(optimizer, group) for group in groups]
+    places = _places(groups, names)
+    rates = [float(group.get("initial_lr", group["lr"]) if scheduler else group["lr"]) for group in groups]
+    rate = max(rates) or 1.0
+    schedule = None if scheduler is None else _schedule(_Rates(optimizer, scheduler), rate, places)
+    if len(groups) == 1 and STAYS not in places.values() and (scheduler or rates[0]):
+        return replace(rules[0], learning_rate=rate, schedule=schedule)
+    shares = [1.0 if scheduler else each / rate for each in rates]
+    transform = PerArray(partial(_by_group, rules, shares, places))
+    is_plain, is_like_adam = all(rule.is_plain_sgd for rule in rules), rules[0].is_like_adam
+    return Optimizer(rate, transform, schedule, is_structured=True, is_plain_sgd=is_plain, is_like_adam=is_like_adam)
+
+
+def _sgd(group: ParamGroup) -> Optimizer:
+    if not group["momentum"]:
+        return sgd(1.0, **_numbers(group, "weight_decay"))
+    return momentum(1.0, nesterov=group["nesterov"], **_numbers(group, "momentum", "weight_decay"))
+
+
+def _adam(group: ParamGroup, *, is_decoupled: bool = False) -> Optimizer:
+    factory: Callable[..., Optimizer] = adamw if is_decoupled or group.get("decoupled_weight_decay") else adam
+    b1, b2 = map(float, group["betas"])
+    return factory(b1=b1, b2=b2, **_numbers(group, "eps", "weight_decay"))
+
+
+def _rmsprop(group: ParamGroup) -> Optimizer:
+    return rmsprop(centered=group["centered"], **_numbers(group, "alpha", "eps", "momentum", "weight_decay"))
+
+
+def _adagrad(group: ParamGroup) -> Optimizer:
+    plain, decay = adagrad(**_numbers(group, "initial_accumulator_value", "eps", "weight_decay")), group["lr_decay"]
+
+    def decaying(arrays: Arrays) -> optax.GradientTransformation:
+        return optax.chain(plain.for_layout(arrays.layout), optax.scale_by_schedule(lambda n: 1 / (1 + n * decay)))
+
+    return replace(plain, transform=PerArray(decaying)) if decay else plain
+
+
+def _adadelta(group: ParamGroup) -> Optimizer:
+    return adadelta(**_numbers(group, "rho", "eps", "weight_decay"))
+
+
+RULES: Final[dict[str, Callable[[ParamGroup], Optimizer]]] = {
+    "SGD": _sgd,
+    "Adam": _adam,
+    "AdamW": partial(_adam, is_decoupled=True),
+    "RMSprop": _rmsprop,
+    "Adagrad": _adagrad,
+    "Adadelta": _adadelta,
+}
+"""The classes of `torch.optim` that have a translation. Its Adafactor and Muon make other steps than psgdsim's."""
+
+
+def _numbers(group: ParamGroup, *keys: str) -> dict[str, Any]:
+    return {key: float(group[key]) for key in keys}
+
+
+def _rule(optimizer: Any, group: ParamGroup) -> Optimizer:
+    """Return the optimizer of one group, whose learning rate is yet to be set."""
+    import torch
+
+    kind = type(optimizer)
+    name = kind.__name__
+    if name not in RULES or kind is not getattr(torch.optim, name):
+        known = ", ".join(RULES)
+        raise ValueError(f"expected one of torch.optim's {known}, and no subclass; got {kind.__module__}.{name}")
+    for option in UNSUPPORTED:
+        if group.get(option):
+            raise ValueError(f"{name}: expected no {option}, which has no translation; got {option}={group[option]}")
+    if optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks:  # noqa: SLF001
+        raise ValueError(f"{name}: expected no hooks, which have no translation; got a hook on its step")
+    if any(state and float(state.get("step", 1)) for state in optimizer.state.values()):
+        raise ValueError(f"{name}: expected a new optimizer; got one with the state of earlier steps")
+    if name == "Adagrad":
+        # PyTorch fills the sums of all groups from the constructor's argument.
+        group = {**group, "initial_accumulator_value": optimizer.defaults["initial_accumulator_value"]}
+    return RULES[name](group)
+
+
+def _places(groups: Sequence[ParamGroup], names: Mapping[int, str]) -> dict[str, int]:
+    """Return the index of each parameter's group, by its key."""
+    places = dict.fromkeys(names.values(), STAYS)
+    for index, group in enumerate(groups):
+        for parameter in group["params"]:
+            if id(parameter) in names:
+                places[names[id(parameter)]] = index
+            elif parameter.requires_grad:
+                raise ValueError(
+                    f"param_groups[{index}]: expected parameters of the module that the function is given; "
+                    f"got another tensor, of shape {list(parameter.shape)}"
+                )
+    return places
+
+
+def _groups_of(places: Mapping[str, int], tree: PyTree) -> Any:
+    """Label each array with its group. Arrays of another model, as with `timed_as`, belong to the first."""
+    return trees.map_named(lambda name, _leaf: places.get(name, 0), tree)
+
+
+def _by_group(
+    rules: Sequence[Optimizer], shares: Sequence[float], places: Mapping[str, int], arrays: Arrays
+) -> optax.GradientTransformation:
+    parts = {str(STAYS): optax.set_to_zero()}
+    for index, (rule, share) in enumerate(zip(rules, shares, strict=True)):
+        parts[str(index)] = optax.chain(rule.for_layout(arrays.layout), optax.scale(share))
+    return optax.partition(parts, lambda tree: jax.tree.map(str, _groups_of(places, tree)))
+
+
+class _Rates:
+    """The learning rates that a scheduler gives to each group, tabulated as far as they are asked for.
+
+    No length is known in advance: a run may end by time, be extended, or count a worker's local steps.
+    """
+
+    def __init__(self, optimizer: Any, scheduler: Any) -> None:
+        _check_scheduler(scheduler, optimizer)
+        self._groups, self._scheduler = optimizer.param_groups, scheduler
+        self._options = self._read_options()
+        self._table = [self._read()]
+        self._has_ended = False
+        self.num_groups = len(self._groups)
+        optimizer._opt_called = True  # noqa: SLF001 - or the scheduler warns that it steps before the optimizer
+        self._advance()  # refuses most schedulers that set other options, before a run starts
+
+    def __call__(self, steps: Array) -> np.ndarray:
+        """Return the rates of steps, which count from 1, with the groups along a new last axis."""
+        steps = np.asarray(steps)
+        while len(self._table) < steps.max() and not self._has_ended:
+            self._advance()
+        rows = [self._table[step - 1] for step in steps.clip(1, len(self._table)).ravel()]
+        return np.array(rows, np.float32).reshape(*steps.shape, self.num_groups)
+
+    def _advance(self) -> None:
+        name = type(self._scheduler).__name__
+        try:
+            self._scheduler.step()
+        except Exception as error:
+            if len(self._table) == 1:
+                raise ValueError(f"{name}: expected step() to work without arguments; got {error!r}") from error
+            logger.warning(f"{name} ends after step {len(self._table)} ({error}); later steps keep its last rate")
+            self._has_ended = True
+            return
+        for before, now in zip(self._options, self._read_options(), strict=True):
+            if changed := [key for key in before if now[key] != before[key]]:
+                raise ValueError(f"{name}: expected it to set only learning rates; it also sets {changed[0]}")
+        self._table.append(self._read())
+
+    def _read(self) -> list[float]:
+        return [float(group["lr"]) for group in self._groups]
+
+    def _read_options(self) -> list[dict[str, str]]:
+        return [{key: repr(group[key]) for key in group.keys() - {"params", "lr"}} for group in self._groups]
+
+
+def _check_scheduler(scheduler: Any, optimizer: Any) -> None:
+    import torch
+
+    name = type(scheduler).__name__
+    if isinstance(scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
+        raise ValueError(f"expected a scheduler that depends only on the step; got {name}, which follows a metric")
+    if getattr(scheduler, "optimizer", None) is not optimizer:
+        raise ValueError(f"expected an LRScheduler of the optimizer beside it, or None; got {name}, which is not")
+    if getattr(scheduler, "cycle_momentum", False):
+        raise ValueError(f"{name}: expected it to set only learning rates; write cycle_momentum=False")
+    for inner in getattr(scheduler, "_schedulers", ()):
+        _check_scheduler(inner, optimizer)
+
+
+def _schedule(table: _Rates, rate: float, places: Mapping[str, int]) -> LearningRateSchedule:
+    """Return the schedule of the largest rate, which gives each group its share of that."""
+
+    def rates_at(step: jax.Array | int) -> Any:
+        result = jax.ShapeDtypeStruct((table.num_groups,), np.float32)  # type: ignore[no-untyped-call]
+        return jax.pure_callback(table, result, jnp.asarray(step, np.int32), vmap_method="expand_dims")
+
+    def per_array(step: jax.Array | int, direction: PyTree) -> Any:
+        rates = rates_at(step)
+        shares = jnp.where(rates.max() > 0, rates / rates.max(), 0.0)
+        return jax.tree.map(lambda group, leaf: shares[group] * leaf, _groups_of(places, direction), direction)
+
+    return LearningRateSchedule(lambda step: rates_at(step).max() / rate, per_array if table.num_groups > 1 else None)
