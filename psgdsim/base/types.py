@@ -7,7 +7,7 @@ computed later. The names say what a function expects.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 Array: TypeAlias = Any
 """One array: of jax, of numpy, or a simulator's handle to one."""
@@ -42,3 +42,6 @@ class Reader(NamedTuple):
 
 Personal: TypeAlias = "dict[int, dict[str, Any]]"
 """The parameters that workers keep for themselves: by rank, and then by name."""
+
+WORKER_STATE: Final = ".state"
+"""Among those, the name of the bytes that a model's own training code keeps between rounds."""

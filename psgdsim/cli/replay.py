@@ -45,7 +45,7 @@ def _print_facts(found: Replay) -> None:
         "hashes": f"{found.num_hashed} results, all equal" if found.num_hashed else "not recorded",
         "messages": f"{found.num_messages}, all with equal checksums",
         "lost": ", ".join(lost) if found.is_complete else "",
-        "train loss": ", ".join(f"{row['train_loss']:.6g}" for row in found.metrics),
+        "train loss": ", ".join(f"{row['train_loss']:.6g}" for row in found.metrics if row["train_loss"] is not None),
         "parameters": f"sha256 {found.params_sha256[:16]}" + ", those of the run, bit for bit" * found.is_complete,
     }
     for name, value in rows.items():

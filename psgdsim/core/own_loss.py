@@ -39,8 +39,8 @@ class OwnLossEvaluator(Evaluator):
     def _usable(self, ids: np.ndarray) -> np.ndarray:
         return ids[: len(ids) - len(ids) % self._loss.rows] if self._loss.needs_full_batches else ids
 
-    def _most_rows(self, inputs: Array) -> int:  # noqa: ARG002
-        return self.max_rows or MAX_STREAMED
+    def _most_rows(self, inputs: Array) -> int:
+        return super()._most_rows(inputs) if self._loss.is_whole else self.max_rows or MAX_STREAMED
 
     def _gradient_batches(self, _params: Params, ids: np.ndarray) -> list[np.ndarray]:
         ids, rows = self._usable(ids), self._loss.rows

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from psgdsim.base.home_thread import at_home
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.tables import cells
 from psgdsim.data.memory import address_limit
@@ -41,6 +42,9 @@ class Drawn(Streamed):
 
     Anything else that is asked of them as an array reads them all.
     """
+
+    def __getitem__(self, ids: Any) -> np.ndarray:
+        return at_home(functools.partial(super().__getitem__, ids))
 
     def __array__(self, dtype: Any = None, copy: bool | None = None) -> np.ndarray:  # noqa: FBT001 (numpy's protocol)
         return np.asarray(self[:], dtype)

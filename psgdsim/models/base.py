@@ -75,6 +75,8 @@ class Problem(NamedTuple):
 
     A model with its own loss gets one batch of samples, and any other gets two. `is_binary()` says whether all
     targets are 0 or 1, and `read_tokenizer()` returns the data's `tokenizers.Tokenizer`, if it has one.
+    `train_rows` has all training inputs and targets. `between_steps` says why a worker's round cannot be one call of
+    the model's own code, and is None if it can.
     """
 
     inputs: Any
@@ -91,6 +93,8 @@ class Problem(NamedTuple):
     pixel_moments: tuple[Any, Any] = (0.0, 1.0)
     has_masks: bool = False
     ignores_template: bool = False
+    train_rows: tuple[Any, Any] = (None, None)
+    between_steps: str | None = "the model is used without a strategy"
 
     @property
     def has_batches(self) -> bool:
@@ -107,12 +111,60 @@ class OwnLoss(NamedTuple):
         scores: `(params, inputs, targets) -> values`: for `loss` and each further name, the value of each sample's
             batch in an evaluation.
         needs_full_batches: whether it takes no fewer samples than `rows`.
+        is_whole: whether the user's `evaluate` computes the values, from a whole split at once.
+        has_loss: whether `loss` is among the values.
     """
 
     goals: Mapping[str, Any]
     rows: int
     scores: Callable[[Params, Any, Any], dict[str, Any]]
     needs_full_batches: bool = False
+    is_whole: bool = False
+    has_loss: bool = True
+
+
+class Turn(NamedTuple):
+    """One round of one worker.
+
+    Attributes:
+        rank: the worker.
+        world_size: the number of workers.
+        round: the round's number, from 1.
+        serial: a number that differs in each of this worker's rounds; it selects the random numbers.
+        is_fresh: whether each round has a new optimizer, whose schedule counts rounds.
+        step: the steps that the schedule has counted before.
+        learning_rate: the scenario's learning rate at the next step.
+    """
+
+    rank: int
+    world_size: int
+    round: int
+    serial: int
+    is_fresh: bool = False
+    step: int = 0
+    learning_rate: float = 0.0
+
+
+class Report(NamedTuple):
+    """The batches that a round has taken, as runs of `(size, number)`, and the numbers that it has returned."""
+
+    taken: list[tuple[int, int]]
+    values: dict[str, float]
+
+
+class OwnRound(NamedTuple):
+    """A worker's whole round, which the user's PyTorch code makes.
+
+    Attributes:
+        begin: announces the next call of `end`, with its arguments; it may then run in the background.
+        end: `(params, state, [ids, ...], Turn) -> (params, state, report)`. The state is a vector of bytes, at first
+            empty, and the report is a `Report` in MessagePack.
+        is_optimizer: whether the code is only an optimizer: it then takes each batch once, and the state is its own.
+    """
+
+    begin: Callable[..., None]
+    end: Callable[..., tuple[Params, Any, Any]]
+    is_optimizer: bool
 
 
 @dataclass(frozen=True, eq=False)
@@ -136,6 +188,9 @@ class Prepared:
         frozen: `() -> arrays`, the frozen parameters and the constant buffers by name, which a run does not save.
         token_scores: `(params, inputs, targets) -> (losses, hits)` of each target that is not -1, in the targets'
             shape; it needs less memory than the outputs.
+        own_round: the user's code for a worker's local steps, which then replaces gradients and the optimizer.
+        optimizer: `(learning_rate) -> (optimizer, scheduler, names by id)`, the user's PyTorch objects, which replace
+            the scenario's optimizer.
     """
 
     num_trained: int
@@ -151,6 +206,8 @@ class Prepared:
     work: Callable[[], Mapping[str, int]] | None = None
     frozen: Callable[[], Mapping[str, Any]] = dict
     token_scores: Callable[[Params, jax.Array, jax.Array], tuple[jax.Array, jax.Array]] | None = None
+    own_round: OwnRound | None = None
+    optimizer: Callable[[float], tuple[Any, Any, Mapping[int, str]]] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -174,6 +231,8 @@ class Facts:
         layout: the axis of the outputs in each array, if it is not the last, and which arrays are embeddings.
         classifies_texts: whether it computes on each token of a sample, as a language model does, to predict one class.
         blocks: the number and the width of its transformer blocks, from which the cost of attention follows.
+        of_optimizer: the keys of the scenario's `optimizer` that its own training code uses; None if it has no such
+            code.
     """
 
     expected_loss: Callable[[Params], jax.Array] | None = None
@@ -188,6 +247,7 @@ class Facts:
     layout: Layout = field(default_factory=Layout)
     classifies_texts: bool = False
     blocks: tuple[int, int] | None = None
+    of_optimizer: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -292,6 +352,11 @@ class Model:
     def own_loss(self) -> OwnLoss | None:
         """The user's loss, once the model is built for its data."""
         return None if self.setup.prepared is None else self.setup.prepared.own_loss
+
+    @property
+    def own_round(self) -> OwnRound | None:
+        """The user's code for a worker's local steps, once the model is built for its data and its strategy."""
+        return None if self.setup.prepared is None else self.setup.prepared.own_round
 
     @property
     def host(self) -> Host | None:

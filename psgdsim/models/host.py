@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
+
+from psgdsim.base.lazy import np
 
 PROCESSES_VARIABLE: Final = "PSGDSIM_TORCH_PROCESSES"
 """Names the environment variable with the most processes that compute a simulation's PyTorch model."""
@@ -13,12 +15,24 @@ PROCESSES_VARIABLE: Final = "PSGDSIM_TORCH_PROCESSES"
 class Call(NamedTuple):
     """One call of a function, which reads some named arrays and fills others.
 
-    It may change inputs that are writable.
+    It may change inputs that are writable. For an output that is None, it puts an array of any size there. `worker` is
+    the rank whose round it is.
     """
 
     function: str
     inputs: dict[str, Any]
     outputs: dict[str, Any]
+    worker: int | None = None
+
+
+class Elsewhere(Protocol):
+    """A driver's own way to make the calls of a `Host`, which documents the methods."""
+
+    def run(self, calls: Sequence[Call]) -> None: ...  # noqa: D102
+
+    def begin(self, call: Call) -> None: ...  # noqa: D102
+
+    def end(self, call: Call) -> Call: ...  # noqa: D102
 
 
 @dataclass(eq=False)
@@ -37,12 +51,31 @@ class Host:
     device: str = "cpu"
     num_threads: int = 1
     can_fork: bool = False
-    elsewhere: Callable[[Sequence[Call]], None] | None = None
+    elsewhere: Elsewhere | None = None
 
     def run(self, calls: Sequence[Call]) -> None:
         """Make calls that do not depend on each other, and return when all have ended."""
         if self.elsewhere is not None:
-            self.elsewhere(calls)
+            self.elsewhere.run(calls)
             return
         for call in calls:
             self.compute(call)
+
+    def begin(self, call: Call) -> None:
+        """Announce the next call of a worker, so that a driver may make it in the background."""
+        if self.elsewhere is not None:
+            self.elsewhere.begin(call)
+
+    def end(self, call: Call) -> dict[str, Any]:
+        """Return the outputs of a worker's call, which `begin` may have announced."""
+        if self.elsewhere is not None:
+            return self.elsewhere.end(call).outputs
+        self.compute(call)
+        return call.outputs
+
+
+def read_only(array: Any) -> Any:
+    """Return an array as an input that a call does not change."""
+    view = np.asarray(array).view()
+    view.flags.writeable = False
+    return view

@@ -126,7 +126,7 @@ def _chosen_params(run: RunResult, client: int | None, *, best: bool) -> Params:
         raise ScenarioError("expected either the best model or a client's; a run keeps only the last personal models")
     if client is not None:
         return run.client_params(client)
-    if (run.folder / personal.FILE).exists():
+    if (file := run.folder / personal.FILE).exists() and personal.parameters_of(personal.read(file)):
         client_flag = for_caller("--client", "client=")
         logger.warning(
             f"the server's model has the initial values of local_parameters; {client_flag} saves a personal one"

@@ -11,6 +11,7 @@ from psgdsim.base.errors import nearest
 from psgdsim.core.metrics.base import GOALS, RESERVED, Goal, Metric
 from psgdsim.core.metrics.measures import Measures
 from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.privacy import EPSILON
 from psgdsim.models.sized import transformer_shape
 from psgdsim.scenario.codec_facts import own_facts
@@ -69,27 +70,29 @@ def _broken_stop_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
 
 def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     """Yield the offending path and the message for each problem."""
-    optimizer, strategy = scenario.optimizer.build(), scenario.strategy.build()
+    if scenario.model.build().facts.of_optimizer is None:
+        yield from misfits_of_optimizer(scenario, scenario.optimizer.build(), repr(scenario.optimizer.kind))
+    yield from _misfits_of_model(scenario)
+    yield from _misfits_of_large_model(scenario)
+    yield from misfits_of_evaluation(scenario, scenario.model.build())
+
+
+def misfits_of_optimizer(scenario: Scenario, optimizer: Optimizer, name: str) -> Iterator[tuple[Path, str]]:
+    """Yield the reasons why the scenario's strategy cannot use an optimizer."""
+    strategy = scenario.strategy.build()
     if optimizer.to_average is not None and not strategy.models.evaluates_average:
         yield (
             ("optimizer",),
-            f"{scenario.optimizer.kind!r} is evaluated at an average in its state: expected a strategy that reports "
+            f"{name} is evaluated at an average in its state: expected a strategy that reports "
             f"it, such as all_reduce, coded_shuffle or gradient_coding; got {scenario.strategy.kind!r}",
         )
     if strategy.needs.sgd and not optimizer.is_plain_sgd:
         yield (
             ("optimizer",),
-            f"expected sgd with strategy {scenario.strategy.kind!r}, which keeps its moments by itself; got "
-            f"{scenario.optimizer.kind!r}",
+            f"expected sgd with strategy {scenario.strategy.kind!r}, which keeps its moments by itself; got {name}",
         )
     if optimizer.is_structured and strategy.models.is_sharded:
-        yield (
-            ("optimizer",),
-            f"{scenario.optimizer.kind!r} needs whole arrays: expected one server; got {strategy.num_servers}",
-        )
-    yield from _misfits_of_model(scenario)
-    yield from _misfits_of_large_model(scenario)
-    yield from misfits_of_evaluation(scenario, scenario.model.build())
+        yield ("optimizer",), f"{name} needs whole arrays: expected one server; got {strategy.num_servers}"
 
 
 def misfits_of_evaluation(scenario: Scenario, model: Model) -> Iterator[tuple[Path, str]]:
@@ -151,7 +154,8 @@ def measures_of(scenario: Scenario, model: Model) -> Measures:
     columns = {f"{split}_{name}": goal for name, goal in own.items() for split in ("train", "test")}
     of_loss, of_workers = {name: goal for name, goal in columns.items() if name not in GOALS}, []
     if scenario.evaluate.per_worker:
-        of_workers = ["test_loss", *(["test_accuracy"] if model.has_accuracy else [])]
+        of_workers = ["test_loss"] if model.own_loss is None or model.own_loss.has_loss else []
+        of_workers += ["test_accuracy"] if model.has_accuracy else []
         of_workers += [name for name in of_loss if name.startswith("test_")]
         of_workers += [name for name, metric in metrics.items() if metric.score is not None]
     have_own_models = not strategy.models.is_replicated and 0 in strategy.counting_ranks(scenario.world_size)

@@ -28,6 +28,7 @@ from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, load_data, partition_of
+from psgdsim.scenario.building.own_training import optimizer_of, own_training_lines
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
 from psgdsim.scenario.building.timed_as import LargeModel, compute_by_size, describe, describe_compression, large_model
 from psgdsim.scenario.checks import goals_of, measures_of
@@ -166,7 +167,8 @@ class Experiment:
     def lines(self) -> list[str]:
         """Return what a user should know about the data, the model, the measures and the faults before a run."""
         task, of_faults = self.task, [line for fault in self.faults for line in fault.lines()]
-        parts = [*data_lines(task.dataset), *task.model.lines(), *task.measures.lines(), *privacy_lines(task)]
+        of_model = [*task.model.lines(), *own_training_lines(self.scenario, task.model)]
+        parts = [*data_lines(task.dataset), *of_model, *task.measures.lines(), *privacy_lines(task)]
         return [*parts, *of_faults, *self._trace_lines()]
 
     def _trace_lines(self) -> list[str]:
@@ -182,6 +184,11 @@ class Experiment:
             self.task.init.function(offset, None).params
             for offset in self.strategy.models.seed_offsets(self.world_size)
         ]
+
+    @property
+    def keeps_local(self) -> bool:
+        """Whether a server's workers may pass something to `Node.keep_local`: parameters, or the state of `train=`."""
+        return self.strategy.models.is_personal or (self.is_server_driven and self.task.model.own_round is not None)
 
     def personal_models(self, models: Sequence[Params], personal: Personal) -> dict[int, list[Params]]:
         """Return each worker's models: the server's, with the worker's local parameters if it has any."""
@@ -277,7 +284,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         model=model,
         dataset=dataset,
         partition=partition,
-        optimizer=scenario.optimizer.build(),
+        optimizer=optimizer_of(scenario, model),
         codec=scenario.codec.build(),
         seed=scenario.seed,
         global_rows=scenario.global_rows,

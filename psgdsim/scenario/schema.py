@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Annotated, Any, ClassVar, Final, Literal
 
@@ -280,6 +281,20 @@ class RealMode(Section):
         return range(int(first), int(last or first) + 1)
 
 
+DEFAULT_OPTIMIZER: Final[dict[str, Any]] = {"kind": "sgd", "learning_rate": 0.001}
+"""The `optimizer` of a scenario whose model brings its own; PyTorch has the same default learning rate."""
+
+
+def _with_optimizer(data: Any) -> Any:
+    """Complete the raw data of a scenario whose model brings its own optimizer."""
+    if not isinstance(data, Mapping) or "optimizer" in data:
+        return data
+    with contextlib.suppress(ValueError, PsgdsimError):  # the model's own field reports it
+        if read_spec(FAMILIES["models"], data.get("model")).build().facts.of_optimizer is not None:
+            return {**data, "optimizer": DEFAULT_OPTIMIZER}
+    return data
+
+
 class Scenario(Section):
     """The complete description of one experiment, the same in both modes."""
 
@@ -308,7 +323,7 @@ class Scenario(Section):
         sets_batch_time=True,
     )
     optimizer: Annotated[PartSpec, SpecOf(FAMILIES["optimizers"])] = key(
-        "values", "how gradients update the parameters"
+        "values", "how gradients update the parameters; optional for a PyTorch model with train= or optimizer="
     )
     strategy: Annotated[PartSpec, SpecOf(FAMILIES["strategies"])] = key(
         "values", "how the workers train together", is_planned=True
@@ -453,7 +468,7 @@ class Scenario(Section):
     @model_validator(mode="before")
     @classmethod
     def _completed(cls, data: Any) -> Any:
-        return with_stand_ins(data)
+        return _with_optimizer(with_stand_ins(data))
 
     @model_serializer(mode="wrap")
     def _as_written(self, write_all: SerializerFunctionWrapHandler) -> dict[str, Any]:

@@ -182,18 +182,24 @@ class Simulation:
         for node in self.distinct_nodes:
             node.log.keeps_rows &= keeps_series
         host = self.experiment.task.model.host if self.has_values else None
-        with rare_collections(self.experiment.num_ranks), forking(host):
+        with rare_collections(self.experiment.num_ranks), forking(host) as simulating:
             try:
                 with signals_to(self.failure.interrupt):
-                    self.begin()
-                    self._process_events()
-                    if self.failure.error is None and self.members.limit_pause():
-                        self._process_events()
-                self._stop()
-                return self._outcome(keeps_series=keeps_series)
+                    simulating(self._run_events)
+                return simulating(lambda: self._finish(keeps_series=keeps_series))
             finally:
                 if isinstance(self.values, Ahead):
                     self.values.close()
+
+    def _run_events(self) -> None:
+        self.begin()
+        self._process_events()
+        if self.failure.error is None and self.members.limit_pause():
+            self._process_events()
+
+    def _finish(self, *, keeps_series: bool) -> Outcome:
+        self._stop()
+        return self._outcome(keeps_series=keeps_series)
 
     def begin(self) -> None:
         """Start everything; changes and faults at time 0 take effect before any time passes."""

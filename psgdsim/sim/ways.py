@@ -194,6 +194,7 @@ VECTORIZED: Final = Way(
         Condition("two or more workers in lock step", lambda run: run.strategy.is_lock_step and run.world_size > 1),
         _OWN_CLOCK,
         _MAY_ROUND,
+        Condition("no rounds in the model's own PyTorch code", lambda run: run.task.model.own_round is None),
         Condition(
             "`execution: batched`; no `faults`, `changes` or `checkpoint.write_rate`; "
             "with a server no `codec_rate`, `server_rate` or "

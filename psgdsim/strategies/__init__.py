@@ -22,6 +22,7 @@ from psgdsim.strategies.common.attacks import Attack as Attack
 from psgdsim.strategies.common.attacks import register_attack as register_attack
 from psgdsim.strategies.common.elastic import RESET as RESET
 from psgdsim.strategies.common.elastic import elastic as elastic
+from psgdsim.strategies.common.own_rounds import OwnRounds as OwnRounds
 from psgdsim.strategies.common.postprocessing import postprocessed as postprocessed
 from psgdsim.strategies.federated.fedavg import fedavg as fedavg
 from psgdsim.strategies.federated.fedbuff import fedasync as fedasync

@@ -34,6 +34,8 @@ class Steps:
             simulation without values may then skip steps.
         redundancy: the number of workers that compute each sample; throughput counts a sample once. With None, a
             worker that computes several blocks in one call is taken to share them with others, and the run says so.
+        between_steps: what it does with a worker's single steps, for the refusal of a model with `train=`. None if it
+            does nothing, and its workers hand whole rounds of such a model to `OwnRounds`.
     """
 
     period: int = 1
@@ -44,6 +46,7 @@ class Steps:
     batch_sizes: Callable[[Task, int], Sequence[Sequence[int]]] | None = None
     repeats_from: int | None = None
     redundancy: int | None = None
+    between_steps: str | None = "acts on single steps"
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):

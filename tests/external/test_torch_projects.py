@@ -17,6 +17,7 @@ import psgdsim
 from psgdsim.base.global_rng import seeded
 from psgdsim.data.pytorch.samples import Samples
 from psgdsim.models.host import PROCESSES_VARIABLE
+from psgdsim.models.pytorch.network import Network
 from psgdsim.scenario import read
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.reading.objects import WithObjects, given_objects
@@ -85,7 +86,7 @@ class Project:
 @pytest.fixture
 def batches(monkeypatch):
     """The samples and the seed of each gradient that is computed from now on."""
-    found, read, grad, last = [], Samples.read, torch.autograd.grad, []
+    found, read, grad, last = [], Samples.read, Network.gradient, []
 
     def reading(samples, places):
         last[:] = list(places), torch.initial_seed()
@@ -93,7 +94,7 @@ def batches(monkeypatch):
 
     monkeypatch.setenv(PROCESSES_VARIABLE, "1")
     monkeypatch.setattr(Samples, "read", reading)
-    monkeypatch.setattr(torch.autograd, "grad", lambda *given, **keys: found.append(last[:]) or grad(*given, **keys))
+    monkeypatch.setattr(Network, "gradient", lambda *given: found.append(last[:]) or grad(*given))
     return found
 
 

@@ -115,7 +115,7 @@ def _of_each_rank(call: Call) -> Iterator[Call]:
         yield call
         return
     for rank in range(len(next(iter(call.outputs.values())))):
-        inputs, outputs = ({name: each[rank % len(each), ...] for name, each in some.items()} for some in call[1:])
+        inputs, outputs = ({name: each[rank % len(each), ...] for name, each in some.items()} for some in call[1:3])
         yield from _of_each_rank(Call(call.function, inputs, outputs))
 
 

@@ -25,6 +25,8 @@ from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.layout import layout_of
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.own_loss import WithOwnLoss, own_loss_of
+from psgdsim.models.pytorch.own_optimizer import MakeOptimizer, made, round_with
+from psgdsim.models.pytorch.rounds import own_round_of
 from psgdsim.models.pytorch.tensors import torch
 from psgdsim.models.pytorch.work import multiplications
 from psgdsim.models.tuning import listed
@@ -50,8 +52,11 @@ def prepared(
     problem: Problem,
     create: Callable[[Problem], Network],
     fit: Callable[[Model, Network], Model] = lambda model, _: model,
+    optimizer: MakeOptimizer | None = None,
 ) -> Model:
     """Create a model's network, and return the model with its functions; `fit` may choose another loss for it.
+
+    The user's `optimizer` makes the local steps if the strategy allows that, and is otherwise left to be translated.
 
     Raises:
         ValueError: PyTorch is missing, or the module fails or does not fit the data or the model's `tuning`.
@@ -68,6 +73,8 @@ def prepared(
             else:
                 model = fit(model, network)
                 _check_outputs(model, network)
+            if optimizer is not None:
+                made(optimizer, network.module, 1.0)
         host = _host(network)
     except PsgdsimError:
         raise
@@ -77,7 +84,25 @@ def prepared(
         raise ValueError(
             str(error) if is_ours else f"{type(error).__name__}: {error}".splitlines()[0] + where
         ) from error
-    return _with_functions(model, network, host)
+    return _with_training(_with_functions(model, network, host), network, host, optimizer)
+
+
+def _with_training(model: Model, network: Network, host: Host, optimizer: MakeOptimizer | None) -> Model:
+    """Return the model with the user's code for its steps."""
+
+    def objects(learning_rate: float) -> tuple[Any, Any, dict[int, str]]:
+        assert optimizer is not None
+        return *made(optimizer, network.module, learning_rate), {id(each): n for n, each in network.trained.items()}
+
+    facts = model.setup.prepared
+    assert facts is not None
+    if optimizer is not None and network.problem.between_steps is None:
+        network.round = round_with(optimizer, network)
+    if network.round is not None:
+        facts = replace(facts, own_round=own_round_of(network, host, is_optimizer=optimizer is not None))
+    elif optimizer is not None:
+        facts = replace(facts, optimizer=objects)
+    return replace(model, setup=replace(model.setup, prepared=facts))
 
 
 def _check_parameters(network: Network) -> None:
@@ -104,11 +129,10 @@ def _check_outputs(model: Model, network: Network) -> None:
 def _host(network: Network) -> Host:
     is_on_cpu = network.device.type == "cpu"
     is_repeatable = not is_on_cpu or _is_repeatable(network)
+    if not is_repeatable and network.must_repeat:
+        raise ValueError(network.not_repeatable)
     if not is_repeatable:
-        network.warnings.append(
-            "two calls with the same parameters, samples and seed differ, so the run cannot be repeated and uses one "
-            "core. Keep state in buffers, and draw from the global generators of torch, numpy or random"
-        )
+        network.warnings.append(network.not_repeatable)
     # Where there is an accelerator, autograd starts threads, and refuses to work in a fork.
     can_fork = is_repeatable and sys.platform == "linux" and is_on_cpu and devices.accelerator() is None
     return Host(

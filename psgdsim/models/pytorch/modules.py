@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 import copy
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import FunctionType
-from typing import Any
+from typing import Any, cast
 
 from psgdsim.models import layers
 from psgdsim.models.base import Model, Problem, StateKept
@@ -18,7 +18,10 @@ from psgdsim.models.pytorch import losses
 from psgdsim.models.pytorch.building import prepared, unprepared
 from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.own_loss import Loss, WithOwnLoss
+from psgdsim.models.pytorch.own_loss import Evaluate, Loss, WithOwnLoss
+from psgdsim.models.pytorch.own_optimizer import MakeOptimizer, num_required
+from psgdsim.models.pytorch.own_training import WithOwnTraining
+from psgdsim.models.pytorch.rounds import Train
 from psgdsim.models.pytorch.tensors import to_tensor, torch
 from psgdsim.models.tuning import listed
 
@@ -26,16 +29,19 @@ from psgdsim.models.tuning import listed
 def from_torch(
     make: Callable[..., Any],
     predict: Predict = "class",
-    state: StateKept = "auto",
+    state: StateKept | Sequence[str] = "auto",
     *,
     loss: Loss | None = None,
+    train: Train | None = None,
+    evaluate: Evaluate | None = None,
+    optimizer: MakeOptimizer | None = None,
     goals: Mapping[str, str] | None = None,
     device: Any = None,
 ) -> Model:
-    """Wrap a `torch.nn.Module` as a model; PyTorch computes its loss and gradient.
+    """Wrap a `torch.nn.Module` as a model; PyTorch computes its loss and gradient, or a worker's whole round.
 
-    Parameters with `requires_grad=False` are frozen, and buffers that change in training are its state. Its initial
-    weights and its dropout follow the scenario's seed.
+    Parameters with `requires_grad=False` are frozen. Buffers and frozen parameters that change in training are its
+    state. Its initial weights and its dropout follow the scenario's seed.
 
     Args:
         make: creates the module: `() -> module`, `(num_outputs) -> module`, or `(input_shape, num_outputs) -> module`,
@@ -43,22 +49,40 @@ def from_torch(
         predict: as in `from_flax`; it chooses the loss if there is no `loss`. The module then receives a batch, images
             as `(samples, channels, height, width)` and integers as int64, and returns a tensor or an object with
             `logits`. With a `loss`, `token` adds its perplexity to the summary.
-        state: as in `Model`.
+        state: as in `Model`. A list of names, such as `["teacher.*"]`, is `shared`, and adds buffers and frozen
+            parameters that change too rarely for psgdsim to find them.
         loss: `(module, batch) -> loss`, any PyTorch code. The batch is what a `DataLoader` gives, on the module's
             device. It may return a dict with `loss` and further numbers; an evaluation reports the mean of each over
             the batches, as `train_NAME` and `test_NAME`.
+        train: `(module, batches, worker)`, a worker's whole round in any PyTorch code, for strategies with local steps.
+            It trains the module in place, and may return a dict of numbers for `steps.csv`. Time is charged for each
+            batch that it takes. See `Batches` and `Worker`.
+        evaluate: `(module, batches) -> dict`, the scores of a whole split, in place of the means of `loss`.
+        optimizer: `(module) -> optimizer` or `-> (optimizer, scheduler)`, PyTorch's objects in place of the scenario's
+            `optimizer`. A function with a second argument gets the scenario's learning rate.
         goals: `min` or `max` for such names, if the guess from a name is wrong.
         device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best that it has.
     """
     if hasattr(make, "state_dict") and not isinstance(make, type):
         raise ValueError("from_torch: expected a function that creates a module, such as lambda: Net(); got a module")
-    _check_loss(loss, goals or {})
+    _check_loss(loss, goals or {}, evaluate)
+    _check_functions(train, evaluate, optimizer)
+    changing = () if isinstance(state, str) else tuple(state)
+    has_own_loss = any(each is not None for each in (loss, train, evaluate))
+
+    def with_batches(module: Any, problem: Problem) -> Network:
+        arguments = module, problem, device, loss or losses.of_pairs(predict), goals or {}
+        if train is None:
+            return WithOwnLoss(*arguments, evaluate=evaluate, changing=changing)
+        return WithOwnTraining(*arguments, evaluate=evaluate, changing=changing, train=train, has_loss=loss is not None)
 
     def create(model: Model, problem: Problem) -> Network:
-        if loss is None and not problem.has_batches:
-            return _with_axes(make, problem, device)
+        if train is not None and problem.between_steps is not None:
+            raise ValueError(f"train= makes a worker's whole round, but {problem.between_steps}")
+        if not (has_own_loss or problem.has_batches):
+            return _with_axes(make, problem, device, changing)
         module, warnings = _made(make, problem)
-        network = WithOwnLoss(module, problem, device, loss or losses.of_pairs(predict), goals or {})
+        network = with_batches(module, problem)
         network.warnings += warnings
         if state == "auto" and not model.has_shared_state and (buffers := network.learnt_buffers()):
             raise ValueError(
@@ -67,11 +91,48 @@ def from_torch(
             )
         return network
 
-    model = unprepared(lambda model, problem: prepared(model, problem, partial(create, model), _fitted), predict, state)
-    return model if loss is None else replace(model, is_correct=None, facts=replace(model.facts, has_own_loss=True))
+    def prepare(model: Model, problem: Problem) -> Model:
+        return prepared(model, problem, partial(create, model), _fitted, optimizer)
+
+    model = unprepared(prepare, predict, cast(StateKept, state) if isinstance(state, str) else "shared")
+    facts = replace(model.facts, has_own_loss=has_own_loss, of_optimizer=_of_optimizer(train, optimizer))
+    return replace(model, facts=facts, is_correct=None if has_own_loss else model.is_correct)
 
 
-def _check_loss(loss: Any, goals: Mapping[str, str]) -> None:
+def _of_optimizer(train: Train | None, optimizer: MakeOptimizer | None) -> tuple[str, ...] | None:
+    """Return `Facts.of_optimizer`."""
+    if train is not None:
+        return "learning_rate", "schedule"
+    if optimizer is not None:
+        return ("learning_rate",) if num_required(optimizer) == 2 else ()
+    return None
+
+
+def _check_functions(train: Any, evaluate: Any, optimizer: Any) -> None:
+    example = "lambda net: torch.optim.Adam(net.parameters())"
+    expected = {
+        "train": (train, (3,), "(net, batches, worker)"),
+        "evaluate": (evaluate, (2,), "(net, batches)"),
+        "optimizer": (optimizer, (1, 2), f"the module, such as {example}"),
+    }
+    for key, (function, counts, arguments) in expected.items():
+        if function is not None and not any(_takes(function, num) for num in counts):
+            got = getattr(function, "__name__", None) or f"a {type(function).__name__}"
+            raise ValueError(f"from_torch: {key}: expected a function of {arguments}; got {got}")
+    if train is not None and optimizer is not None:
+        raise ValueError("from_torch: expected either train or optimizer; got both. Create the optimizer in train")
+
+
+def _takes(function: Any, num: int) -> bool:
+    """Return whether an object is a function that can be called with this many arguments."""
+    try:
+        inspect.signature(function).bind(*range(num))
+    except (TypeError, ValueError):
+        return False
+    return not isinstance(function, type)
+
+
+def _check_loss(loss: Any, goals: Mapping[str, str], evaluate: Any) -> None:
     is_criterion = (
         type(loss).__module__.startswith("torch.nn") or getattr(loss, "__module__", "") == "torch.nn.functional"
     )
@@ -80,26 +141,26 @@ def _check_loss(loss: Any, goals: Mapping[str, str]) -> None:
             "from_torch: loss: expected a function of the module and a batch, such as lambda net, batch: "
             f"criterion(net(batch[0]), batch[1]); got {getattr(loss, '__name__', None) or repr(loss)}"
         )
-    if goals and loss is None:
-        raise ValueError("from_torch: goals: expected loss=, which returns these values")
+    if goals and loss is None and evaluate is None:
+        raise ValueError("from_torch: goals: expected loss=, which returns these values, or evaluate=")
     for name, goal in goals.items():
         if goal not in ("min", "max"):
             raise ValueError(f"from_torch: goals: {name}: expected 'min' or 'max'; got {goal!r}")
 
 
-def _with_axes(make: Callable[..., Any], problem: Problem, device: Any) -> Network:
+def _with_axes(make: Callable[..., Any], problem: Problem, device: Any, changing: Sequence[str]) -> Network:
     """Return the network of a module that gets numpy's images as they are, unless it needs their channels moved."""
 
     def network_of(problem: Problem) -> Network:
         module, warnings = _made(make, problem)
-        network = Network(module, problem, device)
+        network = Network(module, problem, device, changing)
         network.warnings += warnings
         return network
 
     if problem.reader is None or not problem.reader.keeps_axes:
         return network_of(problem)
     first, _, last = problem.inputs.shape[1:]
-    if _num_required(make) == 2 and last <= 4 < first:  # such a module would adapt to the wrong axes
+    if num_required(make) == 2 and last <= 4 < first:  # such a module would adapt to the wrong axes
         network = network_of(problem)
     else:
         before = torch.get_rng_state()
@@ -115,14 +176,9 @@ def _with_axes(make: Callable[..., Any], problem: Problem, device: Any) -> Netwo
     return network
 
 
-def _num_required(make: Callable[..., Any]) -> int:
-    parameters = inspect.signature(make).parameters.values()
-    return sum(each.default is each.empty and each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters)
-
-
 def _made(make: Callable[..., Any], problem: Problem) -> tuple[Any, list[str]]:
     """Return a new or copied module; if it cannot be copied, the original with a warning."""
-    shape, num = problem.inputs.shape[1:], _num_required(make)
+    shape, num = problem.inputs.shape[1:], num_required(make)
     shape = (*(shape[2:] or (1,)), *shape[:2]) if problem.has_images else shape
     if num > 2 or (problem.has_batches and num > bool(problem.num_outputs)):
         raise ValueError(

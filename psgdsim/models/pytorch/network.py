@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,6 +13,8 @@ from psgdsim.base.lazy import np
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Problem
 from psgdsim.models.pytorch import devices, masks
+from psgdsim.models.pytorch.changes import changed_in_training
+from psgdsim.models.pytorch.rounds import Round
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, like, to_numpy, to_tensor, torch
 from psgdsim.models.tuning import Lora, Tuning, dotted, listed, matching
 
@@ -27,22 +29,37 @@ class Network:
         module: any `torch.nn.Module`; it belongs to this object from now on.
         problem: the data that it is for.
         device: as in `from_torch`.
+        changing: patterns of further buffers and frozen parameters that training changes.
 
     Attributes:
         parameters: all parameters, adapters included; a tied one has the first of its names.
-        state: the buffers that training changes, such as running means, by their names among a model's parameters.
+        state: the buffers and frozen parameters that training changes, such as running means, by their names among a
+            model's parameters.
         output_shape: the shape of one sample's outputs.
         loss_of: `(outputs, targets) -> mean loss`, if PyTorch computes the loss.
         notes: what the user should know, one line each.
         warnings: the signs that the module is not computed as meant.
+        round: the user's code for a worker's local steps, if they are one call.
+        held_back: within `holding`, the module's own data of the tensors that it replaces.
+        not_repeatable: what to tell the user if two equal calls differ.
+        must_repeat: whether that is an error.
     """
 
-    def __init__(self, module: Any, problem: Problem, device: Any = None) -> None:
+    not_repeatable = (
+        "two calls with the same parameters, samples and seed differ, so the run cannot be repeated and uses one "
+        "core. Keep state in buffers, and draw from the global generators of torch, numpy or random"
+    )
+    must_repeat = False
+
+    def __init__(self, module: Any, problem: Problem, device: Any = None, changing: Sequence[str] = ()) -> None:
         self.device = devices.choose(device, module)
         self.module, self.problem = module.to(self.device), problem
+        module.zero_grad()
         self.notes: list[str] = []
         self.warnings: list[str] = []
         self.loss_of: Any = None
+        self.round: Round | None = None
+        self.held_back: Tensors = {}
         self._mode: bool | None = None
         self.output_shape: tuple[int, ...] = ()
         self._dtype = next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)
@@ -55,7 +72,9 @@ class Network:
             name: self._owner(name) for name in (*self._tied, *dict(module.named_buffers(remove_duplicate=False)))
         }
         self._saved = [name for name in module.state_dict() if name in self._owners]
-        self.state = [f"{STATE}/{name}" for name in self._changed_buffers()]
+        changed = changed_in_training(module, lambda: self.probe(is_training=True))
+        changed += matching("state", changing, [*self.parameters, *dict(module.named_buffers())])
+        self.state = [f"{STATE}/{name}" for name in dict.fromkeys(changed)]
         self._adapters: list[tuple[Tensor, Any]] = []
         self._adapted_matrices: list[tuple[Any, str]] = []
         self.loaded: list[str] = []
@@ -81,6 +100,10 @@ class Network:
             logits = masks.counted_logits(self, inputs, targets >= 0, is_training=True)
             return self.loss_of(logits, targets[targets >= 0].to(self.device))
         return self.loss_of(self.outputs(inputs, is_training=True), targets.to(self.device))
+
+    def batch_of(self, ids: np.ndarray) -> Any:
+        """Return what `round` gets for some training samples."""
+        return ids
 
     def forward(self, inputs: Tensor) -> Any:
         """Call the module on a batch in psgdsim's layout."""
@@ -139,6 +162,7 @@ class Network:
             for name, parameter in self.parameters.items():
                 is_fixed = tuning.lora is not None and tuning.lora.freeze_a and name.endswith(_RANDOM_FACTORS)
                 parameter.requires_grad_((name in adapters and not is_fixed) or name in named)
+        self.state = [name for name in self.state if name.partition("/")[2] not in self.trained]
         if tuning.weights not in (None, weights.ZEROS):
             frozen = self.parameters.keys() - self.trained  # a module may have loaded them itself
             self._load(tuning, [*named, *adapters, *frozen, *self.optional()])
@@ -174,15 +198,20 @@ class Network:
 
     def tensor(self, name: str) -> Tensor:
         """Return a parameter or a buffer; a module may have replaced a buffer since the last call."""
+        name = name.removeprefix(f"{STATE}/")
         name = self._tied.get(name, name)
-        return (
-            self.parameters[name] if name in self.parameters else getattr(*self._owners[name.removeprefix(f"{STATE}/")])
-        )
+        return self.parameters[name] if name in self.parameters else getattr(*self._owners[name])
+
+    @functools.cached_property
+    def constants(self) -> list[str]:
+        """The frozen parameters and the saved buffers that training does not change."""
+        names = (*self.parameters, *(name for name in self._saved if name not in self._tied))
+        changing = {id(self.tensor(name)) for name in (*self.trained, *self.state)}
+        return [name for name in names if id(self.tensor(name)) not in changing]
 
     def frozen(self) -> dict[str, Any]:
         """Return the arrays that training does not change."""
-        buffers = [name for name in self._saved if name not in self._tied and f"{STATE}/{name}" not in self.state]
-        tensors = {name: self.tensor(name) for name in (*self.parameters, *buffers) if name not in self.trained}
+        tensors = {name: self.tensor(name) for name in self.constants}
         return {name: to_numpy(each) for name, each in tensors.items() if each.layout == torch.strided}
 
     def _save_state_dict(self, path: Path) -> None:
@@ -192,20 +221,6 @@ class Network:
     def _owner(self, name: str) -> tuple[Any, str]:
         path, _, attribute = name.rpartition(".")
         return self.module.get_submodule(path), attribute
-
-    def _changed_buffers(self) -> list[str]:
-        """Return the buffers that a training step changes; masks and other constants need not be sent."""
-        before = {
-            name: buffer.clone() for name, buffer in self.module.named_buffers() if buffer.layout == torch.strided
-        }
-        if before:
-            with torch.no_grad():
-                self.probe(is_training=True)
-        changed = [name for name, old in before.items() if not torch.equal(self.tensor(name), old)]
-        changed = [name for name in changed if self.tensor(name).shape == before[name].shape]  # others are caches
-        for name in changed:
-            self.tensor(name).data = before[name]
-        return changed
 
     # --- computing --------------------------------------------------------------------------------------------
 
@@ -237,8 +252,23 @@ class Network:
 
     def gradient(self, loss: Tensor) -> Tensors:
         """Return the gradient in the trained parameters; None for those that the loss does not depend on."""
-        gradients = torch.autograd.grad(loss, list(self.trained.values()), allow_unused=True)
-        return dict(zip(self.trained, gradients, strict=True))
+        try:
+            loss.backward()  # reentrant checkpointing fails with `autograd.grad`, or is left out
+            return {name: parameter.grad for name, parameter in self.trained.items()}
+        finally:
+            for parameter in self.trained.values():
+                parameter.grad = None
+
+    def rows_of(self, ids: np.ndarray) -> tuple[Any, Any]:
+        """Return the inputs and targets of some training samples; None for those that `loss` draws anew."""
+        if self.problem.reader is not None and not self.problem.has_batches:
+            return None, None
+        inputs, targets = self.problem.train_rows
+        return to_tensor(inputs[ids]), to_tensor(targets[ids])
+
+    def loss_at(self, ids: np.ndarray) -> Tensor:
+        """Return the mean training loss of some training samples."""
+        return self.loss(*self.rows_of(ids), torch.from_numpy(ids))
 
     def learnt_buffers(self) -> list[str]:
         """Return the state that training itself may read: all but the running means of a normalisation."""
@@ -250,16 +280,18 @@ class Network:
         return {name: self.tensor(name).detach() for name in self.state}
 
     @contextlib.contextmanager
-    def holding(self, arrays: Tensors) -> Iterator[None]:
+    def holding(self, arrays: Tensors, *, is_changed: bool = False) -> Iterator[None]:
         """Put tensors into the module for a block; what they lack starts as the module's own, and is not changed.
 
-        Swapping the memory of a parameter keeps ties, hooks and recomputed activations working.
+        Swapping the memory of a parameter keeps ties, hooks and recomputed activations working. If the block
+        `is_changed`, the parameters are copies too.
         """
-        own = {name: self.tensor(name).data for name in (*self.trained, *self.state)}
+        own = self.held_back = {name: self.tensor(name).data for name in (*self.trained, *self.state)}
         try:
             for name, data in own.items():
                 given = like(arrays.get(name, data), data)
-                self.tensor(name).data = given if name in arrays and name in self.trained else given.clone()
+                is_shared = name in arrays and name in self.trained and not is_changed
+                self.tensor(name).data = given if is_shared else given.clone()
             yield
         finally:
             for name, data in own.items():

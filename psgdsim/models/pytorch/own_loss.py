@@ -4,22 +4,30 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.base import rng
 from psgdsim.base.errors import nearest, shown
 from psgdsim.base.lazy import np
 from psgdsim.models.base import OwnLoss, Problem
-from psgdsim.models.host import Call, Host
+from psgdsim.models.host import Call, Host, read_only
 from psgdsim.models.pytorch import devices
-from psgdsim.models.pytorch.calls import ROWS
+from psgdsim.models.pytorch.calls import ROWS, SPLIT_SCORES
+from psgdsim.models.pytorch.changes import swapped
 from psgdsim.models.pytorch.losses import IGNORED
 from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, to_numpy, to_tensor, torch
+from psgdsim.models.pytorch.rounds import Batches, lent
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, number_of, to_numpy, to_tensor, torch
 
 Loss = Callable[[Any, Any], Any]
 """`(module, batch) -> loss`, or a mapping with `loss` and further numbers."""
+
+Evaluate = Callable[[Any, Batches], Any]
+"""`(module, batches)` -> a mapping of numbers."""
+
+NUM_PROBED: Final = 256
+"""`evaluate` is tried on this many samples before a run; a score such as the AUC needs several classes."""
 
 _LARGER_IS_BETTER: Final = re.compile(
     r"^(?!.*(loss|err))"
@@ -36,36 +44,74 @@ class WithOwnLoss(Network):
         rows: the batch size.
         goals: the names of the loss's further values, each with `max` or `min`.
         needs_full_batches: whether the loss fails on fewer samples, and the data allows to drop them.
+        reports_loss: whether an evaluation has the value `loss`.
     """
 
-    def __init__(self, module: Any, problem: Problem, device: Any, loss: Loss, goals: Mapping[str, str]) -> None:
-        self._loss, self.goals, self.rows = loss, dict(goals), len(problem.inputs)
-        self._samples = to_tensor(problem.inputs), to_tensor(problem.targets)
-        self._needs_gradients = self.needs_full_batches = False
-        super().__init__(module, problem, device)
+    def __init__(
+        self,
+        module: Any,
+        problem: Problem,
+        device: Any,
+        loss: Loss,
+        goals: Mapping[str, str],
+        *,
+        evaluate: Evaluate | None = None,
+        changing: Sequence[str] = (),
+    ) -> None:
+        self._loss, self.evaluate, self.goals, self.rows = loss, evaluate, dict(goals), len(problem.inputs)
+        self.samples = to_tensor(problem.inputs), to_tensor(problem.targets)
+        self._needs_gradients = self._needs_training = self.needs_full_batches = False
+        self.reports_loss = True
+        super().__init__(module, problem, device, changing)
 
     def examine(self) -> None:
-        """Find the names of the loss's values, and what it needs in an evaluation."""
-        try:
-            names = [*self._evaluated(*self._samples)]
-        except RuntimeError:  # such as a loss that differentiates the module's outputs
-            self._needs_gradients = True
-            names = [*self._evaluated(*self._samples)]
-            if any(each.grad is not None for each in self.module.parameters()):
-                raise ValueError("loss: expected it to return the loss; remove its call of backward()") from None
-        if self.module.training:
-            self.warnings.append("the loss calls train(), so evaluations have dropout and batch statistics")
+        """Find the names of an evaluation's values, and what it needs."""
+        names = self._examine_loss() if self.evaluate is None else self._examine_evaluate()
+        self.reports_loss = "loss" in names
         self._name_goals([name for name in names if name != "loss"])
+
+    def _examine_evaluate(self) -> list[str]:
+        self._needs_gradients = self._needs_training = True  # the loss is never called in eval mode
+        num = len(self.problem.train_rows[0])
+        ids = np.sort(rng.stream(0, "evaluation").choice(num, min(num, NUM_PROBED), replace=False))
+        trained = [each for each in self.module.parameters() if each.requires_grad and not _is_lazy(each)]
+        with swapped([*trained, *self._buffers()], torch.clone):
+            return [*self._of_split(*self.rows_of(ids))]
+
+    def _buffers(self) -> list[Tensor]:
+        return [each for each in self.module.buffers() if not _is_lazy(each)]
+
+    def _examine_loss(self) -> list[str]:
+        names = self._names_of_loss()
+        if any(each.grad is not None for each in self.module.parameters()):
+            raise ValueError("loss: expected it to return the loss; remove its call of backward()")
+        if self._needs_training:
+            self.notes.append("the loss fails in eval mode, so evaluations have dropout and batch statistics")
+        elif self.module.training:
+            self.warnings.append("the loss calls train(), so evaluations have dropout and batch statistics")
         if self.problem.drop_last and self.rows > 1:
             try:
-                self._evaluated(*(each[1:] for each in self._samples))
+                self._evaluated(*(each[1:] for each in self.samples))
             except Exception:  # user code can raise anything
                 self.needs_full_batches = True
                 self.notes.append("the loss takes only full batches, so evaluations drop their last batch, too")
+        return names
+
+    def _names_of_loss(self) -> list[str]:
+        """Find the least that the loss needs to work in an evaluation, and return the names of its values."""
+        errors = []
+        # A loss may differentiate the module's outputs, and detectors return their losses only in training.
+        for self._needs_gradients, self._needs_training in ((False, False), (True, False), (True, True)):
+            try:
+                return [*self._evaluated(*self.samples)]
+            except Exception as error:  # user code can raise anything
+                errors.append(error)
+        raise errors[-1]
 
     def _name_goals(self, names: list[str]) -> None:
+        source = "the loss" if self.evaluate is None else "evaluate"
         for name in self.goals.keys() - names:
-            raise ValueError(f"goals: the loss returns no {name!r}; {nearest(name, names)}")
+            raise ValueError(f"goals: {source} returns no {name!r}; {nearest(name, names)}")
         guessed = {name: "max" if _LARGER_IS_BETTER.search(name.lower()) else "min" for name in names}
         unsure = [f"{name}: {goal}" for name, goal in guessed.items() if name not in (*self.goals, "accuracy")]
         self.notes += [f"guessed the goals {', '.join(unsure)}; from_torch(goals=) sets them"] if unsure else []
@@ -74,11 +120,11 @@ class WithOwnLoss(Network):
     def probe(self, *, is_training: bool) -> Tensor:
         """Return the loss on the problem's samples."""
         with torch.set_grad_enabled(self._needs_gradients or torch.is_grad_enabled()):
-            return self._values(*self._samples, is_training=is_training)["loss"]
+            return self._values(*self.samples, is_training=is_training or self._needs_training)["loss"]
 
     def check_gradient(self) -> None:
         """Raise `ValueError` unless the loss depends on a trained parameter."""
-        self._evaluated(*self._samples)  # `weights` may have undone an initialisation from data, as in ActNorm
+        self._evaluated(*self.samples)  # `weights` may have undone an initialisation from data, as in ActNorm
         with torch.enable_grad(), self.holding({}):
             loss = self.probe(is_training=True)
             if not loss.requires_grad or all(each is None for each in self.gradient(loss).values()):
@@ -105,19 +151,42 @@ class WithOwnLoss(Network):
         return {".scores": torch.tensor(rows, dtype=torch.float64)}
 
     def _evaluated(self, inputs: Tensor, targets: Tensor) -> Tensors:
-        with torch.set_grad_enabled(self._needs_gradients):
-            return self._values(inputs, targets, is_training=False)
+        buffers = self._buffers() if self._needs_training else []
+        with torch.set_grad_enabled(self._needs_gradients), swapped(buffers, torch.clone):
+            return self._values(inputs, targets, is_training=self._needs_training, has_metrics=True)
 
-    def _values(self, inputs: Tensor, targets: Tensor, *, is_training: bool) -> Tensors:
+    def split_scores(self, inputs: Tensor, targets: Tensor) -> Tensors:
+        """Return the values of the user's `evaluate` for the samples of a split, as a row."""
+        found, names = self._of_split(inputs, targets), self.names
+        if found.keys() != set(names):
+            raise ValueError(f"evaluate: expected the keys {names} in every call; got {[*found]}")
+        return {".scores": torch.tensor([found[name] for name in names], dtype=torch.float64)}
+
+    def _of_split(self, inputs: Tensor, targets: Tensor) -> dict[str, float]:
+        assert self.evaluate is not None
+        parts = np.split(np.arange(len(inputs)), range(self.rows, len(inputs), self.rows))
+        with lent(self, is_training=False):
+            found = self.evaluate(self.module, Batches(parts, lambda ids: self.batch(inputs[ids], targets[ids])))
+        if not isinstance(found, Mapping):
+            raise ValueError(f"evaluate: expected it to return a dict, such as {{'accuracy': 0.9}}; got {shown(found)}")
+        return {name: number_of("evaluate", name, value).item() for name, value in found.items()}
+
+    @property
+    def names(self) -> list[str]:
+        """The names of an evaluation's values."""
+        return [*["loss"] * self.reports_loss, *self.goals]
+
+    def _values(self, inputs: Tensor, targets: Tensor, *, is_training: bool, has_metrics: bool = False) -> Tensors:
         self.set_mode(is_training=is_training)
-        found = self._loss(self.module, self._batch(inputs, targets))
+        found = self._loss(self.module, self.batch(inputs, targets))
         if not isinstance(found, Mapping | torch.Tensor) or (isinstance(found, Mapping) and "loss" not in found):
             got = f"the keys {[*found]}" if isinstance(found, Mapping) else f"a {type(found).__name__}"
             raise ValueError(f"loss: expected it to return a tensor, or a dict with 'loss' and metrics; got {got}")
         values = found if isinstance(found, Mapping) else {"loss": found}
-        return {name: _number(name, values[name]) for name in (["loss"] if is_training else values)}
+        return {name: number_of("loss", name, values[name]) for name in (values if has_metrics else ["loss"])}
 
-    def _batch(self, inputs: Tensor, targets: Tensor) -> Any:
+    def batch(self, inputs: Tensor, targets: Tensor) -> Any:
+        """Return some rows of the data as the user's code gets them."""
         problem = self.problem
         if problem.reader is None or not problem.has_batches:
             if problem.has_masks:  # as PyTorch's embeddings and cross-entropy expect them
@@ -128,28 +197,23 @@ class WithOwnLoss(Network):
         return batch if self.device.type == "cpu" else devices.moved(batch, self.device)
 
 
-def _number(name: Any, value: Any) -> Tensor:
-    if not isinstance(name, str) or not re.fullmatch(r"[A-Za-z0-9_]+", name):
-        raise ValueError(f"loss: expected names of letters, digits and underscores; got {name!r}")
-    if isinstance(value, int | float | np.number | np.ndarray):
-        value = torch.tensor(np.asarray(value, float))
-    if not isinstance(value, torch.Tensor) or value.numel() != 1:
-        got = f"shape {tuple(value.shape)}; take its mean" if isinstance(value, torch.Tensor) else shown(value)
-        raise ValueError(f"loss: expected one number for {name!r}; got {got}")
-    return value.reshape(())
+def _is_lazy(tensor: Tensor) -> bool:
+    return bool(torch.nn.parameter.is_lazy(tensor))
 
 
 def own_loss_of(network: WithOwnLoss, host: Host) -> OwnLoss:
     """Return the evaluation of a network, which needs no jax program."""
-    rows, names = network.rows, ("loss", *network.goals)
+    if network.evaluate is not None:
+        return _of_evaluate(network, host)
+    rows, names = network.rows, network.names
     num = rows * math.ceil(ROWS / rows)
 
     def scores(params: Any, inputs: Any, targets: Any) -> dict[str, Any]:
-        arrays = {name: _read_only(each) for name, each in params.items()}
+        arrays = {name: read_only(each) for name, each in params.items()}
         found, calls = np.empty((math.ceil(len(inputs) / rows), len(names))), []
         for at in range(0, len(inputs), num):
             batches = {".inputs": inputs[at : at + num], ".targets": targets[at : at + num], ".first": at // rows}
-            given = arrays | {name: _read_only(each) for name, each in (batches | {".seed": at}).items()}
+            given = arrays | {name: read_only(each) for name, each in (batches | {".seed": at}).items()}
             calls.append(Call("scores", given, {".scores": found[at // rows : (at + num) // rows]}))
         host.run(calls)
         return dict(zip(names, found.repeat(rows, axis=0)[: len(inputs)].T, strict=True))
@@ -157,7 +221,14 @@ def own_loss_of(network: WithOwnLoss, host: Host) -> OwnLoss:
     return OwnLoss(network.goals, rows, scores, needs_full_batches=network.needs_full_batches)
 
 
-def _read_only(array: Any) -> Any:
-    view = np.asarray(array).view()
-    view.flags.writeable = False
-    return view
+def _of_evaluate(network: WithOwnLoss, host: Host) -> OwnLoss:
+    names = network.names
+
+    def scores(params: Any, inputs: Any, targets: Any) -> dict[str, Any]:
+        found = np.empty(len(names))
+        if names and len(inputs):
+            given = params | {".inputs": inputs, ".targets": targets, ".seed": 0}
+            host.run([Call(SPLIT_SCORES, {name: read_only(each) for name, each in given.items()}, {".scores": found})])
+        return {name: np.full(len(inputs), value) for name, value in zip(names, found, strict=True)}
+
+    return OwnLoss(network.goals, network.rows, scores, is_whole=True, has_loss=network.reports_loss)

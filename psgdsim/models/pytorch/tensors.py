@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from types import SimpleNamespace
 from typing import Any, Final
 
+from psgdsim.base.errors import shown
 from psgdsim.base.lazy import LazyModule, np
 
 torch: Any = LazyModule("torch")
@@ -66,3 +68,19 @@ def like(tensor: Tensor, other: Tensor) -> Tensor:
     """Convert a tensor; integers are rounded, as a mean of equal counters can fall slightly short."""
     is_rounded = tensor.is_floating_point() and not other.is_floating_point()
     return (tensor.round() if is_rounded else tensor).to(other.device, other.dtype)
+
+
+def number_of(function: str, name: Any, value: Any) -> Tensor:
+    """Return a named number that a user's function has returned, as a tensor without axes.
+
+    Raises:
+        ValueError: it is no number, or the name cannot be that of a column.
+    """
+    if not isinstance(name, str) or not re.fullmatch(r"[A-Za-z0-9_]+", name):
+        raise ValueError(f"{function}: expected names of letters, digits and underscores; got {name!r}")
+    if isinstance(value, int | float | np.number | np.ndarray):
+        value = torch.tensor(np.asarray(value, float))
+    if not isinstance(value, torch.Tensor) or value.numel() != 1:
+        got = f"shape {tuple(value.shape)}; take its mean" if isinstance(value, torch.Tensor) else shown(value)
+        raise ValueError(f"{function}: expected one number for {name!r}; got {got}")
+    return value.reshape(())

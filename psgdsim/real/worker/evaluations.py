@@ -47,13 +47,13 @@ class RankEvaluations:
         self._executor = executor
         self._needs_replicas = self._task.measures.needs_replicas
         self._answering: list[asyncio.Task[None]] = []
-        if self._needs_replicas or experiment.strategy.models.is_personal:
+        if self._needs_replicas or experiment.keeps_local:
             self._answering.append(asyncio.create_task(self._answer()))
         self._best: Best | None = None
 
     def copy_personal(self, mesh: Mesh, saved: Personal) -> None:
         """Let the server of personal models keep copies of them, beginning with those of a checkpoint."""
-        if self._experiment.strategy.models.is_personal and self._node.role == "server":
+        if self._experiment.keeps_local and self._node.role == "server":
             self._node.copies = PersonalCopies(self._ask, lambda: mesh.lost, saved)
 
     async def evaluate_start(self) -> Rows:

@@ -11,7 +11,7 @@ links.csv       one row per link of the simulated network
 link_series.csv one row per span of time and link
 trace.json      the timeline, for Perfetto or chrome://tracing
 params.npz      the final parameters, by name
-personal.npz    the clients' final local parameters, with `strategy.local_parameters`
+personal.npz    the clients' final local parameters and `worker.state`
 log.txt         the messages of the run
 live/           partial results while the run is active
 """

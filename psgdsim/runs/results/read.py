@@ -18,7 +18,7 @@ from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
-from psgdsim.base.types import Personal
+from psgdsim.base.types import WORKER_STATE, Personal
 from psgdsim.base.wording import for_caller
 from psgdsim.runs.results import backup, best, personal
 from psgdsim.runs.results.frames import data_frame
@@ -169,19 +169,40 @@ class RunResult(Displayed):
         Raises:
             PsgdsimError: there is no such client, or the run has no personal models.
         """
+        local = personal.parameters_of(self._kept(client, "strategy.local_parameters"))
+        if not local:
+            raise PsgdsimError(f"{self.folder}: expected a run with strategy.local_parameters; see client_state")
+        if client not in local:
+            logger.warning(f"{self.folder}: client {client} never trained, or crashed: it has the initial values")
+        return self.params | local.get(client, {})
+
+    def client_state(self, client: int) -> dict[Any, Any]:
+        """Return the last `worker.state` of a federated client, with its tensors on the CPU; see `from_torch`.
+
+        Args:
+            client: its rank. One that never trained, or not since a crash, has an empty state.
+
+        Raises:
+            PsgdsimError: there is no such client, or no client has kept a state.
+        """
+        from psgdsim.models.pytorch.worker_state import unpacked
+
+        kept = self._kept(client, "a federated strategy, whose train function fills worker.state").get(client, {})
+        return unpacked(kept[WORKER_STATE]) if WORKER_STATE in kept else {}
+
+    def _kept(self, client: int, needed: str) -> Personal:
+        """Return what all clients have kept, given one that must exist, and what such a run has."""
         if client not in range(num := self.summary["world_size"]):
             raise PsgdsimError(f"{self.folder}: client: expected a rank of 0 to {num - 1}; got {client!r}")
-        if client not in self._personal:
-            logger.warning(f"{self.folder}: client {client} never trained, or crashed: it has the initial values")
-        return self.params | self._personal.get(client, {})
+        try:
+            return self._personal
+        except FileNotFoundError:
+            expected = f"a completed run of psgdsim 0.5.0 or later with {needed}"
+            raise MissingFile(f"{self.folder / personal.FILE}: no such file; expected {expected}") from None
 
     @cached_property
     def _personal(self) -> Personal:
-        try:
-            return personal.read(self.folder / personal.FILE)
-        except FileNotFoundError:
-            expected = "a completed run of psgdsim 0.5.0 or later with strategy.local_parameters"
-            raise MissingFile(f"{self.folder / personal.FILE}: no such file; expected {expected}") from None
+        return personal.read(self.folder / personal.FILE)
 
     def module(self, *, model: Model | None = None, data: Data | None = None, client: int | None = None) -> Any:
         """Return the trained PyTorch module, in eval mode; each call builds a new one.

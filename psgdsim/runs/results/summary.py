@@ -227,7 +227,8 @@ def worker_rows(evals: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
 def _merit(row: dict[str, Any]) -> tuple[float, float]:
     """Rank a model by its test accuracy, then by its training loss; one that diverged comes last."""
     accuracy, loss = row["test_accuracy"], row["train_loss"]
-    return -1.0 if accuracy is None else accuracy, -loss if math.isfinite(loss) else -math.inf
+    has_loss = loss is not None and math.isfinite(loss)
+    return -1.0 if accuracy is None else accuracy, -loss if has_loss else -math.inf
 
 
 def finite(value: Any) -> Any:

@@ -23,6 +23,7 @@ from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.building.earlier_run import is_pretrained, with_earlier_run
+from psgdsim.scenario.building.own_training import between_steps
 from psgdsim.scenario.checks import fitting_state, misfits_of_evaluation
 from psgdsim.scenario.schema import Evaluation, Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
@@ -156,9 +157,11 @@ def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
     inputs, targets = data.train_inputs[ids], data.train_targets[ids]
     facts = data.num_outputs, data.has_images, scenario.seed, data.reader, data.drop_last
     texts = data.class_names, data.tokenizer, read_tokenizer
-    return Problem(
+    problem = Problem(
         inputs, targets, *facts, is_binary, *texts, data.pixel_moments, data.has_masks, data.ignores_template
     )
+    rows = data.train_inputs, data.train_targets
+    return problem._replace(train_rows=rows, between_steps=between_steps(scenario, data))
 
 
 def _refusal(scenario: Scenario, error: ValueError) -> ScenarioError:

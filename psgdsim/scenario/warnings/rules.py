@@ -20,6 +20,7 @@ from psgdsim.core.trace import Outcome
 from psgdsim.data.report import warnings
 from psgdsim.models import tuning
 from psgdsim.models.base import split_state
+from psgdsim.scenario.building.own_training import idle_optimizer_keys
 from psgdsim.scenario.building.privacy import privacy_warnings
 from psgdsim.scenario.codec_facts import kinds_for_matrices, own_facts
 from psgdsim.scenario.disturbances.fault_kinds import Byzantine
@@ -317,6 +318,7 @@ def warnings_before(experiment: Experiment) -> Iterator[str]:
     yield from (f"model: {line}" for line in experiment.task.model.setup.warnings)
     yield from experiment.assumptions
     yield from idle_keys(experiment.scenario)
+    yield from idle_optimizer_keys(experiment.scenario, experiment.task.model)
     yield from privacy_warnings(experiment.scenario, experiment.task)
     for check in CHECKS_BEFORE:
         if (line := check(experiment)) is not None:

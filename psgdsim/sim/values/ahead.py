@@ -20,6 +20,7 @@ from psgdsim.base.errors import PsgdsimError, told
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
+from psgdsim.sim.values.forks import has_own_settings
 from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, code_of, leaf_array
 from psgdsim.sim.values.one_by_one import Known, OneByOne, make_read_only
 from psgdsim.sim.values.shapes import Shapes
@@ -66,10 +67,7 @@ class Ahead(OneByOne):
         self._is_deferrable: dict[Traced, bool] = {}
         self._gradients: deque[Future[None]] = deque()
         self._calls: deque[Future[None]] = deque()
-        # A `with` block changes jax's settings for this thread only; other threads would compute without them.
-        config = jax.config
-        in_other_thread = self._threads.submit(lambda: config.values).result()
-        self._has_own_settings = in_other_thread != config.values
+        self._has_own_settings = has_own_settings()
 
     def _new_known(self, kernel: Kernel) -> Known:
         return _KnownAhead(kernel, weakref.proxy(self))

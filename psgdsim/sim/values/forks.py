@@ -2,41 +2,32 @@
 
 Threads would share Python's lock and the generators that dropout and transforms draw from. A fork has its own, and
 inherits the module, its frozen parameters and the data without a copy or a pickle, as a `DataLoader`'s worker does.
-Arrays pass through shared memory. A call seeds the generators itself, so its bits do not depend on where it is made.
+A call seeds the generators itself, so its bits do not depend on where it is made.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
-import gc
-import math
-import mmap
+import contextvars
+import operator
 import os
-import signal
-import stat
-import sys
 import threading
 import time
-import warnings
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
-from multiprocessing import Pipe
-from multiprocessing.connection import Connection
-from pathlib import Path
-from typing import Final, NamedTuple, NoReturn
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from functools import partial
+from typing import Final, TypeVar
 
-import msgspec
-import numpy as np
-
-from psgdsim.base import global_rng
 from psgdsim.base.cores import num_cores
-from psgdsim.base.errors import PsgdsimError, told
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.home_thread import at_home, serving
 from psgdsim.base.lazy import jax
-from psgdsim.base.types import Array
+from psgdsim.base.log import logger
 from psgdsim.models.host import PROCESSES_VARIABLE, Call, Host
 from psgdsim.scenario.building.memory import machine_memory
-from psgdsim.sim.values.handles import DType
+from psgdsim.sim.values.fork import Failed, Fork, memory
+
+T = TypeVar("T")
 
 WARM_UP: Final = 0.2
 """Calls are made in this process until they have taken this long [s]; a shorter run would not repay the forks."""
@@ -44,15 +35,10 @@ WARM_UP: Final = 0.2
 MEMORY_SHARE: Final = 0.5
 """The forks may take this share of the memory that this process does not use."""
 
-ALIGNMENT: Final = 64
+TIMEOUT: Final = 3.0
+"""A fork hangs if it uses no CPU for this long [s], and for `TIMEOUT_FACTOR` times as long as any call has taken."""
 
-
-class _Slot(NamedTuple):
-    """One array of a call, without its contents."""
-
-    name: str
-    shape: tuple[int, ...]
-    dtype: DType
+TIMEOUT_FACTOR: Final = 5
 
 
 def num_processes(host: Host | None) -> int:
@@ -67,75 +53,137 @@ def num_processes(host: Host | None) -> int:
     return int(asked)
 
 
+def has_own_settings() -> bool:
+    """Return whether a `with` block has changed jax's settings for this thread; other threads would lack them."""
+    with ThreadPoolExecutor(1) as other:
+        return bool(other.submit(lambda: jax.config.values).result() != jax.config.values)
+
+
 @contextlib.contextmanager
-def forking(host: Host | None) -> Iterator[None]:
-    """Spread a host's calls over the cores within a block; no fork outlives it."""
-    most = num_processes(host)
-    if host is None or most == 1:
-        yield
+def forking(host: Host | None) -> Iterator[Callable[[Callable[[], T]], T]]:
+    """Spread a host's calls over the cores within a block; no fork outlives it.
+
+    Yields:
+        A function that runs a part of the simulation. The calls that no fork makes then come from the block's thread.
+    """
+    if host is None:
+        yield operator.call
         return
-    forks = Forks(host.compute, most)
-    host.elsewhere = forks.run
-    try:
-        yield
-    finally:
-        host.elsewhere = None
-        forks.close()
+    with contextlib.closing(Forks(host.compute, num_processes(host))) as forks:
+        host.elsewhere = forks
+        try:
+            yield operator.call if has_own_settings() else serving
+        finally:
+            host.elsewhere = None
 
 
 class Forks:
-    """Forks that are started as calls need them: one at first, then as many as its peak memory allows, up to `most`."""
+    """Forks that are started as calls need them: one at first, then as many as its peak memory allows, up to `most`.
+
+    With `most` of 1, or once a fork has failed where this process does not, all calls are made in this process.
+    """
 
     def __init__(self, compute: Callable[[Call], None], most: int) -> None:
         self._compute = compute
         self._most = most
-        self._seconds = 0.0
-        self._all: list[_Fork] = []
-        self._idle: list[_Fork] = []
+        self._seconds = 0.0  # of the calls in this process
+        self._longest = 0.0
+        self._all: list[Fork] = []
+        self._idle: list[Fork] = []
         self._changed = threading.Condition()
+        self._here = threading.Lock()
         self._threads = ThreadPoolExecutor(most, "call")
-        self._spare_nbytes = MEMORY_SHARE * (machine_memory() - _memory("VmRSS"))
+        self._begun: dict[int | None, Future[Call]] = {}  # by worker
+        self._failure: Failed | None = None  # the first in a fork
+        self._is_closed = False
+        self._spare_nbytes = 0.0 if most == 1 else MEMORY_SHARE * (machine_memory() - memory("VmRSS"))
         self._peak_nbytes: dict[str, int] = {}  # by function
+        self._context = contextvars.copy_context()  # that of the run's log
 
     def run(self, calls: Sequence[Call]) -> None:
         """Make calls side by side; any thread may use this."""
-        if len(calls) == 1:
-            self._make(calls[0])
+        if len(calls) == 1 or self._most == 1:
+            for call in calls:
+                self._make(call)
             return
         futures = [self._threads.submit(self._make, call) for call in calls]
         wait(futures)  # also after an error, because the buffers are the caller's
         for future in futures:
             future.result()
 
-    def _make(self, call: Call) -> None:
-        if self._seconds < WARM_UP:
-            with global_rng.LOCK:
-                if self._seconds < WARM_UP:  # another thread may have ended the warm-up while this one waited
-                    self._make_here(call)
-                    return
-        fork = self._take(call.function)
+    def begin(self, call: Call) -> None:
+        """Start a worker's call in the background, in place of one that the worker has given up."""
+        if (abandoned := self._begun.pop(call.worker, None)) is not None:
+            abandoned.cancel()
+        if self._most > 1:
+            self._begun[call.worker] = self._threads.submit(self._make, call)
+
+    def end(self, call: Call) -> Call:
+        """Return a worker's call with its outputs."""
+        begun = self._begun.pop(call.worker, None)
+        return self._make(call) if begun is None else begun.result()
+
+    def _make(self, call: Call) -> Call:
+        if self._stays_here:
+            with self._here:
+                if self._stays_here:  # another thread may have ended the warm-up while this one waited
+                    return self._make_here(call)
         try:
-            nbytes = fork.make(call)
+            self._make_in_fork(call)
+        except Failed as failure:
+            with self._here:
+                self._make_here(call)  # an error in the user's code is raised here too
+                if failure is self._failure:
+                    self._give_up_forks(failure)
+        return call
+
+    @property
+    def _stays_here(self) -> bool:
+        return self._most == 1 or self._failure is not None or self._seconds < WARM_UP
+
+    def _make_here(self, call: Call) -> Call:
+        start = time.perf_counter()
+        at_home(partial(self._compute, call))
+        seconds = time.perf_counter() - start
+        self._seconds += seconds
+        self._longest = max(self._longest, seconds)
+        return call
+
+    def _make_in_fork(self, call: Call) -> None:
+        fork = self._take(call.function)
+        start = time.perf_counter()
+        try:
+            nbytes = fork.make(call, max(TIMEOUT, TIMEOUT_FACTOR * self._longest))
             self._peak_nbytes[call.function] = max(nbytes, self._peak_nbytes.get(call.function, 0))
+            self._longest = max(self._longest, time.perf_counter() - start)
+        except Failed as failure:
+            self._failure = self._failure or failure  # before the fork is free, so that no waiting call takes it
+            raise
         finally:
             with self._changed:
                 self._idle.append(fork)
                 self._changed.notify_all()
 
-    def _make_here(self, call: Call) -> None:
-        start = time.perf_counter()
-        self._compute(call)
-        self._seconds += time.perf_counter() - start
+    def _give_up_forks(self, failure: Failed) -> None:
+        message = (
+            f"model: a call works in this process, but not in a fork of it ({failure}). The run continues on one "
+            f"core, as with {PROCESSES_VARIABLE}=1"
+        )
+        self._context.run(logger.warning, message)
 
-    def _take(self, function: str) -> _Fork:
+    def _take(self, function: str) -> Fork:
         """Return an idle fork or a new one, once the memory allows another call of a function."""
         with self._changed:
             self._changed.wait_for(lambda: len(self._all) - len(self._idle) < self._num_allowed(function))
+            if self._is_closed:
+                raise PsgdsimError("the run has ended")
+            if self._failure is not None:
+                raise Failed(str(self._failure))
             if self._idle:
                 return self._idle.pop()
             # A new thread has none of PyTorch's settings, nor a team of OpenMP threads, which a fork would wait for.
             with ThreadPoolExecutor(1) as fresh:
-                fork = fresh.submit(_Fork, self._compute, self._all).result()
+                fork = fresh.submit(Fork, self._compute, self._all).result()
                 self._all.append(fork)
             return fork
 
@@ -146,175 +194,12 @@ class Forks:
         return max(1, int(min(self._most, self._spare_nbytes / peak_nbytes)))
 
     def close(self) -> None:
-        """End the forks."""
-        self._threads.shutdown(cancel_futures=True)
+        """End the forks; a round that no worker waits for any more is cut short."""
+        self._threads.shutdown(wait=False, cancel_futures=True)
+        with self._changed:
+            self._is_closed = True
+            for fork in self._all:
+                fork.kill()
+        self._threads.shutdown()
         for fork in self._all:
             fork.close()
-
-
-class _Fork:
-    """One fork, with the memory that it shares with this process."""
-
-    def __init__(self, compute: Callable[[Call], None], others: Sequence[_Fork]) -> None:
-        self._shared = _Shared()
-        self._pipe, theirs = Pipe()
-        self._death = ""
-        _flush()  # otherwise the fork would inherit the buffered output, and print it again
-        with global_rng.LOCK, warnings.catch_warnings(action="ignore"):  # jax warns, but the fork does not use it
-            self._pid = os.fork()
-        if not self._pid:
-            for each in (self, *others):  # so that each fork sees the end of its pipe if this process is killed
-                each._pipe.close()  # noqa: SLF001 (the same class)
-            _serve(compute, theirs, self._shared)
-        theirs.close()
-
-    def make(self, call: Call) -> int:
-        """Make a call, and return the most memory that the fork has added so far [byte]."""
-        request = _request(call.function, _slots(call.inputs), _slots(call.outputs))
-        shared = self._shared.call(request)
-        for name, array in call.inputs.items():
-            np.copyto(shared.inputs[name], array)
-        try:
-            self._pipe.send_bytes(request)
-            error, nbytes = msgspec.msgpack.decode(self._pipe.recv_bytes())
-        except (EOFError, OSError):
-            raise PsgdsimError(self._how_it_died()) from None
-        if error is not None:
-            raise PsgdsimError(error)
-        for name, array in call.outputs.items():
-            np.copyto(array, shared.outputs[name])
-        return int(nbytes)
-
-    def _how_it_died(self) -> str:
-        if not self._death:
-            _, status = os.waitpid(self._pid, 0)
-            how = _describe_exit(os.waitstatus_to_exitcode(status))
-            self._death = f"model: a process that computed it ended with {how}; {PROCESSES_VARIABLE}=1 starts none"
-        return self._death
-
-    def close(self) -> None:
-        """End the fork."""
-        if not self._death:
-            with contextlib.suppress(OSError):
-                os.kill(self._pid, signal.SIGKILL)
-                os.waitpid(self._pid, 0)
-        self._pipe.close()
-        os.close(self._shared.file)
-
-
-def _describe_exit(code: int) -> str:
-    """Describe an exit code; a negative one is the number of the signal that ended the process."""
-    if code >= 0:
-        return f"exit code {code}"
-    if code == -signal.SIGKILL:
-        return "SIGKILL, perhaps for lack of memory"
-    return signal.Signals(-code).name
-
-
-def _slots(arrays: dict[str, Array]) -> tuple[_Slot, ...]:
-    return tuple(_Slot(name, array.shape, array.dtype) for name, array in arrays.items())
-
-
-@functools.lru_cache(maxsize=64)
-def _request(function: str, inputs: tuple[_Slot, ...], outputs: tuple[_Slot, ...]) -> bytes:
-    """Encode a call without its contents, which pass through shared memory."""
-    both = [[(slot.name, slot.shape, slot.dtype.name) for slot in slots] for slots in (inputs, outputs)]
-    return msgspec.msgpack.encode([function, both])
-
-
-class _Shared:
-    """Memory for the arrays of one call; it grows as calls need."""
-
-    def __init__(self) -> None:
-        self.file = os.memfd_create("psgdsim")
-        self._memory: mmap.mmap | bytes = b""
-        self._calls: dict[bytes, Call] = {}
-
-    def call(self, request: bytes) -> Call:
-        """Return a call whose arrays are in this memory, at the same places in both processes."""
-        if request in self._calls:
-            return self._calls[request]
-        function, (inputs, outputs) = msgspec.msgpack.decode(request)
-        sizes = [_aligned(math.prod(shape) * np.dtype(dtype).itemsize) for _, shape, dtype in inputs + outputs]
-        self._reserve(sum(sizes))
-        starts = iter(np.cumsum([0, *sizes]).tolist())
-        call = Call(function, {}, {})
-        for arrays, slots in ((call.inputs, inputs), (call.outputs, outputs)):
-            for name, shape, dtype in slots:
-                arrays[name] = np.ndarray(shape, dtype, buffer=self._memory, offset=next(starts))
-        self._calls[request] = call
-        return call
-
-    def _reserve(self, nbytes: int) -> None:
-        if nbytes > len(self._memory):
-            # The other process may have grown the file already; it must never shrink.
-            os.ftruncate(self.file, max(nbytes, os.fstat(self.file).st_size))
-            self._memory = mmap.mmap(self.file, nbytes)
-            self._calls = {}  # their arrays are views of the old mapping
-
-
-def _aligned(nbytes: int) -> int:
-    padding = -nbytes % ALIGNMENT
-    return nbytes + padding
-
-
-def _serve(compute: Callable[[Call], None], pipe: Connection, shared: _Shared) -> NoReturn:
-    """Make calls until the pipe is closed."""
-    code = 1
-    try:
-        gc.freeze()  # jax's objects must not be freed here
-        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGTERM, signal.SIGHUP})  # the parent ends us
-        _reopen_files()
-        start = _memory("VmRSS")
-        while True:
-            call = shared.call(pipe.recv_bytes())
-            error = None
-            try:
-                compute(call)
-            except Exception as failure:
-                error = told(failure)
-            _flush()
-            pipe.send_bytes(msgspec.msgpack.encode([error, _peak_memory() - start]))
-    except SystemExit as end:
-        if isinstance(end.code, int):
-            code = end.code
-    finally:
-        os._exit(code)  # a fork must not return into its parent's stack, nor run its exit handlers
-
-
-def _reopen_files() -> None:
-    """Give each file that is open for reading a position of its own; a `Dataset` may seek in one."""
-    import fcntl
-
-    for link in list(Path("/proc/self/fd").iterdir()):
-        with contextlib.suppress(OSError):
-            file = int(link.name)
-            is_regular = stat.S_ISREG(os.fstat(file).st_mode)
-            access = fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE
-            if is_regular and access == os.O_RDONLY:
-                again = os.open(link, os.O_RDONLY)
-                position = os.lseek(file, 0, os.SEEK_CUR)
-                os.lseek(again, position, os.SEEK_SET)
-                os.dup2(again, file, inheritable=False)
-                os.close(again)
-
-
-def _memory(key: str) -> int:
-    """Return a figure of this process's memory [byte]."""
-    lines = Path("/proc/self/status").read_text(encoding="utf-8").splitlines()
-    for line in lines:
-        if line.startswith(key):
-            return 1024 * int(line.split()[1])
-    return 0
-
-
-def _peak_memory() -> int:
-    import resource
-
-    return 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-
-
-def _flush() -> None:
-    for stream in (sys.__stdout__, sys.__stderr__):
-        with contextlib.suppress(AttributeError, OSError, ValueError):
-            stream.flush()  # type: ignore[union-attr]

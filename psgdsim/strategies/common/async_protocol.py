@@ -15,8 +15,9 @@ from psgdsim.base.errors import PeerLost, RecvTimeout
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Params
 from psgdsim.core.node import Job, Message, Node
-from psgdsim.core.task import Task
+from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.local_step import local_step
+from psgdsim.strategies.common.own_rounds import OwnRounds
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.workers import PUSH, Workers
 
@@ -125,6 +126,7 @@ class Trainer:
         self._node, self._task, self.step = node, task, step
         self._state: Any = None
         self._counts = itertools.count(1)
+        self._own = None if task.model.own_round is None else OwnRounds(node, task)
 
     async def train(self, params: Params, steps: int, progress: int, staleness: int = 0) -> tuple[Any, float]:
         """Return the parameters after some steps, and the time per step [s].
@@ -137,11 +139,26 @@ class Trainer:
         """
         node, task, begin = self._node, self._task, self._node.now
         state = (self._state or await node.compute(task.start, params))._replace(params=params, step=np.int32(progress))
+        self._state = await (self._steps if self._own is None else self._own_round)(state, steps, staleness)
+        return self._state.params, float(node.now - begin) / steps
+
+    async def _steps(self, state: TrainState, steps: int, staleness: int) -> TrainState:
+        node, task = self._node, self._task
         for _ in range(steps):
             self.step += 1
             ids = task.blocks(node.world_size).ids(self.step, node.rank)
             loss, state = await local_step(node, task, state, ids, self.step)
             node.record(loss=loss, staleness=staleness)
             node.end_step(next(self._counts))
-        self._state = state
-        return state.params, float(node.now - begin) / steps
+        return state
+
+    async def _own_round(self, state: TrainState, steps: int, staleness: int) -> TrainState:
+        """Make the steps with the model's own code; they have one row in `steps.csv`."""
+        assert self._own is not None
+        node, blocks, number = self._node, self._task.blocks(self._node.world_size), next(self._counts)
+        batches = [blocks.ids(self.step + i, node.rank) for i in range(1, steps + 1)]
+        self.step += steps
+        values, state = await self._own.train(state, batches, number, serial=self.step)
+        node.record(**values | {"staleness": staleness})
+        node.end_step(number)
+        return state

@@ -12,11 +12,13 @@ from functools import cached_property
 from typing import Any
 
 from psgdsim.base import trees
+from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import np
-from psgdsim.base.types import Params
+from psgdsim.base.types import WORKER_STATE, Params
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, ZEROS
+from psgdsim.strategies.common.own_rounds import OwnRounds
 from psgdsim.strategies.common.workers import LEAVE, PUSH
 from psgdsim.strategies.federated.client import MODEL, Call, Clients
 from psgdsim.strategies.federated.local_steps import Settings, train
@@ -43,13 +45,14 @@ class _Client:
         self._counts = itertools.count(1)
         self._is_sending = False
         self._control: Any = None
-        self._open: tuple[Any, int, Any] | None = None  # loss, round and end time of an update of unknown staleness
+        self._own = None if task.model.own_round is None else OwnRounds(node, task)
+        self._open: tuple[Any, int, Any] | None = None  # values, round and end time of an update of unknown staleness
 
     async def run(self) -> None:
         """Train whenever the server calls, until it says that the run is over."""
         node = self._node
         self._fresh = await node.compute(self._task.init, 0, None)
-        if self._clients.sharing.local:
+        if self._clients.sharing.local or self._own is not None:
             self._restore_local()
         self._encoder = await node.compute(self._task.init_codec, self._clients.sharing.shared(self._fresh.params))
         if self._clients.may_be_lost:
@@ -67,10 +70,23 @@ class _Client:
             job = node.spawn(self._take_part(call))
 
     def _restore_local(self) -> None:
-        """Begin with the local parameters of a resumed run; after a restart there are none."""
+        """Begin with the local parameters and the state of a resumed run; after a restart there are none."""
         saved = self._node.saved_local()
         self._node.keep_local(saved)
-        self._fresh = self._fresh._replace(params=trees.with_leaves(self._fresh.params, saved))
+        params, kept = trees.with_leaves(self._fresh.params, saved), saved.get(WORKER_STATE, self._fresh.opt_state)
+        self._fresh = self._fresh._replace(params=params, opt_state=kept)
+
+    def _keep(self, state: TrainState) -> None:
+        """Keep the local parameters, and the state of the model's own code, for the next round."""
+        local = {}
+        if self._clients.sharing.local:
+            self._fresh = self._fresh._replace(params=state.params)
+            local = self._clients.sharing.kept(state.params)
+        if self._own is not None:
+            self._fresh = self._fresh._replace(opt_state=state.opt_state)
+            local |= {WORKER_STATE: state.opt_state} if state.opt_state.shape[0] else {}
+        if local or self._own is not None:
+            self._node.keep_local(local)
 
     async def _end(self, job: Job) -> None:
         """Cancel the job if it is computing; wait for it if it is sending."""
@@ -82,8 +98,8 @@ class _Client:
     def _end_open_step(self, staleness: int | None) -> None:
         """End the step of the last update, if the server has used it."""
         if self._open is not None and staleness is not None:
-            loss, number, moment = self._open
-            self._node.record(loss=loss, staleness=staleness, version=number + staleness)
+            values, number, moment = self._open
+            self._node.record(**values | {"staleness": staleness, "version": number + staleness})
             self._node.end_step(next(self._counts), moment)
         self._open = None
 
@@ -93,11 +109,9 @@ class _Client:
         self._is_sending = False
         if call.control is not None and self._control is None:
             self._control = await node.compute(ZEROS, call.control)
-        state, loss, control_change = await self._train(call)
+        state, values, control_change = await self._train(call)
         self._is_sending = True
-        if self._clients.sharing.local:
-            self._fresh = self._fresh._replace(params=state.params)
-            node.keep_local(self._clients.sharing.kept(state.params))
+        self._keep(state)
         change = await node.compute(DIFFERENCE, self._clients.sharing.shared(state.params), call.params)
         payload, self._encoder = await node.compute(task.encode, change, self._encoder, node.rank, call.serial)
         answer: tuple[Any, ...] = call.serial, payload
@@ -105,18 +119,18 @@ class _Client:
             self._control = await node.compute(MOVE, self._control, control_change)
             answer = *answer, control_change
         if self._clients.sends_loss:
-            answer = *answer, loss
+            answer = *answer, _loss_of(values)
         with contextlib.suppress(*self._clients.tolerated):  # the receive loop sees the loss too
             await node.send(self._server, answer, tag=PUSH)
         if call.turn is None:
-            node.record(loss=loss, version=call.number)
+            node.record(**values | {"version": call.number})
             # An extended simulation must repeat the calls that it made before its checkpoint.
             is_scored = task.schedule.is_evaluation(call.number) or call.number in task.schedule.former_ends
             if self._clients.sharing.local and task.measures.of_workers and is_scored:
                 node.record(**await node.compute(self._evaluate, state.params))
             node.end_step(next(self._counts))
         else:
-            self._open = loss, call.number, node.moment()
+            self._open = values, call.number, node.moment()
 
     @cached_property
     def _evaluate(self) -> Kernel:
@@ -128,17 +142,28 @@ class _Client:
 
         return Kernel("evaluate", evaluate)
 
-    async def _train(self, call: Call) -> tuple[TrainState, Any, Any]:
-        """Return the state after all local steps, their mean loss, and the change in the control variate."""
+    async def _train(self, call: Call) -> tuple[TrainState, dict[str, Any], Any]:
+        """Return the state after all local steps, the values to record, and the change in the control variate."""
         node, task, clients = self._node, self._task, self._clients
         state = self._fresh._replace(params=clients.sharing.joined(call.params, self._fresh.params))
         batches = clients.batches(task, node.world_size, node.rank, call.serial)
+        if self._own is not None:
+            ids = [each for _, each in batches]
+            values, state = await self._own.train(state, ids, call.number, serial=call.serial, is_fresh=True)
+            return state, values, None
         settings = Settings(
             step=None if task.optimizer.schedule is None else call.number - 1,
             proximal=(clients.proximal, call.params) if clients.proximal else None,
             controls=None if call.control is None else (call.control, self._control),
         )
         state, loss, total = await train(node, task, clients.sharing, state, settings, batches, call.number)
-        if total is None:
-            return state, loss, None
-        return state, loss, await node.compute(task.weighted_sum, [1 / len(batches), -1.0], [total, self._control])
+        if total is not None:
+            total = await node.compute(task.weighted_sum, [1 / len(batches), -1.0], [total, self._control])
+        return state, {"loss": loss}, total
+
+
+def _loss_of(values: dict[str, Any]) -> Any:
+    """Return the loss for a server that selects clients by it."""
+    if "loss" not in values:
+        raise ProgramError(f"strategy.selection needs the clients' losses: return 'loss' from train; got {[*values]}")
+    return np.float32(values["loss"]) if isinstance(values["loss"], float) else values["loss"]

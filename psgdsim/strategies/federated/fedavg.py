@@ -169,7 +169,7 @@ def fedavg(
         models=Models(averages_state=not (proximal or control_variates), is_personal=bool(local_parameters)),
         needs=Needs(values=sends_loss, idle_keys=clients.idle_keys | _idle_keys(clients, privacy)),
         updates=Updates(is_attackable=True, sends_state=control_variates, privacy=budget),
-        steps=Steps(depends_on_time=depends_on_time, has_epochs=True, batch_sizes=clients.batch_sizes),
+        steps=_steps(clients, depends_on_time=depends_on_time, has_controls=control_variates),
     )
 
 
@@ -182,7 +182,17 @@ def federated(clients: Clients, server: Program) -> Strategy:
         is_lock_step=False,
         recovery=Recovery(survives_loss=clients.may_be_lost),
         needs=Needs(idle_keys=clients.idle_keys),
-        steps=Steps(has_epochs=True, batch_sizes=clients.batch_sizes),
+        steps=_steps(clients),
+    )
+
+
+def _steps(clients: Clients, *, depends_on_time: bool = True, has_controls: bool = False) -> Steps:
+    correction = "control_variates" if has_controls else "proximal" if clients.proximal else None
+    return Steps(
+        depends_on_time=depends_on_time,
+        has_epochs=True,
+        batch_sizes=clients.batch_sizes,
+        between_steps=correction and f"corrects each gradient ({correction})",
     )
 
 

@@ -94,7 +94,12 @@ def async_diloco(
         await AsyncServer(node, task, workers, model, pace, grace).run()
 
     return driven_by_server(
-        _work, server, check, tolerated, steps=Steps(period=period), updates=Updates(is_encoded=False)
+        _work,
+        server,
+        check,
+        tolerated,
+        steps=Steps(period=period, between_steps=None),
+        updates=Updates(is_encoded=False),
     )
 
 

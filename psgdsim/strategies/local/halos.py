@@ -100,7 +100,9 @@ def halos(
         pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=False)
         await AsyncServer(node, task, regions, DelayedNesterov(*central), pace, None).run()
 
-    strategy = driven_by_server(worker, server, check, steps=Steps(period=period), updates=Updates(is_encoded=False))
+    strategy = driven_by_server(
+        worker, server, check, steps=Steps(period=period, between_steps=None), updates=Updates(is_encoded=False)
+    )
     return in_micro_batches(strategy, micro_batches, "micro_batches")
 
 

@@ -22,6 +22,7 @@ from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, add_change
+from psgdsim.strategies.common.own_rounds import OwnRounds
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as, unequal
@@ -87,6 +88,16 @@ class Rounds:
         """Whether a round ends with this step; the last one may be shorter."""
         return (step - self.post_local) % self.period == 0 or step == last_step
 
+    @property
+    def between_steps(self) -> str | None:
+        """See `Steps`."""
+        actions = {
+            "averages between the steps of a round": self.inner is not local_step,
+            "begins with synchronous steps (post_local)": self.post_local > 0,
+            "averages the optimizer's moments (buffers: average)": self.buffers == "average",
+        }
+        return next((action for action, holds in actions.items() if holds), None)
+
     def program(self, outer: OuterStep) -> Program:
         """Return the program of a worker, in which `outer` applies the mean change of a round."""
 
@@ -116,6 +127,7 @@ class Rounds:
             return unequal("outer states or starts of the round", ((each["synced"], each["base"]) for each in states))
 
         strategy = replace(strategy, recovery=replace(strategy.recovery, invariant=invariant))
+        strategy = replace(strategy, steps=replace(strategy.steps, between_steps=self.between_steps))
         if self.inner is local_step:
             strategy = replace(strategy, steps=replace(strategy.steps, repeats_from=self.post_local + 1))
         if self.buffers == "average":
@@ -199,28 +211,38 @@ class _Worker(Stateful):
 
     def __init__(self, node: Node, task: Task, rounds: Rounds, outer: OuterStep) -> None:
         self._node, self._task, self._rounds, self._outer = node, task, rounds, outer
+        self._blocks = task.blocks(node.world_size)
+        self._own = None if task.model.own_round is None else OwnRounds(node, task)
 
     async def run(self) -> None:
         """Train until the run ends."""
         node, task, rounds = self._node, self._task, self._rounds
-        blocks = task.blocks(node.world_size)
         self._state = await node.compute(task.init, 0, None)
         self._fresh = self._state.opt_state
         self._average_gradients = await rounds.reducer.start(node, task, self._state.params)
         await self._begin_rounds()
         self.snapshot = await node.restore(self.snapshot)
         for step in task.steps():
-            ids = blocks.ids(step, node.rank)
-            if step <= rounds.post_local:
-                loss, gradient = await own_gradient(node, task, self._state.params, ids, step)
-                await self._step_together(gradient, step)
-            else:
-                loss, self._state = await rounds.inner(node, task, self._state, ids, step)
-                if rounds.is_end(step, task.schedule.last_step) or await node.is_last(step):
-                    await self._end_round(step)
-            node.record(loss=loss)
+            await (self._step(step) if self._own is None else self._own_step(self._own, step))
             if not await node.checkpoint(step, [self._synced.model], self.snapshot):
                 return
+
+    async def _step(self, step: int) -> None:
+        node, task, rounds = self._node, self._task, self._rounds
+        ids = self._blocks.ids(step, node.rank)
+        if step <= rounds.post_local:
+            loss, gradient = await own_gradient(node, task, self._state.params, ids, step)
+            await self._step_together(gradient, step)
+        else:
+            loss, self._state = await rounds.inner(node, task, self._state, ids, step)
+            if rounds.is_end(step, task.schedule.last_step) or await node.is_last(step):
+                await self._end_round(step)
+        node.record(loss=loss)
+
+    async def _own_step(self, own: OwnRounds, step: int) -> None:
+        self._state, is_end = await own.step(self._state, step, self._rounds.period)
+        if is_end:
+            await self._end_round(step)
 
     async def _step_together(self, gradient: Params, step: int) -> None:
         """Make a step of synchronous SGD."""
@@ -241,7 +263,7 @@ class _Worker(Stateful):
         node, buffers = self._node, self._rounds.buffers
         own = await node.compute(DIFFERENCE, await self._shared(), self._base)
         change, opt_state = await self._average(own, step), self._state.opt_state
-        if buffers == "reset":
+        if buffers == "reset" and (self._own is None or self._own.is_optimizer):
             opt_state = self._fresh
         elif buffers == "average":
             change, moved = change

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Any
 
 from pydantic import Field
@@ -11,12 +12,13 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel, Node
-from psgdsim.core.task import Task
+from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Shard, Steps, Updates
 from psgdsim.strategies.common.elastic import MinWorkers, elastic
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import ZEROS, add_change
+from psgdsim.strategies.common.own_rounds import OwnRounds
 from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.uncoded_means import group_mean, without_codec
@@ -64,16 +66,16 @@ def no_loco(
     outer = outer_learning_rate, outer_momentum
 
     async def worker(node: Node, task: Task) -> None:
-        blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
+        advance = partial(_step, node, task) if task.model.own_round is None else OwnRounds(node, task).step
+        state = await node.compute(task.init, 0, None)
         state, slow, momentum = await node.restore((state, state.params, await node.compute(ZEROS, state.params)))
         for step in task.steps():
-            loss, state = await local_step(node, task, state, blocks.ids(step, node.rank), step)
-            if step % period == 0 or step == task.schedule.last_step or await node.is_last(step):
+            state, is_end = await advance(state, step, period)
+            if is_end:
                 [group] = (each for each in groups(task.seed, step, node.world_size, group_size) if node.rank in each)
                 mean = await group_mean(node, task, state.params, group, tag=f"model {step}")
                 slow, momentum = await node.compute(PULL, slow, momentum, mean, *outer)
                 state = state._replace(params=slow)
-            node.record(loss=loss)
             if not await node.checkpoint(step, [slow], (state, slow, momentum)):
                 return
 
@@ -83,9 +85,16 @@ def no_loco(
         check,
         models=Models(is_replicated=False),
         updates=Updates(is_encoded=False),
-        steps=Steps(depends_on_time=False, period=period),
+        steps=Steps(depends_on_time=False, period=period, between_steps=None),
     )
     return elastic(on_islands(strategy, shard), on_peer_loss, min_workers, is_local=lambda _, step: step % period > 0)
+
+
+async def _step(node: Node, task: Task, state: TrainState, step: int, period: int) -> tuple[TrainState, bool]:
+    """Return the state after a local step, and whether the step ends a round."""
+    loss, state = await local_step(node, task, state, task.blocks(node.world_size).ids(step, node.rank), step)
+    node.record(loss=loss)
+    return state, step % period == 0 or step == task.schedule.last_step or await node.is_last(step)
 
 
 def groups(seed: int, step: int, world_size: int, size: int) -> list[list[int]]:

@@ -1,0 +1,80 @@
+"""Call a user's code from the thread that started the run, as a plain loop would.
+
+jax runs callbacks in threads of its own, but a database connection or a debugger belongs to one thread. While jax
+computes, the thread that called it can do nothing else. So the run moves to a new thread, and the old one takes calls.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import os
+import queue
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+_Job = tuple[Callable[[], Any], "Future[Any]"]
+
+
+class _Home:
+    """The thread that takes calls, if there is one."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.thread: threading.Thread | None = None
+        self.jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
+
+
+_home = _Home()
+
+if hasattr(os, "register_at_fork"):  # a fork has only the thread that made it
+    os.register_at_fork(after_in_child=partial(_Home.__init__, _home))
+
+
+def at_home(function: Callable[[], T]) -> T:
+    """Call a function in the thread that is `serving`; without one, in this thread."""
+    result: Future[T] = Future()
+    with _home.lock:
+        is_away = _home.thread not in (None, threading.current_thread())
+        if is_away:
+            _home.jobs.put((function, result))
+    return result.result() if is_away else function()
+
+
+def serving(run: Callable[[], T]) -> T:
+    """Call `run` in a new thread, and make the calls of `at_home` in this one until it returns."""
+    with _home.lock:
+        is_taken = _home.thread is not None
+        if not is_taken:
+            _home.thread, _home.jobs = threading.current_thread(), queue.SimpleQueue()
+    if is_taken:
+        return run()
+    jobs, result = _home.jobs, Future[T]()
+    result.add_done_callback(lambda _: _close(jobs))
+    work = partial(contextvars.copy_context().run, run)
+    threading.Thread(target=_settle, args=(work, result), name="simulation", daemon=True).start()
+    try:
+        while (job := jobs.get()) is not None:
+            _settle(*job)
+    except KeyboardInterrupt as interruption:
+        while (job := jobs.get()) is not None:  # the run must not outlive this call
+            job[1].set_exception(interruption)
+        raise
+    return result.result()
+
+
+def _close(jobs: queue.SimpleQueue[_Job | None]) -> None:
+    with _home.lock:
+        _home.thread = None
+        jobs.put(None)
+
+
+def _settle(function: Callable[[], T], result: Future[T]) -> None:
+    try:
+        result.set_result(function())
+    except BaseException as error:  # it is raised in the thread that waits
+        result.set_exception(error)

@@ -1,0 +1,115 @@
+"""Find the tensors that a user's code changes in place: before a run, to keep them, and in each call, to refuse."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from psgdsim.models.pytorch.devices import computing
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
+
+MAX_COPIED: Final = 2**30
+"""Frozen parameters up to this size are copied, to see whether a step changes them [byte]."""
+
+NUM_WATCHED: Final = 256
+"""The entries of a tensor that each call compares; a write through `data` leaves no other trace."""
+
+SHIFT: Final = 0.01
+"""Added to the trained parameters in a probe, because a moving average of them starts out equal to them."""
+
+
+def changed_in_training(module: Any, step: Callable[[], object]) -> list[str]:
+    """Return the buffers and frozen parameters that a training step changes, and leave them as they were."""
+    frozen = {name: each for name, each in module.named_parameters() if not each.requires_grad}
+    if sum(each.numel() * each.element_size() for each in frozen.values()) > MAX_COPIED:
+        frozen = {}
+
+    def watched() -> Tensors:
+        return {name: each for name, each in (dict(module.named_buffers()) | frozen).items() if _is_dense(each)}
+
+    changed = _changed_by(step, watched) if watched().keys() - frozen.keys() else []
+    if frozen:
+        trained = [each for each in module.parameters() if each.requires_grad]
+        with computing(0), swapped(trained, lambda data: data + SHIFT):
+            changed += _changed_by(step, watched)
+    return list(dict.fromkeys(changed))
+
+
+def _changed_by(step: Callable[[], object], watched: Callable[[], Tensors]) -> list[str]:
+    before = {name: each.data for name, each in watched().items()}
+    for each in watched().values():
+        each.data = each.data.clone()
+    with torch.no_grad():
+        step()
+    # A module may replace a buffer; one that gets another shape is a cache.
+    after = {name: each for name, each in watched().items() if name in before and each.shape == before[name].shape}
+    changed = [name for name, each in after.items() if not _are_equal(each.data, before[name])]
+    for name, each in after.items():
+        each.data = before[name]
+    return changed
+
+
+@contextlib.contextmanager
+def swapped(tensors: Sequence[Tensor], other: Callable[[Tensor], Tensor]) -> Iterator[None]:
+    """Give tensors other contents for a block."""
+    own = [each.data for each in tensors]
+    try:
+        for each in tensors:
+            each.data = other(each.data)
+        yield
+    finally:
+        for each, data in zip(tensors, own, strict=True):
+            each.data = data
+
+
+class Watch:
+    """Notices changes to tensors from now on, at a cost that does not depend on their sizes.
+
+    Args:
+        tensors: returns them by name, as they are at that time.
+        counts_writes: whether a write in place is a change even if the compared entries stay the same.
+    """
+
+    def __init__(self, tensors: Callable[[], Tensors], *, counts_writes: bool) -> None:
+        self._tensors, self._counts_writes = tensors, counts_writes
+        found = {name: each for name, each in tensors().items() if _is_dense(each)}
+        self._data = {name: each.data for name, each in found.items()}
+        self._versions = {name: _version(each) for name, each in found.items()}
+        self._entries = [each.reshape(-1)[:: each.numel() // NUM_WATCHED | 1] for each in self._data.values()]
+        self._before = self._joined()
+
+    def _joined(self) -> Tensor:
+        return torch.cat(self._entries) if self._entries else torch.zeros(0)
+
+    def first_changed(self) -> str | None:
+        """Return the name of a tensor that has changed, if there is one."""
+        now = self._tensors()
+        after = self._joined()
+        if not _are_equal(after, self._before):
+            sizes = [len(each) for each in self._entries]
+            pairs = zip(self._data, after.split(sizes), self._before.split(sizes), strict=True)
+            return next(name for name, *pair in pairs if not _are_equal(*pair))
+        return next((name for name in self._data if self._has_changed_elsewhere(name, now[name])), None)
+
+    def _has_changed_elsewhere(self, name: str, tensor: Tensor) -> bool:
+        data = self._data[name]
+        if not _is_dense(tensor) or tensor.shape != data.shape:  # a cache
+            return False
+        if tensor.data_ptr() != data.data_ptr():
+            return not _are_equal(tensor.data.to(data), data)
+        is_whole = data.numel() < 2 * NUM_WATCHED and data.is_contiguous()
+        return self._counts_writes and not is_whole and _version(tensor) != self._versions[name]
+
+
+def _version(tensor: Tensor) -> int:
+    return 0 if tensor.is_inference() else int(tensor._version)  # noqa: SLF001 (PyTorch's count of writes)
+
+
+def _is_dense(tensor: Tensor) -> bool:
+    return tensor is not None and tensor.layout == torch.strided and not (tensor.is_meta or tensor.is_quantized)
+
+
+def _are_equal(one: Tensor, other: Tensor) -> bool:
+    """Return whether two tensors of one shape are equal, also where both are NaN."""
+    return bool(torch.equal(one, other) or ((one == other) | (one.isnan() & other.isnan())).all())

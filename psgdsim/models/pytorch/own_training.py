@@ -1,0 +1,88 @@
+"""A PyTorch module with the user's `train` function, which makes a worker's whole round."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import Any, Final
+
+from psgdsim.base.lazy import np
+from psgdsim.models.base import Turn
+from psgdsim.models.pytorch.changes import swapped
+from psgdsim.models.pytorch.own_loss import WithOwnLoss
+from psgdsim.models.pytorch.rounds import Batches, Train, Worker, frozen_copy, lent
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
+
+PROBE: Final = Turn(rank=0, world_size=1, round=1, serial=0, learning_rate=0.01)
+"""The round with which the function is tried before a run."""
+
+NUM_PROBED: Final = 2
+"""The batches of that round."""
+
+
+class WithOwnTraining(WithOwnLoss):
+    """A network that only `train` trains; see `from_torch` for the arguments.
+
+    Args:
+        has_loss: whether its loss is the user's; if not, it is a guess that only evaluations use.
+    """
+
+    not_repeatable = (
+        "train: two calls with the same model, batches, worker and seed differ, so the result would depend on the "
+        "cores and the mode. Keep what a worker remembers in worker.state, not in a global variable, a closure or an "
+        "attribute, and draw from the global generators of torch, numpy or random"
+    )
+    must_repeat = True
+
+    def __init__(self, *arguments: Any, train: Train, has_loss: bool, **keywords: Any) -> None:
+        self._train, self._has_loss = train, has_loss
+        super().__init__(*arguments, **keywords)
+        self.round = lambda batches, worker, _turn: train(self.module, batches, worker)
+
+    def examine(self) -> None:
+        """Find the names of the evaluation's values; there are none if the guessed loss does not fit."""
+        try:
+            super().examine()
+        except Exception as error:  # user code can raise anything
+            if self._has_loss or self.evaluate is not None:
+                raise
+            self.warnings.append(f"it is not evaluated, as its loss is unknown ({error}); evaluate= can score it")
+            self.evaluate = lambda _module, _batches: {}
+            super().examine()
+
+    def batch_of(self, ids: np.ndarray) -> Any:
+        """Return the batch of some training samples."""
+        return self.batch(*self.rows_of(ids))
+
+    def probe(self, *, is_training: bool) -> Tensor:
+        """Return the start of each parameter after a short round; a failure is left for the first real round."""
+        if not is_training:
+            return super().probe(is_training=False)
+        with contextlib.suppress(Exception):  # the function may need more batches, or a real worker
+            return self._tried(lambda: self.batch(*self.samples), NUM_PROBED)
+        return torch.zeros(0)
+
+    def _tried(self, read: Callable[[], Any], num_batches: int) -> Tensor:
+        """Make a round whose changes to the trained parameters are dropped."""
+        batches = Batches([np.arange(self.rows)] * num_batches, lambda _: read())
+        trained = [each for each in self.module.parameters() if each.requires_grad]
+        before = {id(each): each.data for each in trained}
+        with swapped(trained, torch.clone), lent(self):
+            self._train(self.module, batches, Worker(PROBE, {}, lambda: frozen_copy(self.module, before)))
+            return torch.cat([each.detach().flatten()[:1024].float() for each in trained])
+
+    def check_gradient(self) -> None:
+        """Accept any loss, because it need not have a gradient."""
+
+    def loss(self, inputs: Tensor | None, targets: Tensor | None, ids: Tensor | None) -> Tensor:
+        """Return the training loss; without one, let `train` update the running means with the batch."""
+        if self._has_loss:
+            return super().loss(inputs, targets, ids)
+        self._tried(lambda: self.batch(inputs, targets), 1)
+        return torch.zeros(())
+
+    def gradient(self, loss: Tensor) -> Tensors:
+        """Return the gradient of the user's loss."""
+        if not self._has_loss:
+            raise ValueError("a gradient needs loss= beside train=")
+        return super().gradient(loss)

@@ -1,0 +1,81 @@
+"""A model that brings its own training code: where that runs, and what is left of the scenario's optimizer."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NoReturn
+
+from psgdsim.base.errors import ScenarioError, StrategyError
+from psgdsim.base.lazy import jnp, optax
+from psgdsim.core.optimizers import Optimizer
+from psgdsim.core.optimizers.pytorch import translated
+from psgdsim.data.base import Dataset
+from psgdsim.models.base import Model
+from psgdsim.scenario.checks import misfits_of_optimizer
+from psgdsim.scenario.schema import DEFAULT_OPTIMIZER, Scenario
+from psgdsim.scenario.spec import parameters_model
+
+
+def between_steps(scenario: Scenario, dataset: Dataset) -> str | None:
+    """Return why a worker's round cannot be one call of the model's own code; None if it can."""
+    strategy = scenario.strategy.build()
+    if (action := strategy.steps.between_steps) is not None:
+        return f"strategy {scenario.strategy.kind!r} {action}; give loss= instead, or use plain fedavg or diloco"
+    reasons = {
+        "strategy.accumulation divides single gradients; accumulate in train": strategy.steps.accumulation > 1,
+        "strategy.shard sums each gradient over an island; remove it": strategy.models.shard is not None,
+        "timed_as must know each step without computing it; set compute instead": scenario.timed_as is not None,
+        "jax augments this data in each step; use the transforms of a Dataset": dataset.augment is not None,
+    }
+    return next((reason for reason, holds in reasons.items() if holds), None)
+
+
+def optimizer_of(scenario: Scenario, model: Model) -> Optimizer:
+    """Return the optimizer of a task: the scenario's, the translation of the model's, or a holder of its own state."""
+    written: Optimizer = scenario.optimizer.build()
+    prepared = model.setup.prepared
+    if model.own_round is not None:
+        return Optimizer(written.learning_rate, _holder, None if model.own_round.is_optimizer else written.schedule)
+    if prepared is None or prepared.optimizer is None:
+        return written
+    try:
+        optimizer = translated(*prepared.optimizer(written.learning_rate))
+        for _, message in misfits_of_optimizer(scenario, optimizer, "the model's"):
+            raise ValueError(message)
+    except ValueError as error:
+        why = f"it is translated, because strategy {scenario.strategy.kind!r} needs each gradient here"
+        raise ScenarioError(f"scenario {scenario.name!r}: model: optimizer: {error}; {why}") from None
+    return optimizer
+
+
+def _holder() -> optax.GradientTransformation:
+    def update(*_: Any) -> NoReturn:
+        raise StrategyError("task.apply: the model has its own training code; call that with strategies.OwnRounds")
+
+    return optax.GradientTransformation(lambda _params: jnp.zeros(0, jnp.uint8), update)
+
+
+def idle_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
+    """Yield a warning if the scenario's optimizer has settings that the model's own code does not get."""
+    used, spec = model.facts.of_optimizer, scenario.optimizer
+    if used is None:
+        return
+    defaults = {name: field.default for name, field in parameters_model(spec.part).model_fields.items()}
+    written = {"kind": spec.kind, **spec.parameters}
+    idle = [key for key, value in written.items() if key not in used and value != (defaults | DEFAULT_OPTIMIZER)[key]]
+    if idle:
+        rest = f"; it gets only {' and '.join(used)}" if used else "; lambda net, learning_rate: ... gets that one"
+        yield f"optimizer.{idle[0]} has no effect, because the model brings its own optimizer{rest}"
+
+
+def own_training_lines(scenario: Scenario, model: Model) -> Iterator[str]:
+    """Yield how a model's own training code is used."""
+    if model.facts.of_optimizer is None:
+        return
+    if model.own_round is None:
+        yield "model: its optimizer is translated, and jax makes the steps"
+    elif model.own_round.is_optimizer:
+        yield "model: its optimizer makes the local steps"
+    else:
+        rate = scenario.optimizer.build().learning_rate
+        yield f"model: its train function makes each round; worker.learning_rate is optimizer.learning_rate, {rate:g}"

@@ -1,0 +1,251 @@
+"""A forked copy of this process that makes calls of a PyTorch model; their arrays pass through shared memory."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import gc
+import math
+import mmap
+import os
+import signal
+import stat
+import sys
+import warnings
+from collections.abc import Callable, Sequence
+from multiprocessing import Pipe
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Final, NamedTuple, NoReturn
+
+import msgspec
+import numpy as np
+
+from psgdsim.base import global_rng
+from psgdsim.base.errors import PsgdsimError, told
+from psgdsim.base.types import Array
+from psgdsim.models.host import PROCESSES_VARIABLE, Call
+from psgdsim.sim.values.handles import DType
+
+ALIGNMENT: Final = 64
+
+LOOK_SECONDS: Final = 0.5
+"""The interval at which a fork that has not answered is checked for progress [s]."""
+
+
+class Failed(PsgdsimError):
+    """A call has raised an error in a fork, or hangs there; it may still work in this process."""
+
+
+class _Slot(NamedTuple):
+    """One array of a call, without its contents."""
+
+    name: str
+    shape: tuple[int, ...]
+    dtype: DType
+
+
+class Fork:
+    """One fork, with the memory that it shares with this process."""
+
+    def __init__(self, compute: Callable[[Call], None], others: Sequence[Fork]) -> None:
+        self._shared, self._sized = _Shared(), _Shared()
+        self._pipe, theirs = Pipe()
+        self._death = ""
+        _flush()  # otherwise the fork would inherit the buffered output, and print it again
+        with global_rng.LOCK, warnings.catch_warnings(action="ignore"):  # jax warns, but the fork does not use it
+            self._pid = os.fork()
+        if not self._pid:
+            for each in (self, *others):  # so that each fork sees the end of its pipe if this process is killed
+                each._pipe.close()  # noqa: SLF001 (the same class)
+            _serve(compute, theirs, self._shared, self._sized)
+        theirs.close()
+
+    def make(self, call: Call, timeout: float) -> int:
+        """Make a call, and return the most memory that the fork has added so far [byte].
+
+        Raises:
+            Failed: the call has raised an error, or the fork has not used its CPU for `timeout` seconds.
+        """
+        fixed = {name: array for name, array in call.outputs.items() if array is not None}
+        request = _request(call.function, _slots(call.inputs), _slots(fixed))
+        shared = self._shared.call(request)
+        for name, array in call.inputs.items():
+            np.copyto(shared.inputs[name], array)
+        try:
+            self._pipe.send_bytes(msgspec.msgpack.encode([request, [*call.outputs.keys() - fixed.keys()]]))
+            self._wait(timeout)
+            error, sized, nbytes = msgspec.msgpack.decode(self._pipe.recv_bytes())
+        except (EOFError, OSError):
+            raise PsgdsimError(self._how_it_died()) from None
+        if error is not None:
+            raise Failed(error)
+        for name, array in fixed.items():
+            np.copyto(array, shared.outputs[name])
+        if sized is not None:
+            call.outputs.update({name: array.copy() for name, array in self._sized.call(sized).outputs.items()})
+        return int(nbytes)
+
+    def _wait(self, timeout: float) -> None:
+        ticks, idle_seconds = None, 0.0
+        while not self._pipe.poll(LOOK_SECONDS):
+            before, ticks = ticks, self._ticks()
+            idle_seconds = idle_seconds + LOOK_SECONDS if ticks == before else 0.0
+            if idle_seconds >= timeout:
+                self.kill()
+                raise Failed(f"it has waited for {idle_seconds:g} s, perhaps for threads that a fork does not have")
+
+    def _ticks(self) -> list[str]:
+        """Return the CPU time of the fork, in user and in kernel mode."""
+        return Path(f"/proc/{self._pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()[11:13]
+
+    def _how_it_died(self) -> str:
+        if not self._death:
+            _, status = os.waitpid(self._pid, 0)
+            how = _describe_exit(os.waitstatus_to_exitcode(status))
+            self._death = f"model: a process that computed it ended with {how}; {PROCESSES_VARIABLE}=1 starts none"
+        return self._death
+
+    def kill(self) -> None:
+        """Stop the fork; the call that it makes fails."""
+        if not self._death:
+            with contextlib.suppress(OSError):
+                os.kill(self._pid, signal.SIGKILL)
+
+    def close(self) -> None:
+        """Release the fork that has been killed."""
+        if not self._death:
+            with contextlib.suppress(OSError):
+                os.waitpid(self._pid, 0)
+        self._pipe.close()
+        os.close(self._shared.file)
+        os.close(self._sized.file)
+
+
+def _describe_exit(code: int) -> str:
+    """Describe an exit code; a negative one is the number of the signal that ended the process."""
+    if code >= 0:
+        return f"exit code {code}"
+    if code == -signal.SIGKILL:
+        return "SIGKILL, perhaps for lack of memory"
+    return signal.Signals(-code).name
+
+
+def _slots(arrays: dict[str, Array]) -> tuple[_Slot, ...]:
+    return tuple(_Slot(name, array.shape, array.dtype) for name, array in arrays.items())
+
+
+@functools.lru_cache(maxsize=64)
+def _request(function: str, inputs: tuple[_Slot, ...], outputs: tuple[_Slot, ...]) -> bytes:
+    """Encode a call without its contents, which pass through shared memory."""
+    both = [[(slot.name, slot.shape, slot.dtype.name) for slot in slots] for slots in (inputs, outputs)]
+    return msgspec.msgpack.encode([function, both])
+
+
+class _Shared:
+    """Memory for the arrays of one call; it grows as calls need."""
+
+    def __init__(self) -> None:
+        self.file = os.memfd_create("psgdsim")
+        self._memory: mmap.mmap | bytes = b""
+        self._calls: dict[bytes, Call] = {}
+
+    def call(self, request: bytes) -> Call:
+        """Return a call whose arrays are in this memory, at the same places in both processes."""
+        if request in self._calls:
+            return self._calls[request]
+        function, (inputs, outputs) = msgspec.msgpack.decode(request)
+        sizes = [_aligned(math.prod(shape) * np.dtype(dtype).itemsize) for _, shape, dtype in inputs + outputs]
+        self._reserve(sum(sizes) + ALIGNMENT)  # an empty array needs a place too
+        starts = iter(np.cumsum([0, *sizes]).tolist())
+        call = Call(function, {}, {})
+        for arrays, slots in ((call.inputs, inputs), (call.outputs, outputs)):
+            for name, shape, dtype in slots:
+                arrays[name] = np.ndarray(shape, dtype, buffer=self._memory, offset=next(starts))
+        self._calls[request] = call
+        return call
+
+    def _reserve(self, nbytes: int) -> None:
+        if nbytes > len(self._memory):
+            # The other process may have grown the file already; it must never shrink.
+            os.ftruncate(self.file, max(nbytes, os.fstat(self.file).st_size))
+            self._memory = mmap.mmap(self.file, nbytes)
+            self._calls = {}  # their arrays are views of the old mapping
+
+
+def _aligned(nbytes: int) -> int:
+    padding = -nbytes % ALIGNMENT
+    return nbytes + padding
+
+
+def _serve(compute: Callable[[Call], None], pipe: Connection, shared: _Shared, sized: _Shared) -> NoReturn:
+    """Make calls until the pipe is closed."""
+    code = 1
+    try:
+        gc.freeze()  # jax's objects must not be freed here
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGTERM, signal.SIGHUP})  # the parent ends us
+        _reopen_files()
+        start = memory("VmRSS")
+        while True:
+            request, unsized = msgspec.msgpack.decode(pipe.recv_bytes())
+            call = shared.call(request)
+            call = call._replace(outputs=call.outputs | dict.fromkeys(unsized))
+            error = answer = None
+            try:
+                compute(call)
+                answer = _share({name: call.outputs[name] for name in unsized}, sized) if unsized else None
+            except Exception as failure:
+                error = told(failure)
+            _flush()
+            pipe.send_bytes(msgspec.msgpack.encode([error, answer, _peak_memory() - start]))
+    except SystemExit as end:
+        if isinstance(end.code, int):
+            code = end.code
+    finally:
+        os._exit(code)  # a fork must not return into its parent's stack, nor run its exit handlers
+
+
+def _share(outputs: dict[str, Array], shared: _Shared) -> bytes:
+    """Put the outputs whose sizes a call has chosen into shared memory, and return their description."""
+    answer = _request("", (), _slots(outputs))
+    for name, array in shared.call(answer).outputs.items():
+        np.copyto(array, outputs[name])
+    return answer
+
+
+def _reopen_files() -> None:
+    """Give each file that is open for reading a position of its own; a `Dataset` may seek in one."""
+    import fcntl
+
+    for link in list(Path("/proc/self/fd").iterdir()):
+        with contextlib.suppress(OSError):
+            file = int(link.name)
+            is_regular = stat.S_ISREG(os.fstat(file).st_mode)
+            access = fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE
+            if is_regular and access == os.O_RDONLY:
+                again = os.open(link, os.O_RDONLY)
+                position = os.lseek(file, 0, os.SEEK_CUR)
+                os.lseek(again, position, os.SEEK_SET)
+                os.dup2(again, file, inheritable=False)
+                os.close(again)
+
+
+def memory(key: str) -> int:
+    """Return a figure of this process's memory [byte]."""
+    lines = Path("/proc/self/status").read_text(encoding="utf-8").splitlines()
+    for line in lines:
+        if line.startswith(key):
+            return 1024 * int(line.split()[1])
+    return 0
+
+
+def _peak_memory() -> int:
+    import resource
+
+    return 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+
+
+def _flush() -> None:
+    for stream in (sys.__stdout__, sys.__stderr__):
+        with contextlib.suppress(AttributeError, OSError, ValueError):
+            stream.flush()  # type: ignore[union-attr]

@@ -1,0 +1,354 @@
+"""`from_torch(train=, evaluate=, optimizer=)`, against plain PyTorch loops and against real mode."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+import os
+import time
+
+import numpy as np
+import pytest
+from patience import PATIENT
+
+import psgdsim
+from psgdsim import data, models
+from psgdsim.errors import PsgdsimError, ScenarioError
+from psgdsim.models.host import PROCESSES_VARIABLE
+from psgdsim.models.pytorch.worker_state import packed, unpacked
+from psgdsim.sim.values import forks
+
+torch = pytest.importorskip("torch")
+own = pytest.importorskip("own_training")
+nn, Subset = torch.nn, torch.utils.data.Subset
+
+FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}
+SIZES = (8, 16)
+CLIENTS = [Subset(own.PAIRS, range(8)), Subset(own.PAIRS, range(8, 24))]
+START = nn.Sequential(nn.Linear(4, 3), nn.Tanh(), nn.Linear(3, 2))
+
+
+@pytest.fixture
+def run(tiny, tmp_path, monkeypatch):
+    """Run a model, or `START` with some arguments of `from_torch`; the result has the lines that the run said."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv(PROCESSES_VARIABLE, "1")
+    monkeypatch.setattr(forks, "WARM_UP", 0)
+    bare = {key: value for key, value in tiny.items() if key not in ("model", "data")}
+    bare |= {"world_size": 2, "batch_size": 4, "max_steps": 3, "strategy": FEDAVG, "evaluate": {"every": None}}
+    bare |= {"compute": {"kind": "constant", "time": "1 s"}}
+    numbers = itertools.count()
+
+    def call(model, samples=own.data, mode="sim", **changes):
+        said = []
+        model = models.from_torch(lambda: START, **model) if isinstance(model, dict) else model
+        scenario = {key: value for key, value in (bare | changes).items() if value is not None}
+        out = f"run-{next(numbers)}"
+        result = psgdsim.run(scenario, model=model, data=samples, mode=mode, out=out, announce=said.append)
+        vars(result)["said"] = "\n".join(said)
+        return result
+
+    return call
+
+
+def descend(net, batches, worker):
+    optimizer = torch.optim.SGD(net.parameters(), lr=worker.learning_rate)
+    losses = []
+    for batch in batches:
+        optimizer.zero_grad()
+        losses.append(own.entropy(net, batch))
+        losses[-1].backward()
+        optimizer.step()
+    return sum(losses) / len(losses)
+
+
+def whole(client):
+    return torch.utils.data.default_collate(list(client))
+
+
+def averaged(nets, weights=SIZES):
+    states = [net.state_dict() for net in nets]
+    return {
+        name: sum(w * each[name] for w, each in zip(weights, states, strict=True)) / sum(weights) for name in states[0]
+    }
+
+
+def assert_close(params, net):
+    assert max(np.abs(params[name] - each.numpy()).max() for name, each in net.state_dict().items()) < 1e-6
+    assert not torch.allclose(net[0].weight, START[0].weight, atol=1e-3)
+
+
+# --- train --------------------------------------------------------------------------------------------------------
+
+
+def ditto(net, batches, worker):
+    """Train the shared model, and then a personal one that is pulled towards the received model."""
+    descend(net, batches, worker)
+    personal = copy.deepcopy(worker.start).requires_grad_().train()
+    personal.load_state_dict(worker.state.get("personal", personal.state_dict()))
+    for batch in batches:
+        personal.zero_grad()
+        own.entropy(personal, batch).backward()
+        for each, anchor in zip(personal.parameters(), worker.start.parameters(), strict=True):
+            each.data -= worker.learning_rate * (each.grad + (1 + worker.rank) / worker.round * (each.data - anchor))
+    worker.state["personal"] = personal.state_dict()
+
+
+def test_a_method_with_state_equals_its_plain_loop(run):
+    result = run({"train": ditto}, data.from_torch(CLIENTS, own.PAIRS), strategy=FEDAVG | {"full_batch": True})
+    server, personals = copy.deepcopy(START), [copy.deepcopy(START) for _ in CLIENTS]
+    for number in (1, 2, 3):
+        nets = [copy.deepcopy(server) for _ in CLIENTS]
+        for rank, (net, personal, client) in enumerate(zip(nets, personals, CLIENTS, strict=True)):
+            pairs = zip(personal.parameters(), server.parameters(), strict=True)
+            pull = (1 + rank) / number / 2 * sum((a - b.detach()).square().sum() for a, b in pairs)
+            for each, extra in ((net, 0), (personal, pull)):
+                each.zero_grad()
+                (own.entropy(each, whole(client)) + extra).backward()
+                torch.optim.SGD(each.parameters(), 0.1).step()
+        server.load_state_dict(averaged(nets))
+    assert_close(result.params, server)
+    for rank, personal in enumerate(personals):
+        assert_close({name: each.numpy() for name, each in result.client_state(rank)["personal"].items()}, personal)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"strategy": FEDAVG | {"local_epochs": 2, "stragglers": 0.5}, "codec": {"kind": "top_k", "ratio": 0.5}},
+        {"strategy": FEDAVG | {"privacy": {"clip": 0.1, "noise": 0.1, "delta": 1e-3}}},
+        {"strategy": FEDAVG | {"local_parameters": ["2.*"]}},
+        {"strategy": {"kind": "fedbuff", "client_fraction": 1.0, "buffer_size": 2}},
+        {"strategy": {"kind": "fedasync"}},
+        {"strategy": {"kind": "local_sgd", "period": 3}, "max_steps": 7},
+        {"strategy": {"kind": "diloco", "period": 2}, "world_size": 34, "batch_size": 2, "max_steps": 2},
+        {"strategy": {"kind": "no_loco", "period": 1}},
+        {"strategy": {"kind": "async_diloco", "period": 2, "dynamic_period": False}},
+    ],
+    ids=lambda changes: changes["strategy"]["kind"],
+)
+def test_plain_sgd_as_a_function_has_the_model_the_time_and_the_bytes_of_a_loss(changes, run):
+    usual, given = (run(keys, **changes) for keys in ({"loss": own.entropy}, {"train": descend}))
+    assert max(np.abs(usual.params[name] - each).max() for name, each in given.params.items()) < 1e-6
+    assert given.summary["time_s"] == pytest.approx(usual.summary["time_s"])
+    assert given.summary["bytes"] == usual.summary["bytes"]
+    assert given.steps["samples"].sum() == usual.steps["samples"].sum()
+
+
+@pytest.mark.parametrize(("num", "seconds"), [(1, 1), (3, 2.5), (6, 5)])
+def test_time_is_charged_for_the_batches_that_are_taken(num, seconds, run):
+    def train(net, batches, worker):
+        assert (len(batches), len(batches.dataset), batches.batch_size) == (3, 10, 4)
+        descend(net, itertools.islice(itertools.chain(batches, batches), num), worker)
+
+    steps = run({"train": train}, data.from_torch([Subset(own.PAIRS, range(10))] * 2, own.PAIRS), max_steps=1).steps
+    assert steps["compute_s"][steps["rank"] == 0] == pytest.approx([seconds])
+    assert steps["samples"][steps["rank"] == 0] == [4 * seconds]
+
+
+def test_the_learning_rate_follows_the_schedule_and_other_keys_of_the_optimizer_are_named(run):
+    schedule = {"kind": "step_decay", "every_steps": 1, "factor": 0.5}
+    optimizer = {"kind": "sgd", "learning_rate": 0.1, "weight_decay": 0.1, "schedule": schedule}
+    result = run({"train": lambda net, batches, worker: {"rate": worker.learning_rate}}, optimizer=optimizer)
+    assert result.steps["rate"][result.steps["rank"] == 1].tolist() == [0.1, 0.05, 0.025]
+    assert "optimizer.weight_decay has no effect, because the model brings its own optimizer" in result.said
+    assert "has no effect" not in run({"train": descend}, optimizer=None).said
+
+
+def test_flags_gradients_and_modes_do_not_reach_the_next_worker(run):
+    def train(net, batches, worker):
+        assert all(layer.training for layer in net.modules())
+        assert all(each.requires_grad and each.grad is None for each in net.parameters())
+        descend(net, batches, worker)
+        net[0].requires_grad_(False).eval()
+
+    assert run({"train": train}).summary["status"] == "completed"
+
+
+def test_a_state_comes_back_with_its_types():
+    tensors = [torch.ones(2, 3, dtype=torch.bfloat16).T, torch.tensor(True), torch.ones(0), nn.Parameter(torch.ones(1))]
+    state = {1: tensors, "arrays": (np.arange(3), np.float32(2)), "plain": [None, "text", 2**40, float("inf")]}
+    found = unpacked(packed(state))
+    torch.testing.assert_close(found[1], tensors)
+    assert [each.requires_grad for each in found[1]] == [False, False, False, True]
+    assert repr(found["arrays"]) == repr(state["arrays"])
+    assert found["plain"] == state["plain"]
+
+
+def remembering():
+    drifts = {}
+
+    def train(net, batches, worker):
+        descend(net, batches, worker)
+        drifts[worker.rank] = drifts.get(worker.rank, 0) + net[0].bias.data - worker.start[0].bias
+        net[0].bias.data += drifts[worker.rank]
+
+    return train
+
+
+@pytest.mark.parametrize(
+    ("train", "changes", "message"),
+    [
+        (descend, {"strategy": {"kind": "all_reduce"}}, "whole round, but strategy 'all_reduce' acts on single steps"),
+        (descend, {"strategy": FEDAVG | {"proximal": 0.1}}, r"corrects each gradient \(proximal\)"),
+        (descend, {"strategy": {"kind": "des_loc"}}, "averages between the steps of a round"),
+        (descend, {"strategy": FEDAVG | {"accumulation": 2}}, "strategy.accumulation divides single gradients"),
+        (remembering(), {}, "Keep what a worker remembers in worker.state"),
+        (lambda net, _, worker: worker.state.update(old=net), {}, r"worker.state\['old'\]: .* Keep its state_dict"),
+        (lambda net, _, __: net, {}, "train: expected it to return a dict of numbers, the loss, or None"),
+        (lambda _, __, worker: worker.rank > 0 and 1 / 0, {}, r"ZeroDivisionError: .*test_torch_training.py:\d+"),
+        (lambda net, _, worker: worker.rank and net.append(nn.Linear(2, 2)) and None, {}, "new parameter '3.weight'"),
+    ],
+    ids=["all_reduce", "proximal", "des_loc", "accumulation", "closure", "module", "result", "error", "new layer"],
+)
+def test_a_function_that_cannot_be_right_is_refused(train, changes, message, run):
+    with pytest.raises(PsgdsimError, match=message):
+        run({"train": train}, **changes)
+
+
+def test_arguments_of_the_wrong_kind_are_refused_at_once():
+    adam = torch.optim.Adam(START.parameters())
+    for keys, message in [
+        ({"train": own.entropy}, r"train: expected a function of \(net, batches, worker\); got entropy"),
+        ({"optimizer": adam}, "optimizer: expected a function of the module, such as lambda net: .*; got a Adam"),
+        ({"train": descend, "optimizer": own.adam_with_decay}, "expected either train or optimizer"),
+    ]:
+        with pytest.raises(ValueError, match=message):
+            models.from_torch(own.make, **keys)
+
+
+# --- evaluate -----------------------------------------------------------------------------------------------------
+
+
+def test_evaluate_scores_a_whole_split_and_changes_nothing(run):
+    def evaluate(net, batches):
+        assert not net.training
+        margins = torch.cat([net(x).diff() for x, _ in batches])
+        net[0].weight.data.zero_()
+        return {"median": margins.median(), "count": len(margins)}
+
+    samples, every = data.from_torch(CLIENTS, CLIENTS), {"every": "1 step", "per_worker": True}
+    result = run({"loss": own.entropy, "evaluate": evaluate}, samples, evaluate=every)
+    final = result.summary["final"]
+    assert result.summary["params_sha256"] == run({"loss": own.entropy}, samples).summary["params_sha256"]
+    assert final["test_median"] == pytest.approx(result.module()(own.INPUTS[:24]).diff().median().item())
+    assert (final["train_count"], result.worker_evals["test_count"][-2:].tolist()) == (24, [8, 16])
+    assert final["test_loss"] is None
+
+
+def test_a_model_without_a_known_loss_trains_and_says_that_it_is_not_evaluated(run):
+    def train(net, batches, worker):
+        descend(net, ((each["x"], each["y"]) for each in batches), worker)
+
+    result = run({"train": train}, data.from_torch([{"x": x, "y": y} for x, y in own.PAIRS]))
+    assert "it is not evaluated, as its loss is unknown" in result.said
+    assert not np.allclose(result.params["0.weight"], START[0].weight.detach())
+
+
+# --- optimizer ----------------------------------------------------------------------------------------------------
+
+
+def same_samples():
+    """Return data in which all batches of a worker are equal, and those batches."""
+    clients = [Subset(own.PAIRS, [rank] * 8) for rank in range(2)]
+    return data.from_torch(clients, own.PAIRS), [whole(each) for each in clients]
+
+
+@pytest.mark.parametrize("loss", [own.entropy, None])
+def test_with_local_steps_an_optimizer_and_its_scheduler_run_as_they_are(loss, run):
+    samples, batches = same_samples()
+    strategy = {"kind": "local_sgd", "period": 3}
+    result = run({"loss": loss, "optimizer": own.adam_with_decay}, samples, strategy=strategy, max_steps=6)
+    nets = [copy.deepcopy(START) for _ in batches]
+    pairs = [own.adam_with_decay(net) for net in nets]
+    for _ in range(2):
+        for (net, batch, (optimizer, scheduler)), _ in itertools.product(
+            zip(nets, batches, pairs, strict=True), range(3)
+        ):
+            optimizer.zero_grad()
+            own.entropy(net, batch).backward()
+            optimizer.step()
+            scheduler.step()
+        mean = averaged(nets, (1, 1))
+        for net in nets:
+            net.load_state_dict(mean)
+    assert_close(result.params, nets[0])
+    assert "optimizer.learning_rate has no effect" in result.said
+
+
+@pytest.mark.parametrize("strategy", [FEDAVG, {"kind": "all_reduce"}], ids=["as it is", "translated"])
+def test_an_optimizer_makes_the_steps_of_the_scenarios_own(strategy, run):
+    def optimizer(net, learning_rate):
+        made = torch.optim.SGD(net.parameters(), learning_rate, momentum=0.9, weight_decay=0.1)
+        return made, torch.optim.lr_scheduler.ExponentialLR(made, 0.5)
+
+    schedule = {"kind": "step_decay", "every_steps": 1, "factor": 0.5}
+    written = {"kind": "momentum", "learning_rate": 0.1, "weight_decay": 0.1, "schedule": schedule}
+    given = run({"loss": own.entropy, "optimizer": optimizer}, strategy=strategy)
+    usual = run({"loss": own.entropy}, strategy=strategy, optimizer=written)
+    assert max(np.abs(usual.params[name] - each).max() for name, each in given.params.items()) < 1e-6
+    assert given.summary["time_s"] == pytest.approx(usual.summary["time_s"])
+    assert ("translated" in given.said, "no effect" in given.said) == (strategy is not FEDAVG, False)
+
+
+def test_an_optimizer_without_a_translation_is_refused_by_name(run):
+    keys = {"loss": own.entropy, "optimizer": lambda net: torch.optim.LBFGS(net.parameters(), max_iter=2)}
+    with pytest.raises(ScenarioError, match=r"got torch\.optim\.lbfgs\.LBFGS; it is translated, because strategy"):
+        run(keys, strategy={"kind": "all_reduce"})
+    assert run(keys, max_steps=1).summary["status"] == "completed"
+
+
+# --- cores, modes and checkpoints ---------------------------------------------------------------------------------
+
+STATEFUL = {
+    "fedavg": (own.model, {"strategy": FEDAVG | {"client_fraction": 0.7}, "world_size": 3}),
+    "diloco": (own.model, {"strategy": {"kind": "diloco", "period": 2}, "codec": {"kind": "sign"}}),
+    "optimizer": (own.with_optimizer, {"strategy": {"kind": "local_sgd", "period": 2}}),
+}
+
+
+@pytest.mark.parametrize("name", STATEFUL)
+def test_forks_and_a_resume_change_no_bit(name, run, monkeypatch):
+    model, changes = STATEFUL[name]
+    changes = changes | {"checkpoint": {"every": "1 step"}, "evaluate": {"every": None, "max_rows": 8}}
+    alone = run(model, **changes, max_steps=6)
+    monkeypatch.setenv(PROCESSES_VARIABLE, "3")
+    resumed = psgdsim.resume(run(model, **changes, max_steps=4).folder, overrides="max_steps=6")
+    for key in ("params_sha256", "final", "time_s"):
+        assert resumed.summary[key] == alone.summary[key]
+
+
+def test_workers_make_their_rounds_at_the_same_time(run, monkeypatch, tmp_path):
+    def train(net, batches, worker):
+        if worker.round == 2:  # the first call of all runs alone
+            (tmp_path / f"in {os.getpid()}").touch()
+            for _ in range(200):
+                time.sleep(0.01 * (len([*tmp_path.glob("in *")]) < 2))
+        return {"met": len([*tmp_path.glob("in *")])}
+
+    monkeypatch.setenv(PROCESSES_VARIABLE, "2")
+    steps = run({"train": train}, compute=None).steps
+    assert steps["met"][(steps["step"] == 2) & (steps["rank"] < 2)].tolist() == [2, 2]
+
+
+def test_a_lost_worker_costs_the_others_no_round_and_a_restarted_client_has_no_state(run):
+    fault = {"kind": "crash", "rank": 1, "at_step": 4}
+    strategy = {"kind": "diloco", "period": 4, "on_peer_loss": "drop"}
+    steps = run(own.model, strategy=strategy, faults=[fault], max_steps=8).steps
+    assert steps["compute_s"][steps["rank"] == 0].sum() == pytest.approx(8)
+    fault |= {"at_step": 2, "restart_after": "1 s"}
+    result = run(own.model, strategy=FEDAVG | {"on_peer_loss": "drop", "quorum": 0.5}, faults=[fault], max_steps=4)
+    assert [result.client_state(rank)["rounds"] for rank in range(2)] == [[1, 2, 3, 4], [3, 4]]
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("name", ["fedavg", "diloco"])
+def test_real_mode_has_the_same_bits_and_states_after_a_resume(name, run):
+    model, changes = STATEFUL[name]
+    changes = changes | PATIENT | {"checkpoint": {"every": "2 steps"}, "evaluate": {"every": "2 steps", "max_rows": 8}}
+    simulated = run(model, **changes, max_steps=4)
+    real = psgdsim.resume(run(model, mode="real", **changes, max_steps=2).folder, overrides="max_steps=4")
+    assert real.summary["params_sha256"] == simulated.summary["params_sha256"]
+    assert real.evals["test_loss"].tolist() == simulated.evals["test_loss"].tolist()
+    if name == "fedavg":
+        assert real.client_state(1)["rounds"] == simulated.client_state(1)["rounds"] != []
