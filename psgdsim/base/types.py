@@ -40,6 +40,14 @@ class Reader(NamedTuple):
     keeps_axes: bool = False
 
 
+class Descent(NamedTuple):
+    """The settings of SGD, as in the optimizers `sgd` and `momentum`; 0 turns each off."""
+
+    momentum: float = 0.0
+    is_nesterov: bool = False
+    weight_decay: float = 0.0
+
+
 Personal: TypeAlias = "dict[int, dict[str, Any]]"
 """The parameters that workers keep for themselves: by rank, and then by name."""
 

@@ -24,6 +24,7 @@ from psgdsim.compat.arguments import with_last_ended
 from psgdsim.core.accumulation import accumulating
 from psgdsim.core.backward import FORWARD_SHARE, Backward
 from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
+from psgdsim.core.direct import direct_gradient
 from psgdsim.core.evaluation import Evaluator, Measures
 from psgdsim.core.masked import MaskedEvaluator
 from psgdsim.core.node import Kernel, Node
@@ -499,7 +500,8 @@ class Task:
             return jax.value_and_grad(mean_loss)(params, inputs, targets, ids, *draw)
 
         if self.accumulation == 1 or not self.model.facts.has_values:
-            return jit_of(self.model, gradient)
+            compiled = jit_of(self.model, gradient)
+            return compiled if self.model.direct is None else direct_gradient(self.model.direct, compiled)
         return accumulating(self.model, gradient, self.accumulation, is_loop=not self.has_convolutions)
 
 

@@ -167,6 +167,19 @@ class OwnRound(NamedTuple):
     is_optimizer: bool
 
 
+class Direct(NamedTuple):
+    """Calls of a PyTorch model without jax, for plain arrays; the seeds are those of `seed_of`.
+
+    Attributes:
+        gradient: `(params, ids, seed) -> (loss, gradient)` of `Model.train_loss`.
+        steps: `(params, momenta, ids, seeds, learning_rate, Descent) -> (losses, params, momenta)`, one step for each
+            row of `ids`. The parameters have float32, and the momenta are a list in the order of their names.
+    """
+
+    gradient: Callable[..., tuple[Any, Params]]
+    steps: Callable[..., tuple[Any, Params, list[Any]]]
+
+
 @dataclass(frozen=True, eq=False)
 class Prepared:
     """The additions to a model that has initial weights or frozen parameters, or that PyTorch computes.
@@ -188,6 +201,7 @@ class Prepared:
         frozen: `() -> arrays`, the frozen parameters and the constant buffers by name, which a run does not save.
         token_scores: `(params, inputs, targets) -> (losses, hits)` of each target that is not -1, in the targets'
             shape; it needs less memory than the outputs.
+        direct: quicker ways to the results of `mean_loss`, if PyTorch can read the samples itself.
         own_round: the user's code for a worker's local steps, which then replaces gradients and the optimizer.
         optimizer: `(learning_rate) -> (optimizer, scheduler, names by id)`, the user's PyTorch objects, which replace
             the scenario's optimizer.
@@ -206,6 +220,7 @@ class Prepared:
     work: Callable[[], Mapping[str, int]] | None = None
     frozen: Callable[[], Mapping[str, Any]] = dict
     token_scores: Callable[[Params, jax.Array, jax.Array], tuple[jax.Array, jax.Array]] | None = None
+    direct: Direct | None = None
     own_round: OwnRound | None = None
     optimizer: Callable[[float], tuple[Any, Any, Mapping[int, str]]] | None = None
 
@@ -354,6 +369,11 @@ class Model:
         return None if self.setup.prepared is None else self.setup.prepared.own_loss
 
     @property
+    def direct(self) -> Direct | None:
+        """The calls of a PyTorch model that need no jax, once it is built for its data."""
+        return None if self.setup.prepared is None else self.setup.prepared.direct
+
+    @property
     def own_round(self) -> OwnRound | None:
         """The user's code for a worker's local steps, once the model is built for its data and its strategy."""
         return None if self.setup.prepared is None else self.setup.prepared.own_round
@@ -457,6 +477,11 @@ def key_of(ids: jax.Array, draw: Any = None) -> jax.Array:
     places = jnp.arange(1, 2 * len(ids), 2, dtype=jnp.uint32)
     key = jax.random.key(jnp.sum((ids.astype(jnp.uint32) + 1) * places * jnp.uint32(0x9E3779B1), dtype=jnp.uint32))
     return key if draw is None else jax.random.fold_in(key, draw)
+
+
+def seed_of(key: jax.Array) -> jax.Array:
+    """Return PyTorch's seed; the key's own bits serve, because drawing a number takes long to compile."""
+    return (jax.random.key_data(key).sum() >> 1).astype(jnp.int32)
 
 
 def with_tuning(

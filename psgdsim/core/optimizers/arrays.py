@@ -13,7 +13,7 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import optax
 from psgdsim.base.settings import NonNegative, Settings
-from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.base.types import Array, Descent, Params, PyTree
 from psgdsim.models.tuning import Patterns, is_match, matching
 
 VECTORS: Final = "vectors"
@@ -105,9 +105,11 @@ class PerArray:
 
     Args:
         make: `(Arrays) -> transformation`, at learning rate 1.
+        descent: the settings of that transformation, if it is SGD and nothing else.
     """
 
     make: Callable[[Arrays], optax.GradientTransformation]
+    descent: Descent | None = None
 
     def __call__(self) -> optax.GradientTransformation:
         """Return the transformation for arrays with their outputs last, and without groups."""

@@ -16,7 +16,7 @@ from pydantic import Field
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, optax
 from psgdsim.base.registry import Family
-from psgdsim.base.types import Params, PyTree
+from psgdsim.base.types import Descent, Params, PyTree
 from psgdsim.core.optimizers.arrays import Arrays, Group, PerArray
 
 LearningRate = Annotated[float, Field(gt=0)]
@@ -62,6 +62,11 @@ class Optimizer:
     groups: tuple[Group, ...] = ()
     is_plain_sgd: bool = False
     is_like_adam: bool = False
+
+    @property
+    def descent(self) -> Descent | None:
+        """Its settings if it is SGD and nothing else, so that PyTorch can make its steps."""
+        return None if self.groups else getattr(self.transform, "descent", None)
 
     def for_layout(self, layout: Layout) -> optax.GradientTransformation:
         """Return the transformation for a model's arrays, with the settings of `groups`."""

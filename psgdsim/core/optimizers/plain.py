@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from psgdsim.base.lazy import optax
 from psgdsim.base.settings import Decay, NonNegative, Positive
+from psgdsim.base.types import Descent
 from psgdsim.core.optimizers.arrays import Arrays
 from psgdsim.core.optimizers.base import (
     LearningRate,
@@ -32,7 +35,8 @@ def sgd(
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
     transform = chained(lambda _: optax.sgd(1.0), clip_norm, weight_decay)
-    return Optimizer(learning_rate, transform, schedule, is_plain_sgd=True)
+    descent = None if clip_norm else Descent(weight_decay=weight_decay)
+    return Optimizer(learning_rate, replace(transform, descent=descent), schedule, is_plain_sgd=True)
 
 
 @register_optimizer("momentum")
@@ -58,7 +62,8 @@ def momentum(
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
     transform = chained(lambda _: optax.sgd(1.0, momentum=momentum, nesterov=nesterov), clip_norm, weight_decay)
-    return Optimizer(learning_rate, transform, schedule)
+    descent = None if clip_norm or not momentum else Descent(momentum, nesterov, weight_decay)
+    return Optimizer(learning_rate, replace(transform, descent=descent), schedule)
 
 
 @register_optimizer("signum")

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Key, Params
-from psgdsim.models.base import split_state
+from psgdsim.models.base import seed_of, split_state
 from psgdsim.models.host import Call, Host
 from psgdsim.models.pytorch.calls import ROWS
 from psgdsim.models.pytorch.network import Network
@@ -130,8 +130,7 @@ def _in_parts(call: Call) -> Iterator[Call]:
 
 
 def _seed(key: Key) -> Any:
-    """Return PyTorch's seed; the key's own bits serve, because drawing a number takes long to compile."""
-    return jnp.int32(0) if key is None else (jax.random.key_data(key).sum() >> 1).astype(jnp.int32)
+    return jnp.int32(0) if key is None else seed_of(key)
 
 
 def shape_of(shape: tuple[int, ...], dtype: Any = "float32") -> Any:

@@ -22,6 +22,7 @@ from psgdsim.models.modules import Predict, losses_of
 from psgdsim.models.pytorch import calls, devices, losses
 from psgdsim.models.pytorch.bridge import Bridge, shape_of
 from psgdsim.models.pytorch.devices import computing
+from psgdsim.models.pytorch.direct import direct_of
 from psgdsim.models.pytorch.layout import layout_of
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.own_loss import WithOwnLoss, own_loss_of
@@ -165,6 +166,8 @@ def _with_functions(model: Model, network: Network, host: Host) -> Model:
     else:
         run = bridge.run
         facts = replace(facts, mean_loss=network.loss_of and bridge.mean_loss, token_scores=bridge.token_scores)
+    if facts.mean_loss is not None and _reads_samples(model, network):
+        facts = replace(facts, direct=direct_of(host))
     layout = model.facts.layout if model.facts.layout.outputs else layout_of(network.module, network.trained)
     state_batches = _state_batches(network.module, model.facts.state_batches)
     warnings = (*model.setup.warnings, *network.warnings, *_warnings(model, network))
@@ -177,6 +180,13 @@ def _with_functions(model: Model, network: Network, host: Host) -> Model:
         facts=replace(model.facts, state_batches=state_batches, layout=layout),
         setup=replace(model.setup, prepare=None, prepared=facts, warnings=warnings),
     )
+
+
+def _reads_samples(model: Model, network: Network) -> bool:
+    """Return whether PyTorch can get a training batch from its ids; a file that is streamed is read by this process."""
+    problem = network.problem
+    are_arrays = all(isinstance(rows, np.ndarray) for rows in problem.train_rows)
+    return model.setup.augment is None and (are_arrays or problem.reader is not None)
 
 
 def _no_outputs(params: Params, inputs: Any, key: Any) -> tuple[Any, Any]:  # noqa: ARG001

@@ -5,14 +5,13 @@ Parameters and state have their own names among a call's arrays. All other names
 
 from __future__ import annotations
 
-import contextlib
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 from psgdsim.base.errors import DatasetError, PsgdsimError, told
 from psgdsim.models.host import Call
-from psgdsim.models.pytorch.changes import Watch
+from psgdsim.models.pytorch import direct
 from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.masks import token_scores
 from psgdsim.models.pytorch.network import Network
@@ -31,8 +30,8 @@ def compute(network: Network, call: Call) -> None:
     try:
         with computing(int(call.inputs[".seed"]), network.device):
             given = {name: input_of(array) for name, array in call.inputs.items() if name != ".seed"}
-            may_train = call.function == SPLIT_SCORES or network.round is not None
-            with network.holding(given, is_changed=may_train), _unchanged(network, may_train=may_train):
+            may_train = call.function in (SPLIT_SCORES, direct.STEPS) or network.round is not None
+            with network.holding(given, is_changed=may_train), network.unchanged(may_train=may_train):
                 _put(_FUNCTIONS[call.function](network, given), call.outputs)
     except Exception as error:  # jax passes on only its text
         raise PsgdsimError(message_of(error)) from None
@@ -42,25 +41,6 @@ def message_of(error: Exception) -> str:
     """Return an error of the user's code as one line."""
     text = " ".join(told(error).split())
     return text if isinstance(error, DatasetError) else f"model: {text}"
-
-
-@contextlib.contextmanager
-def _unchanged(network: Network, *, may_train: bool) -> Iterator[None]:
-    """Refuse a change to a tensor that nothing would carry to the next step, or that the next worker would see."""
-    names = [*network.constants, *(() if may_train else network.trained)]
-    watch = Watch(lambda: {name: network.tensor(name) for name in names}, counts_writes=not may_train)
-    yield
-    name = watch.first_changed()
-    if name in network.trained:
-        raise PsgdsimError(
-            f"the forward pass changes the trained parameter {name!r}, as Embedding(max_norm=) does, but a gradient "
-            "cannot carry that change. Compute with a changed copy, or give from_torch train=, which keeps it"
-        )
-    if name is not None:
-        raise PsgdsimError(
-            f"a step changes {name!r}, which the steps that were tried before the run did not. To keep such changes "
-            f"and average them over the workers, give from_torch state=[{name!r}]"
-        )
 
 
 def _put(found: Tensors, outputs: dict[str, Any]) -> None:
@@ -117,4 +97,6 @@ _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
     "scores": lambda network, given: network.scores(given[".inputs"], given[".targets"], int(given[".first"])),
     SPLIT_SCORES: lambda network, given: network.split_scores(given[".inputs"], given[".targets"]),
     ROUND: make_round,
+    direct.GRADIENT: direct.gradient,
+    direct.STEPS: direct.steps,
 }

@@ -76,6 +76,16 @@ def computing(seed: int, device: Any = None) -> Iterator[None]:
         yield
 
 
+def reseed(seed: int, device: Any) -> None:
+    """Within `computing`, draw from here on as a new block with this seed would."""
+    from psgdsim.base.global_rng import seed_all
+
+    seed_all(seed)
+    torch.clear_autocast_cache()
+    if device.type not in ("cpu", "meta"):
+        torch.get_device_module(device.type).manual_seed(seed)
+
+
 def _make_repeatable(device: Any, seed: int, stack: contextlib.ExitStack) -> None:
     """Seed an accelerator and fix cuDNN's choice of kernels, until the stack is closed."""
     backend, cudnn = torch.get_device_module(device.type), torch.backends.cudnn

@@ -9,11 +9,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Problem
 from psgdsim.models.pytorch import devices, masks
-from psgdsim.models.pytorch.changes import changed_in_training
+from psgdsim.models.pytorch.changes import Watch, changed_in_training
 from psgdsim.models.pytorch.rounds import Round
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, like, to_numpy, to_tensor, torch
 from psgdsim.models.tuning import Lora, Tuning, dotted, listed, matching
@@ -263,8 +264,8 @@ class Network:
         """Return the inputs and targets of some training samples; None for those that `loss` draws anew."""
         if self.problem.reader is not None and not self.problem.has_batches:
             return None, None
-        inputs, targets = self.problem.train_rows
-        return to_tensor(inputs[ids]), to_tensor(targets[ids])
+        inputs, targets = (to_tensor(rows[ids]) for rows in self.problem.train_rows)
+        return inputs, targets.float() if targets.dtype == torch.float64 else targets  # jax has no float64
 
     def loss_at(self, ids: np.ndarray) -> Tensor:
         """Return the mean training loss of some training samples."""
@@ -278,6 +279,25 @@ class Network:
     def current_state(self) -> Tensors:
         """Return the buffers that training changes."""
         return {name: self.tensor(name).detach() for name in self.state}
+
+    @contextlib.contextmanager
+    def unchanged(self, *, may_train: bool = False) -> Iterator[None]:
+        """Refuse a change to a tensor that nothing would carry to the next step, or that the next worker would see."""
+        names = [*self.constants, *(() if may_train else self.trained)]
+        watch = Watch(lambda: {name: self.tensor(name) for name in names}, counts_writes=not may_train)
+        yield
+        name = watch.first_changed()
+        if name in self.trained:
+            raise PsgdsimError(
+                f"the forward pass changes the trained parameter {name!r}, as Embedding(max_norm=) does, but a "
+                "gradient cannot carry that change. Compute with a changed copy, or give from_torch train=, which "
+                "keeps it"
+            )
+        if name is not None:
+            raise PsgdsimError(
+                f"a step changes {name!r}, which the steps that were tried before the run did not. To keep such "
+                f"changes and average them over the workers, give from_torch state=[{name!r}]"
+            )
 
     @contextlib.contextmanager
     def holding(self, arrays: Tensors, *, is_changed: bool = False) -> Iterator[None]:

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import trees
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.direct import SEEDS, is_traced
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.fusing import can_fuse
 from psgdsim.strategies.common.gradients import own_gradient
-from psgdsim.strategies.common.ops import MOVE, ZEROS
+from psgdsim.strategies.common.ops import MOVE, ZEROS, factor_kernel
 from psgdsim.strategies.federated.sharing import Sharing
 
 MAX_STEPS: Final = 64
@@ -105,7 +108,8 @@ async def train(
     # Micro-batches of convolutions save memory only as separate calls.
     if can_fuse(node, task) and not (task.accumulation > 1 and task.has_convolutions):
         total = None if settings.controls is None else await node.compute(ZEROS, settings.controls[0])
-        carry, kernel = Carry(state, np.float32(0), total), task.training_kernel(_steps, _rows, sharing)
+        carry = Carry(state, np.float32(0), total)
+        kernel = task.training_kernel(_steps, _rows, sharing, wrap=partial(_in_pytorch, task))
         for num, padded in _stacked(task, batches, num_rows):
             carry = await node.iterate(kernel, num, carry, padded, settings)
         return carry
@@ -148,6 +152,31 @@ def _steps(
     if trees.types(jax.eval_shape(step, first, carry)) != trees.types(carry):  # the first update widens the state
         first, carry = first + 1, step(first, carry)
     return jax.lax.fori_loop(first, stop, step, carry)
+
+
+def _in_pytorch(task: Task, kernel: Kernel) -> Kernel:
+    """Return the kernel of `_steps`; where PyTorch can make the same steps, they are one call of it."""
+    direct, descent, schedule = task.model.direct, task.optimizer.descent, task.optimizer.schedule
+    if direct is None or descent is None or task.accumulation > 1:
+        return kernel
+    if any(leaf.dtype != np.float32 for leaf in jax.tree.leaves(task.backward.shapes)):
+        return kernel
+
+    def steps(carry: Carry, first: int, stop: int, batches: _Batches, settings: Settings) -> Any:
+        seeds, state = SEEDS(batches.ids, *batches.draws), carry.state
+        if settings.proximal or settings.controls or is_traced(carry, seeds):
+            return kernel.function(carry, first, stop, batches, settings)
+        step = int(state.step) + stop - first if settings.step is None else settings.step + 1
+        rate = np.float32(state.learning_rate) * np.float32(factor_kernel(schedule).function(step) if schedule else 1)
+        momenta, structure = jax.tree.flatten(state.opt_state)
+        some = batches.ids[first:stop], np.asarray(seeds)[first:stop]
+        losses, params, momenta = direct.steps(state.params, momenta, *some, float(rate), descent)
+        loss, share = np.float32(carry.loss), float(np.float32(batches.share))
+        for each in losses.tolist():
+            loss = np.float32(float(loss) + share * each)
+        return Carry(TrainState(params, structure.unflatten(momenta), np.int32(step), state.learning_rate), loss, None)
+
+    return replace(kernel, function=steps)
 
 
 async def _call(kernel: Kernel, *arguments: Any) -> Any:

@@ -1,0 +1,43 @@
+"""Bypass jax for a PyTorch model wherever a kernel's arguments are plain arrays (see `Model.direct`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.models.base import Direct, key_of, seed_of
+
+
+def _seed(ids: Array, *draw: Any) -> Array:
+    return seed_of(key_of(ids, *draw))
+
+
+def _seeds(ids: Array, *draws: Any) -> Array:
+    return jax.vmap(_seed)(ids, *draws)
+
+
+SEED: Final = lazy_jit(_seed)
+"""`(ids, *draw) -> seed`, as `Model.train_loss` gives it to PyTorch."""
+
+SEEDS: Final = lazy_jit(_seeds)
+"""The same for each row of the arguments."""
+
+
+def is_traced(*trees: PyTree) -> bool:
+    """Return whether jax is tracing, given a function's arguments and the result of some operation within it."""
+    return any(isinstance(leaf, jax.core.Tracer) for leaf in jax.tree.leaves(trees))
+
+
+def direct_gradient(direct: Direct, compiled: Callable[..., Any]) -> Callable[..., Any]:
+    """Return `(params, inputs, targets, ids, *draw) -> (loss, gradient)`, given that function for jax."""
+
+    def gradient(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> Any:
+        seed = SEED(ids, *draw)
+        if is_traced(params, seed):
+            return compiled(params, inputs, targets, ids, *draw)
+        return direct.gradient(params, ids, seed)
+
+    return gradient
