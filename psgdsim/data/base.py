@@ -79,12 +79,29 @@ class Known(NamedTuple):
     num_samples: int
 
 
+class Demand(NamedTuple):
+    """How a scenario will read its data.
+
+    Attributes:
+        world_size: the number of workers.
+        global_rows: the samples per step, over all workers.
+        accumulation: the micro-batches per step.
+        evaluated_rows: the scenario's `evaluate.max_rows`.
+    """
+
+    world_size: int
+    global_rows: int
+    accumulation: int = 1
+    evaluated_rows: int | None = None
+
+
 @dataclass(frozen=True)
 class DatasetPart:
     """The result of a data set's factory: a way to load the samples.
 
     Args:
-        load: seed -> the data; reads files or generates, and downloads only if the scenario asks for it.
+        load: seed -> the data; reads files or generates, and downloads only if the scenario asks for it. If it has a
+            parameter `demand`, it also gets the scenario's `Demand`, and so does `load_batches`.
         known: the facts that hold without loading it, if any; `psgdsim check` then need not load it.
         load_batches: `(seed, needs_labels=)`, replaces `load` for a PyTorch model with its own loss.
     """

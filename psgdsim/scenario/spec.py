@@ -6,6 +6,7 @@ A parameter annotated with the product of a family (`codec: Codec`, `codecs: lis
 
 from __future__ import annotations
 
+import inspect
 import operator
 import types
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -30,7 +31,7 @@ from psgdsim.base.factory_rng import seeded_if_imported
 from psgdsim.base.registry import REQUIRED, Family, Parameter, Part
 from psgdsim.base.settings import Settings
 from psgdsim.base.xla.jit import keep_jitted
-from psgdsim.data.base import Dataset, DatasetPart, datasets, partitions
+from psgdsim.data.base import Dataset, DatasetPart, Demand, datasets, partitions
 from psgdsim.scenario.parts.families import BY_NAME, BY_PRODUCT
 from psgdsim.scenario.parts.limits import bounded, refuse_beyond_float32
 from psgdsim.scenario.parts.local_code import hold
@@ -122,18 +123,21 @@ class DataSpec(PartSpec):
     def __repr__(self) -> str:
         return f"{super().__repr__()} dealt out by {self.partition!r}"
 
-    def load(self, seed: int, *, as_batches: bool = False) -> Dataset:
+    def load(self, seed: int, *, as_batches: bool = False, demand: Demand | None = None) -> Dataset:
         """Return the samples for a seed; the factory and its `load` draw from one sequence of random numbers.
 
         Args:
             seed: the scenario's seed.
             as_batches: whether to prefer `DatasetPart.load_batches`.
+            demand: for a loader that has a parameter of this name.
         """
         with self._seeded(seed):
             part: DatasetPart = self.build_anew()
             if part.load_batches is None or not (as_batches or part.load is part.load_batches):
-                return part.load(seed)
-            return part.load_batches(seed, needs_labels=self.partition.build().needs_labels)
+                load: Callable[..., Dataset] = part.load
+            else:
+                load = partial(part.load_batches, needs_labels=self.partition.build().needs_labels)
+            return load(seed, demand=demand) if "demand" in inspect.signature(load).parameters else load(seed)
 
     def document(self) -> dict[str, Any]:
         """Return the spec as plain data, including the partition."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Reader
-from psgdsim.data.base import Dataset, DatasetPart
+from psgdsim.data.base import Dataset, DatasetPart, Demand
 from psgdsim.data.pytorch.pairs import as_arrays
 from psgdsim.data.pytorch.samples import Samples, blamed
 
@@ -52,16 +52,16 @@ def from_torch(
             dataset = replace(dataset, has_worker_groups=True, **groups)  # type: ignore[arg-type]
         return replace(dataset, source=samples.source, drop_last=drop_last)
 
-    def load_batches(seed: int, *, needs_labels: bool = False) -> Dataset:
-        samples = Samples(train, test, test_share, seed)
+    def load_batches(seed: int, *, needs_labels: bool = False, demand: Demand | None = None) -> Dataset:
+        samples = Samples(train, test, test_share, seed, "custom" if collate_fn else "stacked", demand)
         places = samples.train.places, samples.test.places
         has_labels = needs_labels and samples.train.owners is None
         labels = samples.labels(targets) if has_labels else [np.zeros_like(each) for each in places]
         reader = Reader(_collated(samples, collate_fn))
         return finished(Dataset(places[0], labels[0], places[1], labels[1], num_outputs or 0, reader=reader), samples)
 
-    def load(seed: int) -> Dataset:
-        samples = Samples(train, test, test_share, seed)
+    def load(seed: int, *, demand: Demand | None = None) -> Dataset:
+        samples = Samples(train, test, test_share, seed, "pairs", demand)
         dataset = as_arrays(samples, num_outputs)
         if targets is not None:
             groups, test_groups = samples.labels(targets)

@@ -12,6 +12,8 @@ from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError, place, shown
 from psgdsim.base.global_rng import seed_all, seeded
 from psgdsim.base.lazy import np
+from psgdsim.data.base import Demand
+from psgdsim.data.pytorch.nested_lists import Collation, holds_datasets, is_dataset, may_hold_datasets
 from psgdsim.data.source import Source
 from psgdsim.data.splits import fixed_permutation
 
@@ -55,23 +57,30 @@ class Samples:
         num_given: the number of samples that were given for training, including those that are held out.
     """
 
-    def __init__(self, train: Any, test: Any, test_share: float, seed: int) -> None:
-        self.seed, self.source = int(rng.stream(seed, "transforms").integers(2**30)), Source()
+    def __init__(
+        self, train: Any, test: Any, test_share: float, seed: int, collation: Collation, demand: Demand | None
+    ) -> None:
+        self.seed, self.source = transform_seed(seed), Source()
         self.datasets: dict[str, Any] = {}
         self._starts = [0]
-        given = self._add("train", train)
+        self._collation = collation
+        given = self._add("train", train, None if demand is None else demand.world_size)
         self.num_given = len(given.places)
-        self.train, self.test = _held_out(given, test_share) if test is None else (given, self._add("test", test))
+        if test is None:
+            self.train, self.test = _held_out(given, test_share)
+        else:
+            num_lists = None if given.owners is None else len(self.datasets)
+            self.train, self.test = given, self._add("test", test, num_lists)
         counts = [0 if each.owners is None else int(each.owners.max(initial=-1)) + 1 for each in (given, self.test)]
         if test is not None and counts[1] not in (0, counts[0]):
             expected = f"one Dataset, or {counts[0]} as in train" if counts[0] else "one Dataset, as in train"
             raise DatasetError(f"data: test: expected {expected}; got a list of {counts[1]}")
         self._listed = list(self.datasets.items())
 
-    def _add(self, split: str, given: Any) -> Split:
+    def _add(self, split: str, given: Any, num_workers: int | None) -> Split:
         with blamed(split), seeded(self.seed):  # such as `random_split`
             given = given() if callable(given) and not hasattr(given, "__len__") else given
-        is_list = isinstance(given, list | tuple) and bool(given) and all(map(_is_dataset, given))
+        is_list = is_per_worker(split, given, num_workers, self._collation, self.source)
         named = {f"{split} {i}": each for i, each in enumerate(given)} if is_list else {split: given}
         first, sizes = self._starts[-1], [_size(name, each) for name, each in named.items()]
         self.datasets |= named
@@ -165,14 +174,24 @@ def _codes(labels: Any) -> np.ndarray:
     return np.unique(array, return_inverse=True)[1].astype(np.int32)
 
 
-def _is_dataset(given: Any) -> bool:
-    """Whether an item of a list is a data set, not a sample."""
-    import torch
+def transform_seed(seed: int) -> int:
+    """Return the seed of the global generators while data sets are created."""
+    return int(rng.stream(seed, "transforms").integers(2**30))
 
-    if isinstance(given, torch.utils.data.Dataset | torch.utils.data.DataLoader):
-        return True
-    is_sample = isinstance(given, Sequence | Mapping) or hasattr(given, "dtype") or hasattr(given, "keys")
-    return hasattr(given, "__len__") and hasattr(given, "__getitem__") and not is_sample
+
+def is_per_worker(split: str, given: Any, num_workers: int | None, collation: Collation, source: Source) -> bool:
+    """Whether a split is a list with one data set per worker; a guess is added to `source`."""
+    if not may_hold_datasets(given):
+        return False
+    is_list = holds_datasets(given, num_workers, collation)
+    if any(map(is_dataset, given)):
+        return is_list
+    if is_list:
+        guess = f"its {len(given)} lists are one data set per worker, not samples"
+    else:
+        guess = f"its {len(given):,} lists are samples; Subset(each, range(len(each))) makes each a worker's data set"
+    source.guesses.append(f"{split}: {guess}")
+    return is_list
 
 
 def _size(name: str, dataset: Any) -> int:

@@ -1,0 +1,65 @@
+"""Tell a list with each worker's samples from a list of samples that are themselves lists."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
+
+Collation = Literal["pairs", "stacked", "custom"]
+"""How samples become a batch: as `(input, target)` pairs, by PyTorch's default, or by the user's `collate_fn`."""
+
+
+def is_dataset(given: Any) -> bool:
+    """Whether an item of a list is a data set by its type."""
+    import torch
+
+    if isinstance(given, torch.utils.data.Dataset | torch.utils.data.DataLoader):
+        return True
+    is_sample = isinstance(given, Sequence | Mapping) or hasattr(given, "dtype") or hasattr(given, "keys")
+    return hasattr(given, "__len__") and hasattr(given, "__getitem__") and not is_sample
+
+
+def may_hold_datasets(given: Any) -> bool:
+    """Whether each item of a list is a data set, or has the form of a list of samples."""
+    if not isinstance(given, list | tuple):
+        return False
+    return all(is_dataset(each) or _may_be_samples(each) for each in given) and any(map(_is_filled, given))
+
+
+def holds_datasets(given: Sequence[Any], num_workers: int | None, collation: Collation) -> bool:
+    """Decide for a list that `may_hold_datasets`.
+
+    A conversation or a tagged sentence has the same form as a list of samples. So the items count as data sets only if
+    there is one for each worker, or if they could not be collated as samples.
+    """
+    if len(given) == num_workers or any(map(is_dataset, given)):
+        return True
+    if collation == "custom" or not all(_is_record(each[0]) for each in given if each):
+        return False
+    lengths = set(map(len, given))
+    return lengths != {2} if collation == "pairs" else len(lengths) > 1
+
+
+def _is_filled(item: Any) -> bool:
+    return not isinstance(item, list | tuple) or bool(item)
+
+
+def _may_be_samples(item: Any) -> bool:
+    """Whether a list's ends are alike, unlike those of `[input, target]`; a tuple of arrays is one sample."""
+    if type(item) not in (list, tuple):
+        return False
+    if not item:
+        return True
+    first, last = item[0], item[-1]
+    if _is_record(first):
+        return type(first) is type(last)
+    is_data = isinstance(first, str) or getattr(first, "ndim", 0) > 0
+    return isinstance(item, list) and is_data and _form(first) == _form(last)
+
+
+def _is_record(value: Any) -> bool:
+    return isinstance(value, list | tuple | Mapping)
+
+
+def _form(value: Any) -> tuple[Any, ...]:
+    return type(value), getattr(value, "ndim", None), getattr(value, "dtype", None)
