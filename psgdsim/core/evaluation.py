@@ -17,10 +17,10 @@ from psgdsim.base.xla.jit import jit_of
 from psgdsim.core.metrics.base import PROBLEM, WORKERS, ModelView, Row
 from psgdsim.core.metrics.measures import Measures, MetricFailed, Predictions, blamed
 from psgdsim.data.base import Dataset
-from psgdsim.data.streams import Streamed
+from psgdsim.data.streams import MAX_STREAMED, BatchSlots, Streamed
 from psgdsim.models.base import Model, key_of, split_state
 
-__all__ = ["Evaluator", "Measures"]
+__all__ = ["MAX_STREAMED", "Evaluator", "Measures"]
 
 EVALUATION_ROWS = 8192
 """Samples per call during evaluation; bounds the memory for activations."""
@@ -30,9 +30,6 @@ MAX_OUTPUTS = 2**23
 
 MAX_PIXELS = 2**17
 """The pixels per call of a convolutional network; with more, its activations take gigabytes, and twice the time."""
-
-MAX_STREAMED = 16384
-"""The maximum number of streamed samples to evaluate, unless the scenario sets a limit."""
 
 STATE_ROWS = 32
 """The size of the batches from which a model's state is recomputed."""
@@ -164,6 +161,8 @@ class Evaluator:
 
     def _sample(self, inputs: Array) -> np.ndarray | None:
         """Return the ids of the samples that are evaluated; None for all."""
+        if isinstance(inputs, BatchSlots):  # it has only the batches that are evaluated
+            return None
         most = self._most_rows(inputs)
         return rng.stream(0, "evaluation").choice(len(inputs), most, replace=False) if len(inputs) > most else None
 

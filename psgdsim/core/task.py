@@ -32,8 +32,10 @@ from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.own_loss import OwnLossEvaluator
 from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.stream_evaluation import StreamEvaluator
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.blocks.order import SampleOrder, share_rows, split_rows
+from psgdsim.data.blocks.stream_order import StreamDataset
 from psgdsim.data.streams import Drawn, for_kernels
 from psgdsim.models.base import Model, split_state
 
@@ -158,6 +160,13 @@ class Task:
         return {}
 
     def _deal(self, num_blocks: int) -> SampleOrder:
+        if isinstance(self.dataset, StreamDataset):
+            if (num := len(self.dataset.order.rows)) != num_blocks:
+                raise ValueError(
+                    f"the strategy divides a step into {num_blocks} blocks, but there are {num} streams, one per "
+                    "worker: expected a map-style Dataset, or a strategy with a block per worker"
+                )
+            return self.dataset.order
         generator = rng.stream(self.seed, "partition")
         labels = self.dataset.train_groups
         if labels is None:
@@ -453,7 +462,7 @@ class Task:
         """The evaluator of this task's models."""
         kind = Evaluator
         if self.model.own_loss is not None:
-            kind = OwnLossEvaluator
+            kind = StreamEvaluator if isinstance(self.dataset, StreamDataset) else OwnLossEvaluator
         elif self.dataset.has_masks:
             kind = MaskedEvaluator
         return kind(self.model, self.dataset, self.evaluated_rows, self.measures)

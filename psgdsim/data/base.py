@@ -67,6 +67,11 @@ class Dataset:
         return self.reader is not None and self.reader.redraw is None
 
     @property
+    def epoch_samples(self) -> int:
+        """The number of samples that the steps of an epoch take."""
+        return len(self.train_inputs)
+
+    @property
     def input_shape(self) -> tuple[int, ...]:
         """The shape of one input sample."""
         return self.train_inputs.shape[1:]

@@ -8,7 +8,8 @@ from typing import Any, Final
 from psgdsim.base.errors import MAX_NAME, listed
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
-from psgdsim.data.streams import Streamed
+from psgdsim.data.blocks.stream_order import StreamDataset
+from psgdsim.data.streams import BatchSlots, Streamed
 
 MAX_KEPT: Final = 100
 """The most names of one list in `summary.json`."""
@@ -16,7 +17,7 @@ MAX_KEPT: Final = 100
 
 def describe(dataset: Dataset) -> dict[str, Any]:
     """Return the `data` entry of `summary.json`; only `samples` unless the data comes from the user's files."""
-    samples = {"samples": {"train": len(dataset.train_inputs), "test": len(dataset.test_inputs)}}
+    samples = {"samples": _counts(dataset)}
     if (source := dataset.source) is None:
         return samples
     return {
@@ -44,9 +45,11 @@ def lines(dataset: Dataset) -> list[str]:
         f"inputs: {' x '.join(map(str, dataset.input_shape))}{columns}{streamed}",
         f"target: {source.target}{classes}",
     )
+    counts = _counts(dataset)
+    is_open_ended = isinstance(dataset, StreamDataset) and dataset.order.num_samples is None
     found = [
-        f"train: {len(dataset.train_inputs):,} samples from {train}",
-        f"test: {len(dataset.test_inputs):,} samples from {test or 'the same data'}",
+        f"train: {'at least ' * is_open_ended}{counts['train']:,} samples from {train}",
+        f"test: {counts['test']:,} samples from {test or 'the same data'}",
         *(() if dataset.has_batches else arrays),
         *(f"skipped, {reason}: {listed(names, 3)}" for reason, names in source.skipped.items()),
         *(f"dropped, {reason}: {num:,}" for reason, num in source.dropped.items()),
@@ -66,6 +69,17 @@ def warnings(dataset: Dataset) -> list[str]:
         names = listed([source.classes[each] for each in unseen])
         found.append(f"{num:,} of {len(dataset.test_targets):,} test samples have classes that training lacks: {names}")
     return [f"data: {line}" for line in found]
+
+
+def _counts(dataset: Dataset) -> dict[str, int]:
+    """Return the number of samples in each split; for a stream without a length, those that evaluations use."""
+    splits = {"train": dataset.train_inputs, "test": dataset.test_inputs}
+    counts = {
+        name: int(each.sizes.sum()) if isinstance(each, BatchSlots) else len(each) for name, each in splits.items()
+    }
+    if isinstance(dataset, StreamDataset) and dataset.order.num_samples is not None:
+        counts["train"] = dataset.order.num_samples
+    return counts
 
 
 def _kept(names: Sequence[str]) -> dict[str, Any]:

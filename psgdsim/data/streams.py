@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -15,6 +15,9 @@ from psgdsim.data.memory import address_limit
 
 MAX_LOADED: Final = 2**30
 """Larger data is streamed, unless the scenario says otherwise [byte]."""
+
+MAX_STREAMED: Final = 16384
+"""The maximum number of streamed samples to evaluate, unless the scenario sets a limit."""
 
 _RUNTIME_NBYTES: Final = 2**31
 """About the address space that jax and its threads take."""
@@ -63,6 +66,30 @@ class Drawn(Streamed):
     __hash__ = Streamed.__hash__
 
 
+class BatchSlots:
+    """The inputs of a stream of batches: an array-like object whose row i is the number `offset + i`.
+
+    Each batch that evaluations use has `width` consecutive rows, whatever its number of samples in `sizes`. Ids beyond
+    them are those of training batches.
+    """
+
+    def __init__(self, sizes: Sequence[int], width: int, offset: int = 0) -> None:
+        self.sizes, self.width, self._offset = np.array(sizes, int), width, offset
+        self.shape, self.dtype = (len(sizes) * width,), np.dtype(np.int32)
+
+    def __len__(self) -> int:
+        return self.shape[0]
+
+    def __getitem__(self, ids: Any) -> Any:
+        if isinstance(ids, slice):
+            ids = np.arange(*ids.indices(len(self)))
+        return (ids if hasattr(ids, "dtype") else np.asarray(ids)).astype(self.dtype) + self._offset
+
+    def sizes_of(self, ids: np.ndarray) -> Any:
+        """Return the number of samples in each of the whole batches that some ids name."""
+        return self.sizes[ids[:: self.width] // self.width]
+
+
 def some_rows(read: Callable[[np.ndarray], np.ndarray], places: np.ndarray, *, stream: bool | None = None) -> Any:
     """Return inputs or targets for a `Dataset`: an array, or an object that reads its rows on demand.
 
@@ -93,11 +120,13 @@ def stretches(num_rows: int, row_nbytes: int) -> Iterator[slice]:
     return (slice(first, first + num) for first in range(0, num_rows, num))
 
 
-def for_kernels(rows: np.ndarray | Streamed, *, is_redrawn: bool = False) -> Any:
+def for_kernels(rows: np.ndarray | Streamed | BatchSlots, *, is_redrawn: bool = False) -> Any:
     """Return an argument for compiled functions that they can index with sample ids; `is_redrawn` is for `Drawn`."""
+    if isinstance(rows, BatchSlots):
+        return _static(_Ids)()
     if not isinstance(rows, Streamed):
         return jnp.asarray(rows)
-    return _static_fetcher()(None if is_redrawn and isinstance(rows, Drawn) else weakref.proxy(rows))
+    return _static(_Fetcher)(None if is_redrawn and isinstance(rows, Drawn) else weakref.proxy(rows))
 
 
 @dataclass(frozen=True, eq=False)
@@ -114,6 +143,14 @@ class _Fetcher:
         return jax.pure_callback(lambda ids: rows[np.asarray(ids)], result, ids, vmap_method="expand_dims")
 
 
+@dataclass(frozen=True)
+class _Ids:
+    """The training inputs of `BatchSlots`, which are their ids."""
+
+    def __getitem__(self, ids: Any) -> Any:
+        return ids
+
+
 @functools.cache
-def _static_fetcher() -> Any:
-    return jax.tree_util.register_static(_Fetcher)
+def _static(kind: type) -> Any:
+    return jax.tree_util.register_static(kind)

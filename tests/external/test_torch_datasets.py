@@ -114,7 +114,7 @@ def test_each_worker_holds_out_a_share_of_its_own_dataset(torch):
     [
         (lambda data: from_torch(data.DataLoader(Noisy())), "train: expected a Dataset; got a DataLoader. Give its"),
         (lambda data: from_torch([Noisy(), Noisy(0)]), "train 1: expected a map-style Dataset with samples"),
-        (lambda data: from_torch(data.ChainDataset([])), r"list\(dataset\) makes one"),
+        (lambda data: from_torch(Noisy(), data.ChainDataset([])), r"list\(dataset\) makes one"),
         (lambda data: from_torch([Noisy()] * 2, [Noisy()] * 3), "test: expected one Dataset, or 2 as in train; got a"),
         (lambda data: from_torch(Noisy(), targets=[0, 1]), r"targets: expected 40 labels; got shape \(2,\)"),
         (lambda data: from_torch([{"text": "a"}] * 4), "sample 0: .*needs one label per sample: give from_torch targ"),

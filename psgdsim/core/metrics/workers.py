@@ -11,6 +11,7 @@ from psgdsim.base.lazy import np
 from psgdsim.core.metrics.base import Goal
 from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.partition import NUM_RANGES
+from psgdsim.data.blocks.stream_order import StreamDataset
 
 SUFFIXES: Final = ("_mean", "_worst_tenth")
 """The suffixes of a metric's columns with statistics over the workers."""
@@ -22,6 +23,8 @@ def deal_test_samples(dataset: Dataset, shards: Sequence[np.ndarray], seed: int)
     A worker gets the same fraction of the test samples of each group, or else class, as it has of the training
     samples. Repeating the partition on the test samples would draw other classes for each worker.
     """
+    if isinstance(dataset, StreamDataset):  # each worker has test data of its own
+        return [np.flatnonzero(dataset.test_groups == worker) for worker in range(len(shards))]
     train, test = _strata(dataset)
     holders = np.repeat(np.arange(len(shards)), [len(shard) for shard in shards])
     held = train[np.concatenate(shards)]

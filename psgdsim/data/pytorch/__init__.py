@@ -1,1 +1,1 @@
-"""PyTorch's map-style data sets."""
+"""PyTorch's data sets and streams."""

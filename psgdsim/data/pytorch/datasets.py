@@ -1,4 +1,4 @@
-"""PyTorch's map-style data sets: as batches for a PyTorch model's own loss, or as arrays for any model."""
+"""PyTorch's data sets: as batches for a PyTorch model's own loss, or as arrays for any model."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from psgdsim.base.types import Reader
 from psgdsim.data.base import Dataset, DatasetPart, Demand
 from psgdsim.data.pytorch.pairs import as_arrays
 from psgdsim.data.pytorch.samples import Samples, blamed
+from psgdsim.data.pytorch.streamed import Streams, is_stream
 
 
 def from_torch(
@@ -23,7 +24,7 @@ def from_torch(
     drop_last: bool = False,
     targets: Any = None,
 ) -> DatasetPart:
-    """Return map-style PyTorch `Dataset`s as a data set.
+    """Return PyTorch's `Dataset`s, or streams of batches, as a data set.
 
     A sample is read when a step needs it. Its random transforms are seeded from the scenario's seed, the step and the
     batch, so they differ between epochs and agree between modes; an evaluation always sees the same draw.
@@ -31,20 +32,27 @@ def from_torch(
     A PyTorch model with `loss=` gets each batch as from a `DataLoader`. Any other model needs `(input, target)` pairs,
     and gets `uint8` images scaled to [0, 1]; a jax model gets tensors `(channels, height, width)` with channels last.
 
+    Streams need a PyTorch model. They may be endless, and a finite one begins again. Each worker gets the batches that
+    a plain loop over its stream gets, with the global generators seeded for each batch. A stream is opened again for
+    evaluations, in other processes and on resuming, so it must give the same batches each time.
+
     Args:
         train: a `Dataset`, or a list with one per worker, or a function that returns either when the data is loaded.
-        test: likewise; None to hold out `test_share` of `train`.
+            Or streams: a function of the rank that returns an iterable of batches, a list with a `DataLoader` or an
+            `IterableDataset` per worker, or one `IterableDataset`, whose samples are dealt to the workers in turn.
+        test: likewise; None to hold out `test_share` of a map-style `train`. Beside streams, also one `DataLoader`, or
+            a function that returns an iterator of batches.
         test_share: share of the samples, a fixed random subset, that is for testing if there is no `test`.
         num_outputs: the number of classes; None for one more than the largest target. Floats are regression targets.
         collate_fn: as for a `DataLoader`; only for PyTorch models.
-        drop_last: as for a `DataLoader`, in strategies that train for epochs.
+        drop_last: as for a `DataLoader`, in strategies that train for epochs, and for an `IterableDataset`.
         targets: the labels for a partition by class: one for each sample of `train`, or a function of a sample. None to
             read all samples once, if the partition needs labels.
     """
-    if not 0 <= test_share < 1:
-        raise ValueError(f"from_torch: test_share: expected at least 0 and less than 1; got {test_share!r}")
-    if collate_fn is not None and not callable(collate_fn):
-        raise ValueError(f"from_torch: collate_fn: expected a function of a list of samples; got {collate_fn!r}")
+    _check(train, test_share, collate_fn, targets)
+    if is_stream(train):
+        streams = Streams(train, test, collate_fn, drop_last, num_outputs)
+        return DatasetPart(streams, load_batches=streams)
 
     def finished(dataset: Dataset, samples: Samples) -> Dataset:
         if samples.train.owners is not None:
@@ -72,6 +80,15 @@ def from_torch(
     if collate_fn is None:
         return DatasetPart(load, load_batches=load_batches)
     return DatasetPart(load_batches, load_batches=load_batches)
+
+
+def _check(train: Any, test_share: float, collate_fn: Any, targets: Any) -> None:
+    if not 0 <= test_share < 1:
+        raise ValueError(f"from_torch: test_share: expected at least 0 and less than 1; got {test_share!r}")
+    if collate_fn is not None and not callable(collate_fn):
+        raise ValueError(f"from_torch: collate_fn: expected a function of a list of samples; got {collate_fn!r}")
+    if targets is not None and is_stream(train):
+        raise ValueError("from_torch: targets: expected none with a stream, which cannot be partitioned by class")
 
 
 def _collated(samples: Samples, collate_fn: Callable[[list[Any]], Any] | None) -> Callable[[np.ndarray], Any]:

@@ -82,7 +82,7 @@ class Samples:
             given = given() if callable(given) and not hasattr(given, "__len__") else given
         is_list = is_per_worker(split, given, num_workers, self._collation, self.source)
         named = {f"{split} {i}": each for i, each in enumerate(given)} if is_list else {split: given}
-        first, sizes = self._starts[-1], [_size(name, each) for name, each in named.items()]
+        first, sizes = self._starts[-1], [size_of(name, each) for name, each in named.items()]
         self.datasets |= named
         self._starts += [first + end for end in itertools.accumulate(sizes)]
         kind = type(next(iter(named.values()))).__name__
@@ -194,15 +194,23 @@ def is_per_worker(split: str, given: Any, num_workers: int | None, collation: Co
     return is_list
 
 
-def _size(name: str, dataset: Any) -> int:
+def is_iterable_dataset(given: Any) -> bool:
+    """Whether an object is an `IterableDataset`, of PyTorch or of Hugging Face."""
+    return any(each.__name__ == "IterableDataset" for each in type(given).__mro__)
+
+
+def size_of(name: str, dataset: Any) -> int:
+    """Return the length of a map-style `Dataset`; raise `DatasetError` for anything else."""
     if hasattr(dataset, "batch_sampler"):
         raise DatasetError(
             f"data: {name}: expected a Dataset; got a DataLoader. Give its `dataset` and its `collate_fn`; the "
-            "scenario sets the batch size and the order"
+            "scenario sets the batch size and the order. Or give train as a list with one DataLoader per worker"
         )
-    is_iterable = any(each.__name__ == "IterableDataset" for each in type(dataset).__mro__)
+    is_iterable = is_iterable_dataset(dataset)
     if is_iterable or not hasattr(dataset, "__len__") or not hasattr(dataset, "__getitem__") or not len(dataset):
-        advice = "; list(dataset) makes one" if is_iterable else ""
+        advice = "; list(dataset) makes one, or give train as an IterableDataset itself" if is_iterable else ""
+        if isinstance(dataset, Iterator) and not is_iterable:
+            advice = "; an iterator cannot begin again: give train as a function of the rank that creates it"
         raise DatasetError(f"data: {name}: expected a map-style Dataset with samples; got {shown(dataset)}{advice}")
     return len(dataset)
 

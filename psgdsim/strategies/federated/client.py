@@ -12,6 +12,7 @@ from psgdsim.base.errors import PeerLost
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
+from psgdsim.data.blocks.stream_order import StreamOrder
 from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.federated.sharing import Sharing
 
@@ -28,6 +29,7 @@ class Call(NamedTuple):
         control: the server's control variate, c in SCAFFOLD; None if unused.
         turn: the number of calls to this client so far, if it can be called more than once per round.
         staleness: with `turn`, the staleness of the client's last update; None if that was not used.
+        position: with streams, the number of batches in this client's earlier calls.
     """
 
     params: Params
@@ -35,6 +37,7 @@ class Call(NamedTuple):
     control: Any = None
     turn: int | None = None
     staleness: int | None = None
+    position: int | None = None
 
     @property
     def serial(self) -> int:
@@ -111,6 +114,9 @@ class Clients:
 
     def batch_sizes(self, task: Task, world_size: int) -> list[list[int]]:
         """Return for each client the sizes that its batches can have."""
+        if isinstance(order := task.blocks(world_size), StreamOrder):
+            self._check_streams(task, order)
+            return [_sizes_in_stream(order, client) for client in range(world_size)]
 
         def sizes(batch: int, samples: int) -> list[int]:
             num_full, rest = divmod(samples, batch)
@@ -119,8 +125,23 @@ class Clients:
 
         return [sizes(*self.epoch(task, world_size, client)) for client in range(world_size)]
 
-    def batches(self, task: Task, world_size: int, client: int, serial: int) -> list[tuple[int, np.ndarray]]:
-        """Return the epoch and the sample ids of each local step of a call."""
+    def batches(
+        self, task: Task, world_size: int, client: int, serial: int, position: int | None = None
+    ) -> list[tuple[int, np.ndarray]]:
+        """Return the epoch and the sample ids of each local step of a call.
+
+        Args:
+            task: the training task.
+            world_size: the number of clients.
+            client: the client's rank.
+            serial: as in `Call`.
+            position: as in `Call`; None for a client that has done a complete call for every earlier serial.
+        """
+        if isinstance(streams := task.blocks(world_size), StreamOrder):
+            length = streams.lengths[client]
+            first = (serial - 1) * self._in_batches(streams, client, self.full_work) if position is None else position
+            positions = range(first, first + self.num_batches(task.seed, streams, client, serial))
+            return [(each // length.batches if length else 0, streams.batch(client, each)) for each in positions]
         shard = task.blocks(world_size).shard(client)
         batch, samples = self.epoch(task, world_size, client)
         work = self.work_done(task.seed, client, serial)
@@ -133,3 +154,33 @@ class Clients:
                     yield epoch, order[start : start + batch]
 
         return list(itertools.islice(endless(), num_steps))
+
+    def num_batches(self, seed: int, streams: StreamOrder, client: int, serial: int) -> int:
+        """Return the number of batches that a call takes from a client's stream."""
+        return self._in_batches(streams, client, self.work_done(seed, client, serial))
+
+    def _in_batches(self, streams: StreamOrder, client: int, work: int) -> int:
+        length = streams.lengths[client]
+        return work if self.local_steps or length is None else work * length.batches
+
+    def _check_streams(self, task: Task, streams: StreamOrder) -> None:
+        """Raise `ValueError` for a setting that has no meaning with streams."""
+        if self.local_steps is None and streams.num_samples is None:
+            raise ValueError(
+                "strategy.local_epochs: expected streams with a length, such as DataLoaders; these may be endless. "
+                "Set the batches per round instead, such as strategy.local_steps: 10"
+            )
+        if self.is_full_batch:
+            raise ValueError("strategy.full_batch: expected false with streams, whose batches cannot be joined")
+        if self.drop_last:
+            raise ValueError("strategy.drop_last: expected false with streams; give it to the DataLoader or from_torch")
+        if task.accumulation > 1:
+            raise ValueError("strategy.accumulation: expected 1 for clients with streams, whose batches cannot be cut")
+
+
+def _sizes_in_stream(streams: StreamOrder, client: int) -> list[int]:
+    length = streams.lengths[client]
+    if length is None:
+        return [streams.batch_size]
+    sizes = [streams.batch_size] * (length.batches > 1) + [length.last] * (length.batches > 0)
+    return list(dict.fromkeys(sizes))

@@ -22,6 +22,7 @@ from psgdsim.strategies.federated.local_steps import CORRECT
 from psgdsim.strategies.federated.server import FederatedServer
 
 Staleness = Annotated[int, Field(ge=0)]
+LocalSteps = Annotated[int, Field(ge=1, le=1_000_000)]
 
 
 @register_strategy("fedbuff")
@@ -37,6 +38,7 @@ def fedbuff(
     full_batch: bool = False,
     on_peer_loss: FailOrDrop = "fail",
     drop_last: bool = False,
+    local_steps: LocalSteps | None = None,
 ) -> Strategy:
     """Keep some clients training at all times, and apply their changes whenever a buffer is full: FedBuff.
 
@@ -67,9 +69,11 @@ def fedbuff(
         full_batch: as in `fedavg`.
         on_peer_loss: `fail`, losing a client ends the run; `drop`, another one takes its place.
         drop_last: as in `fedavg`.
+        local_steps: batches per update, instead of `local_epochs`.
     """
+    _check_work(local_epochs, local_steps)
     clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
-    clients = replace(clients, drop_last=drop_last)
+    clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
     buffer = _Buffer(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
     return federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
 
@@ -87,6 +91,7 @@ def fedasync(
     full_batch: bool = False,
     on_peer_loss: FailOrDrop = "fail",
     drop_last: bool = False,
+    local_steps: LocalSteps | None = None,
 ) -> Strategy:
     """Keep some clients training at all times, and mix each model into the server's on arrival: FedAsync.
 
@@ -112,6 +117,7 @@ def fedasync(
         full_batch: as in `fedavg`.
         on_peer_loss: as in `fedbuff`.
         drop_last: as in `fedavg`.
+        local_steps: batches per update, instead of `local_epochs`.
     """
 
     def weight(tau: int) -> float:
@@ -119,10 +125,18 @@ def fedasync(
             return float(mixing * (1 + tau) ** -staleness_decay)
         return mixing / (1 + staleness_decay * max(0, tau - hinge))
 
+    _check_work(local_epochs, local_steps)
     clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
-    clients = replace(clients, drop_last=drop_last)
+    clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
     buffer = _Buffer(1, weight, max_staleness, has_models=True)
     return federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
+
+
+def _check_work(local_epochs: int, local_steps: int | None) -> None:
+    if local_steps is not None and local_epochs != 1:
+        raise ValueError(
+            f"local_steps: expected either local_steps or local_epochs; got {local_steps} and {local_epochs}"
+        )
 
 
 @dataclass(frozen=True)
@@ -198,7 +212,8 @@ class _BufferServer(FederatedServer):
             self._node.spawn(self._call(client, *call))
 
     async def _call(self, client: int, *call: Any) -> None:
-        await super()._call(client, *Call(*call)._replace(staleness=self._staleness.pop(client, None)))
+        whole = Call(*call)._replace(staleness=self._staleness.pop(client, None))
+        await super()._call(client, *whole[:-1])  # only calls with streams have a position
 
     def _forget(self, client: int) -> None:
         self._active.pop(client, None)

@@ -149,10 +149,10 @@ class PrivateServer(RoundServer):
         self._bound: Any = np.float32(clip.start if isinstance(clip, AdaptiveClip) else clip)
 
     async def _restore(self) -> None:
-        self._model.snapshot, self._bound = await self._node.restore(self._saved())
+        self._snapshot, self._bound = await self._node.restore(self._saved())
 
     def _saved(self) -> Any:
-        return self._model.snapshot, self._bound
+        return self._snapshot, self._bound
 
     def _choose(self, number: int) -> list[int]:
         """Draw from all clients, so that the loss of one does not change the others' chances."""

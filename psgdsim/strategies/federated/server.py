@@ -15,12 +15,13 @@ from psgdsim.base.types import PyTree
 from psgdsim.core.node import Message, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
+from psgdsim.data.blocks.stream_order import StreamOrder
 from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.aggregator import Aggregator
 from psgdsim.strategies.common.attacks import Attackers
 from psgdsim.strategies.common.ops import MOVE, ZEROS
 from psgdsim.strategies.common.workers import Workers
-from psgdsim.strategies.federated.client import MODEL, Clients
+from psgdsim.strategies.federated.client import MODEL, Call, Clients
 from psgdsim.strategies.federated.fedopt import ServerModel
 from psgdsim.strategies.federated.selection import Candidates, ClientSelection
 
@@ -35,6 +36,10 @@ class FederatedServer(ABC):
         self._workers = Workers(node, task, clients.tolerated, lambda error: self._forget(error.peer))
         self._dropped = 0
         self._without_batch = {i for i, sizes in enumerate(clients.batch_sizes(task, node.world_size)) if not sizes}
+        blocks = task.blocks(node.world_size)
+        self._streams = blocks if isinstance(blocks, StreamOrder) else None
+        # The server counts each client's batches, because only its state outlives a crash or a resume.
+        self._positions = [0] * node.world_size
 
     async def run(self) -> None:
         """Update the model until the run ends, then stop the clients."""
@@ -50,10 +55,22 @@ class FederatedServer(ABC):
 
     async def _restore(self) -> None:
         """Continue from the result of `_saved`, in a resumed run."""
-        self._model.snapshot = await self._aggregator.restore(self._model.snapshot, self._model.params)
+        self._snapshot = await self._aggregator.restore(self._snapshot, self._model.params)
 
     def _saved(self) -> Any:
-        return self._aggregator.saved(self._model.snapshot)
+        return self._aggregator.saved(self._snapshot)
+
+    @property
+    def _snapshot(self) -> Any:
+        """The model's state, and with streams the position of each client."""
+        return self._model.snapshot if self._streams is None else (self._model.snapshot, list(self._positions))
+
+    @_snapshot.setter
+    def _snapshot(self, saved: Any) -> None:
+        if self._streams is not None:
+            saved, positions = saved
+            self._positions = list(positions)
+        self._model.snapshot = saved
 
     @abstractmethod
     async def _round(self, number: int) -> int:
@@ -82,6 +99,10 @@ class FederatedServer(ABC):
         return sorted(int(client) for client in generator.choice(clients, min(num, len(clients)), replace=False))
 
     async def _call(self, client: int, *call: Any) -> None:
+        if self._streams is not None and call[0] is not None:
+            whole = Call(*call)._replace(position=self._positions[client])
+            self._positions[client] += self._clients.num_batches(self._task.seed, self._streams, client, whole.serial)
+            call = tuple(whole)
         await self._workers.send(client, call, tag=MODEL)
 
     async def _receive(self, timeout: float | None) -> Message | None:

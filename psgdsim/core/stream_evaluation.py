@@ -1,0 +1,24 @@
+"""Evaluate a PyTorch model on streams, whose batches cannot be cut or mixed."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from psgdsim.base.lazy import np
+from psgdsim.base.types import Array, Params
+from psgdsim.core.own_loss import OwnLossEvaluator
+
+
+@dataclass(frozen=True)
+class StreamEvaluator(OwnLossEvaluator):
+    """All batches have equally many ids in `BatchSlots`, but are weighted by their samples."""
+
+    def _scores(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
+        scores = super()._scores(params, inputs, targets, ids)
+        return {name: values[:: inputs.width].repeat(inputs.sizes_of(ids)) for name, values in scores.items()}
+
+    def _predict(self, params: Params, ids: np.ndarray) -> Any:
+        found = super()._predict(params, ids)
+        slots: Any = self.dataset.test_inputs
+        return found and found._replace(targets=np.zeros(slots.sizes_of(ids).sum(), np.int32))

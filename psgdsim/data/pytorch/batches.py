@@ -1,0 +1,57 @@
+"""Copy and measure a batch of any structure."""
+
+from __future__ import annotations
+
+import copy
+import sys
+from collections.abc import Mapping, MutableMapping
+from typing import Any, Final
+
+from psgdsim.base.lazy import np
+
+_ATOMS: Final = frozenset({type(None), bool, int, float, str, bytes})
+
+_OBJECT_NBYTES: Final = 128
+"""About the memory of a tensor or a container without its contents."""
+
+
+def copied(batch: Any) -> Any:
+    """Return a deep copy; of a tensor that is a view, only the viewed elements."""
+    import torch
+
+    if isinstance(batch, torch.Tensor):
+        return batch.clone()
+    if type(batch) is list and batch and type(batch[0]) in _ATOMS and type(batch[-1]) in _ATOMS:  # such as tokens
+        return list(batch)
+    if type(batch) in (list, tuple) or hasattr(batch, "_make"):
+        return getattr(batch, "_make", type(batch))([copied(each) for each in batch])
+    if isinstance(batch, dict) and isinstance(own := copy.copy(batch), MutableMapping):
+        for key, each in batch.items():
+            own[key] = copied(each)
+        return own
+    return copy.deepcopy(batch)
+
+
+def guess_size(batch: Any) -> int | None:
+    """Return the length of the first axis of a batch's first tensor; None if it has none."""
+    if isinstance(num := getattr(batch, "num_graphs", None), int):
+        return num
+    if getattr(batch, "ndim", 0):
+        return len(batch)
+    parts = batch.values() if isinstance(batch, Mapping) else batch if isinstance(batch, list | tuple) else ()
+    return next(filter(None, map(guess_size, parts)), None)
+
+
+def guess_nbytes(batch: Any, depth: int = 6) -> int:
+    """Return about the memory that a batch takes; a long list is judged by its first item."""
+    if isinstance(nbytes := getattr(batch, "nbytes", None), int | np.integer):
+        return _OBJECT_NBYTES + int(nbytes)
+    if type(batch) in _ATOMS or not depth:
+        return sys.getsizeof(batch)
+    if isinstance(batch, list | tuple) and len(batch) > 8:
+        return _OBJECT_NBYTES + len(batch) * guess_nbytes(batch[0], depth - 1)
+    if isinstance(batch, list | tuple):
+        return _OBJECT_NBYTES + sum(guess_nbytes(each, depth - 1) for each in batch)
+    named = batch if isinstance(batch, Mapping) else getattr(batch, "__dict__", {})
+    pixels = getattr(batch, "width", 0) * getattr(batch, "height", 0) if hasattr(batch, "getbands") else 0
+    return _OBJECT_NBYTES + 4 * pixels + sum(guess_nbytes(each, depth - 1) for each in named.values())

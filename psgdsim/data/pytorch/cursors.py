@@ -1,0 +1,148 @@
+"""Read a stream at any position, in any process, although it can only be iterated from its beginning.
+
+A batch depends only on the seed and its position, so nothing of a stream is saved or sent: a process that is behind
+reads on to the position. A process keeps its iterators, the cursors, and takes the nearest one that has not passed the
+position. A program that reads each batch k times thus needs k cursors, and the time stays linear.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import OrderedDict
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base import rng
+from psgdsim.base.global_rng import LOCK, seed_all, seeded
+from psgdsim.data.pytorch.batches import guess_nbytes
+from psgdsim.data.pytorch.feeds import Feed
+from psgdsim.data.pytorch.samples import Misfit, blamed
+
+CACHED_NBYTES: Final = 2**26
+"""The memory for recent items, over all streams of a data set in one process."""
+
+MAX_CURSORS: Final = 64
+"""The most cursors of a stream in training, besides one for each worker that shares it; evaluations keep one."""
+
+
+class Entry(NamedTuple):
+    """An item of a feed, and the number of its pass."""
+
+    item: Any
+    epoch: int
+
+
+class _Cursor(NamedTuple):
+    """An iterator, and the position of its next entry."""
+
+    position: int
+    entries: Iterator[Entry]
+
+
+class Recent:
+    """The entries that were used last, by stream and position."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[tuple[str, int], tuple[Entry, int]] = OrderedDict()
+        self._nbytes = 0
+
+    def get(self, key: tuple[str, int]) -> Entry | None:
+        """Return an entry, if it is still there."""
+        if key not in self._entries:
+            return None
+        self._entries.move_to_end(key)
+        return self._entries[key][0]
+
+    def add(self, key: tuple[str, int], entry: Entry) -> None:
+        """Keep a new entry, however large it is."""
+        nbytes = guess_nbytes(entry)
+        while self._entries and self._nbytes + nbytes > CACHED_NBYTES:
+            self._nbytes -= self._entries.popitem(last=False)[1][1]
+        self._entries[key] = entry, nbytes
+        self._nbytes += nbytes
+
+
+class Stream:
+    """A feed whose passes follow one another without end.
+
+    Args:
+        name: how messages call it; it also selects its random numbers.
+        feed: its items.
+        num_items: the declared number of items per pass, if there is one.
+        seed: the scenario's seed.
+        recent: the cache of its data set.
+    """
+
+    def __init__(self, name: str, feed: Feed, num_items: int | None, seed: int, recent: Recent) -> None:
+        self.name, self.feed, self.num_items = name, feed, num_items
+        self._seed, self._recent = seed, recent
+        # By process and `is_evaluation`. A fork must neither use nor free the cursors of its parent, which may have
+        # threads, connections or the processes of a DataLoader.
+        self._cursors: dict[tuple[int, bool], list[_Cursor]] = {}
+
+    def batch(self, position: int, share: int, *, is_evaluation: bool) -> Any:
+        """Return a batch that the caller may change; the global generators stay as they are."""
+        return self._batch(self.entry(position, is_evaluation=is_evaluation), position, share)
+
+    def first_batch_anew(self) -> Any:
+        """Return the first batch from a new iterator."""
+        with blamed(f"{self.name}: batch 0"), self._seeded("stream", 0):
+            entry = next(_entries(self.feed, self.num_items))
+        return self._batch(entry, 0, 0)
+
+    def entry(self, position: int, *, is_evaluation: bool = True) -> Entry:
+        """Return the entry at a position, from 0."""
+        with LOCK:
+            entry = self._recent.get((self.name, position))
+            if entry is None:
+                entry = self._read(position, is_evaluation=is_evaluation)
+                self._recent.add((self.name, position), entry)
+            return entry
+
+    def close(self) -> None:
+        """Free the cursors of this process's evaluations."""
+        self._cursors.pop((os.getpid(), True), None)
+
+    def _batch(self, entry: Entry, position: int, share: int) -> Any:
+        with blamed(f"{self.name}: batch {position}"), self._seeded("stream batch", position, share):
+            return self.feed.batch(entry.item, share)
+
+    def _read(self, position: int, *, is_evaluation: bool) -> Entry:
+        cursors = self._cursors.setdefault((os.getpid(), is_evaluation), [])
+        if behind := [each for each in cursors if each.position <= position]:
+            start, entries = nearest = max(behind, key=lambda each: each.position)
+            cursors.remove(nearest)
+        else:
+            start, entries = 0, _entries(self.feed, self.num_items)
+        with seeded(0):
+            for each in range(start, position + 1):
+                seed_all(self._seed_of("stream", each))
+                with blamed(f"{self.name}: batch {each}"):
+                    entry = next(entries)
+        cursors.append(_Cursor(position + 1, entries))
+        del cursors[: -(1 if is_evaluation else MAX_CURSORS + self.feed.num_shares)]
+        return entry
+
+    def _seeded(self, purpose: str, *numbers: int) -> AbstractContextManager[None]:
+        return seeded(self._seed_of(purpose, *numbers))
+
+    def _seed_of(self, purpose: str, *numbers: int) -> int:
+        return rng.derive(self._seed, f"{purpose} {self.name}", *numbers) % 2**63
+
+
+def _entries(feed: Feed, num_items: int | None) -> Iterator[Entry]:
+    for epoch, items in enumerate(feed.passes()):
+        num = 0
+        for num, item in enumerate(items, 1):
+            if num_items is not None and num > num_items:
+                break
+            yield Entry(item, epoch)
+        if not num:
+            raise Misfit(_EXHAUSTED if epoch else "expected a stream with at least one batch; got none")
+        if num_items not in (None, num):
+            got = "more" if num > (num_items or 0) else num
+            raise Misfit(f"expected {num_items} batches per pass, by its length; got {got}. Correct or remove __len__")
+
+
+_EXHAUSTED: Final = "expected a stream that begins again; got an empty pass. Create its iterator anew for each pass"
