@@ -266,14 +266,18 @@ def test_iterators_over_a_pipeline_do_not_share_its_state(torch, monkeypatch):
         def __init__(self):
             self.stages = [Counting()]
 
+        def __setstate__(self, state):
+            self.__dict__ = state
+
         def __iter__(self):
             return iter(self.stages[0])
 
     monkeypatch.setattr(cursors, "CACHED_NBYTES", 0)
     pipeline = Pipeline()
+    [stage] = pipeline.stages
     read = opened(from_torch(pipeline), batch_size=1)
     assert [read(0, position).item() for position in (20, 10, 21, 11)] == [21, 11, 22, 12]
-    assert vars(pipeline.stages[0]) == {}
+    assert (pipeline.stages, vars(stage)) == ([stage], {})
 
 
 @pytest.mark.filterwarnings("ignore:.*fork")

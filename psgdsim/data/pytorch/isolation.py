@@ -29,14 +29,18 @@ def unshared(given: Any, copies: dict[int, Any] | None = None) -> Any:
         return type(given)(unshared(each, copies) for each in given)
     if not _is_stage(given):
         return given
-    own = copies[id(given)] = copy.copy(given)
-    vars(own).update({name: unshared(value, copies) for name, value in vars(own).items()})
+    try:
+        own = copies[id(given)] = object.__new__(type(given))  # `copy.copy` shares the `__dict__` of Hugging Face's
+    except TypeError:  # it derives from a built-in class
+        return given
+    vars(own).update({name: unshared(value, copies) for name, value in vars(given).items()})
     return own
 
 
 def _is_stage(given: Any) -> bool:
     """Whether an object produces samples, as opposed to holding them or being a running iterator."""
-    if not hasattr(given, "__dict__") or hasattr(given, "__del__"):  # a copy would close the original's files
+    is_plain = hasattr(given, "__dict__") and not getattr(given, "__slots__", ())
+    if not is_plain or hasattr(given, "__del__"):  # a copy would close the original's files
         return False
     if is_iterable_dataset(given):
         return True
