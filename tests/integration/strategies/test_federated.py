@@ -80,3 +80,13 @@ def test_marina_goes_on_beyond_its_end(tmp_path):
     half = psgdsim.run({**scenario, "max_steps": 4, "checkpoint": {"every": "4 steps"}}, out=tmp_path / "half")
     runs = psgdsim.resume(half.folder, overrides="max_steps=8"), psgdsim.run(scenario, out=tmp_path / "whole")
     assert runs[0].summary["params_sha256"] == runs[1].summary["params_sha256"]
+
+
+@pytest.mark.parametrize("kind", ["fedbuff", "fedasync"])
+def test_asynchronous_clients_take_a_fixed_number_of_local_steps(tiny, tmp_path, kind):
+    tiny["strategy"] = {"kind": kind, "local_steps": 3}
+    steps = psgdsim.run(tiny, out=tmp_path / "run").steps
+    assert steps["samples"][steps["rank"] < 3][0] == 3 * tiny["batch_size"]
+    tiny["strategy"]["local_epochs"] = 2
+    with pytest.raises(ScenarioError, match="expected either local_steps or local_epochs; got 3 and 2"):
+        from_dict(tiny)
