@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import subprocess
 import sys
@@ -65,3 +66,17 @@ def reserve_stdout() -> TextIO:
     pipe = os.fdopen(os.dup(1), "w", encoding="utf-8", buffering=1)
     os.dup2(2, 1)
     return pipe
+
+
+@functools.cache
+def allow_loader_processes() -> None:
+    """Let a `DataLoader` start its processes from a thread of a pool.
+
+    In Python 3.11, such a process inherits the list of the pool's threads, tries to join itself at exit, and fails.
+    """
+
+    def forget_threads() -> None:
+        getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", {}).clear()
+
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=forget_threads)

@@ -34,7 +34,10 @@ class OwnLossEvaluator(Evaluator):
 
     def _scores(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
         ids = self._usable(ids)
-        return self._loss.scores(params, inputs[ids], targets[ids])
+        return self._loss.scores(params, inputs[ids], targets[ids], self._num_samples(inputs, ids))
+
+    def _num_samples(self, inputs: Array, ids: np.ndarray) -> int:  # noqa: ARG002
+        return len(ids)
 
     def _usable(self, ids: np.ndarray) -> np.ndarray:
         return ids[: len(ids) - len(ids) % self._loss.rows] if self._loss.needs_full_batches else ids

@@ -18,6 +18,9 @@ class StreamEvaluator(OwnLossEvaluator):
         scores = super()._scores(params, inputs, targets, ids)
         return {name: values[:: inputs.width].repeat(inputs.sizes_of(ids)) for name, values in scores.items()}
 
+    def _num_samples(self, inputs: Array, ids: np.ndarray) -> int:
+        return int(inputs.sizes_of(ids).sum())
+
     def _predict(self, params: Params, ids: np.ndarray) -> Any:
         found = super()._predict(params, ids)
         slots: Any = self.dataset.test_inputs

@@ -108,8 +108,8 @@ class OwnLoss(NamedTuple):
     Attributes:
         goals: its further values, each with `max` or `min`.
         rows: the batch size.
-        scores: `(params, inputs, targets) -> values`: for `loss` and each further name, the value of each sample's
-            batch in an evaluation.
+        scores: `(params, inputs, targets, number of samples) -> values`: for `loss` and each further name, the value of
+            each row's batch in an evaluation. Only streams have more rows than samples.
         needs_full_batches: whether it takes no fewer samples than `rows`.
         is_whole: whether the user's `evaluate` computes the values, from a whole split at once.
         has_loss: whether `loss` is among the values.
@@ -117,7 +117,7 @@ class OwnLoss(NamedTuple):
 
     goals: Mapping[str, Any]
     rows: int
-    scores: Callable[[Params, Any, Any], dict[str, Any]]
+    scores: Callable[[Params, Any, Any, int], dict[str, Any]]
     needs_full_batches: bool = False
     is_whole: bool = False
     has_loss: bool = True

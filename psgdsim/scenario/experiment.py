@@ -265,7 +265,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
     """
     refuse_script(scenario)
     dataset = load_data(scenario)
-    rows = len(dataset.train_inputs)
+    rows = dataset.epoch_samples
     strategy: Strategy = scenario.strategy.build()
     partition = partition_of(scenario, dataset)
     if scenario.global_rows > rows and not strategy.steps.has_epochs:

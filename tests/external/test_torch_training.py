@@ -236,6 +236,20 @@ def test_evaluate_scores_a_whole_split_and_changes_nothing(run):
     assert final["test_loss"] is None
 
 
+def test_train_and_evaluate_get_the_batches_of_streams(run):
+    def train(net, batches, worker):
+        worker.state.setdefault("seen", []).extend(x for x, _ in batches)
+
+    def evaluate(net, batches):
+        return {"declared": len(batches.dataset), "counted": sum(len(y) for _, y in batches)}
+
+    loaders = [torch.utils.data.DataLoader(Subset(own.PAIRS, range(rank, rank + 10)), 4) for rank in range(2)]
+    strategy = {"kind": "fedavg", "client_fraction": 1.0, "local_steps": 2}
+    result = run({"train": train, "evaluate": evaluate}, data.from_torch(loaders, loaders[0]), strategy=strategy)
+    torch.testing.assert_close(result.client_state(1)["seen"], [x for x, _ in loaders[1]] * 2)
+    assert (result.summary["final"]["test_declared"], result.summary["final"]["test_counted"]) == (10, 10)
+
+
 def test_a_model_without_a_known_loss_trains_and_says_that_it_is_not_evaluated(run):
     def train(net, batches, worker):
         descend(net, ((each["x"], each["y"]) for each in batches), worker)

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import copy
-import functools
-import os
-import sys
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
@@ -45,17 +42,3 @@ def _is_stage(given: Any) -> bool:
     if is_iterable_dataset(given):
         return True
     return isinstance(given, Iterable) and not isinstance(given, Iterator) and not hasattr(given, "__getitem__")
-
-
-@functools.cache
-def allow_loader_processes() -> None:
-    """Let a `DataLoader` start its processes from a thread of a pool.
-
-    In Python 3.11, such a process inherits the list of the pool's threads, tries to join itself at exit, and fails.
-    """
-
-    def forget_threads() -> None:
-        getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", {}).clear()
-
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=forget_threads)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -12,12 +11,13 @@ from psgdsim.base.content import content_digest
 from psgdsim.base.errors import DatasetError, shown
 from psgdsim.base.global_rng import seeded
 from psgdsim.base.lazy import np
+from psgdsim.base.processes import allow_loader_processes
+from psgdsim.base.signatures import num_required
 from psgdsim.base.types import Reader
 from psgdsim.data.base import Demand
 from psgdsim.data.blocks.stream_order import FIRST_ID, Length, StreamDataset, StreamOrder
 from psgdsim.data.pytorch.cursors import Recent, Stream
 from psgdsim.data.pytorch.feeds import Batches, Collate, Dealt, Feed, Loader
-from psgdsim.data.pytorch.isolation import allow_loader_processes
 from psgdsim.data.pytorch.samples import (
     Misfit,
     blamed,
@@ -305,8 +305,4 @@ def _num_required(given: Any) -> int | None:
     """Return the number of arguments that a function needs; None for anything else."""
     if not callable(given) or hasattr(given, "__len__") or is_iterable_dataset(given):
         return None
-    try:
-        parameters = inspect.signature(given).parameters.values()
-    except ValueError:  # some built-in functions have no signature
-        return 0
-    return sum(each.default is each.empty and each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters)
+    return num_required(given)

@@ -15,6 +15,7 @@ from typing import Any, Final, NoReturn
 from psgdsim.base import rng
 from psgdsim.base.errors import PsgdsimError, ScenarioError, place
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.processes import allow_loader_processes
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, Prepared, Problem, Setup, StateKept
 from psgdsim.models.host import Host
@@ -64,6 +65,7 @@ def prepared(
     """
     if importlib.util.find_spec("torch") is None:
         raise ValueError('needs PyTorch: pip install -e ".[torch]"')
+    allow_loader_processes()
     try:
         with computing(rng.derive(problem.seed, "init", 0) % 2**32, devices.accelerator()):
             network = create(problem)

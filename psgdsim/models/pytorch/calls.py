@@ -86,6 +86,10 @@ def _pull_back(network: Network, given: Tensors, *, is_training: bool) -> Tensor
     return total
 
 
+def _split_scores(network: Any, given: Tensors) -> Any:
+    return network.split_scores(given[".inputs"], given[".targets"], int(given[".samples"]))
+
+
 _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
     "loss": _loss,
     "gradient": _gradient,
@@ -95,7 +99,7 @@ _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
     "training pull back": functools.partial(_pull_back, is_training=True),
     "token scores": token_scores,
     "scores": lambda network, given: network.scores(given[".inputs"], given[".targets"], int(given[".first"])),
-    SPLIT_SCORES: lambda network, given: network.split_scores(given[".inputs"], given[".targets"]),
+    SPLIT_SCORES: _split_scores,
     ROUND: make_round,
     direct.GRADIENT: direct.gradient,
     direct.STEPS: direct.steps,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import inspect
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import FunctionType
 from typing import Any, cast
 
+from psgdsim.base.signatures import num_required, takes
 from psgdsim.models import layers
 from psgdsim.models.base import Model, Problem, StateKept
 from psgdsim.models.modules import Predict
@@ -19,7 +19,7 @@ from psgdsim.models.pytorch.building import prepared, unprepared
 from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.own_loss import Evaluate, Loss, WithOwnLoss
-from psgdsim.models.pytorch.own_optimizer import MakeOptimizer, num_required
+from psgdsim.models.pytorch.own_optimizer import MakeOptimizer
 from psgdsim.models.pytorch.own_training import WithOwnTraining
 from psgdsim.models.pytorch.rounds import Train
 from psgdsim.models.pytorch.tensors import to_tensor, torch
@@ -116,20 +116,11 @@ def _check_functions(train: Any, evaluate: Any, optimizer: Any) -> None:
         "optimizer": (optimizer, (1, 2), f"the module, such as {example}"),
     }
     for key, (function, counts, arguments) in expected.items():
-        if function is not None and not any(_takes(function, num) for num in counts):
+        if function is not None and (isinstance(function, type) or not any(takes(function, num) for num in counts)):
             got = getattr(function, "__name__", None) or f"a {type(function).__name__}"
             raise ValueError(f"from_torch: {key}: expected a function of {arguments}; got {got}")
     if train is not None and optimizer is not None:
         raise ValueError("from_torch: expected either train or optimizer; got both. Create the optimizer in train")
-
-
-def _takes(function: Any, num: int) -> bool:
-    """Return whether an object is a function that can be called with this many arguments."""
-    try:
-        inspect.signature(function).bind(*range(num))
-    except (TypeError, ValueError):
-        return False
-    return not isinstance(function, type)
 
 
 def _check_loss(loss: Any, goals: Mapping[str, str], evaluate: Any) -> None:

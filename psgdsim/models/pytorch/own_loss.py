@@ -155,18 +155,19 @@ class WithOwnLoss(Network):
         with torch.set_grad_enabled(self._needs_gradients), swapped(buffers, torch.clone):
             return self._values(inputs, targets, is_training=self._needs_training, has_metrics=True)
 
-    def split_scores(self, inputs: Tensor, targets: Tensor) -> Tensors:
+    def split_scores(self, inputs: Tensor, targets: Tensor, num_samples: int) -> Tensors:
         """Return the values of the user's `evaluate` for the samples of a split, as a row."""
-        found, names = self._of_split(inputs, targets), self.names
+        found, names = self._of_split(inputs, targets, num_samples), self.names
         if found.keys() != set(names):
             raise ValueError(f"evaluate: expected the keys {names} in every call; got {[*found]}")
         return {".scores": torch.tensor([found[name] for name in names], dtype=torch.float64)}
 
-    def _of_split(self, inputs: Tensor, targets: Tensor) -> dict[str, float]:
+    def _of_split(self, inputs: Tensor, targets: Tensor, num_samples: int = 0) -> dict[str, float]:
         assert self.evaluate is not None
         parts = np.split(np.arange(len(inputs)), range(self.rows, len(inputs), self.rows))
+        batches = Batches(parts, lambda ids: self.batch(inputs[ids], targets[ids]), num_samples)
         with lent(self, is_training=False):
-            found = self.evaluate(self.module, Batches(parts, lambda ids: self.batch(inputs[ids], targets[ids])))
+            found = self.evaluate(self.module, batches)
         if not isinstance(found, Mapping):
             raise ValueError(f"evaluate: expected it to return a dict, such as {{'accuracy': 0.9}}; got {shown(found)}")
         return {name: number_of("evaluate", name, value).item() for name, value in found.items()}
@@ -208,7 +209,7 @@ def own_loss_of(network: WithOwnLoss, host: Host) -> OwnLoss:
     rows, names = network.rows, network.names
     num = rows * math.ceil(ROWS / rows)
 
-    def scores(params: Any, inputs: Any, targets: Any) -> dict[str, Any]:
+    def scores(params: Any, inputs: Any, targets: Any, _num_samples: int) -> dict[str, Any]:
         arrays = {name: read_only(each) for name, each in params.items()}
         found, calls = np.empty((math.ceil(len(inputs) / rows), len(names))), []
         for at in range(0, len(inputs), num):
@@ -224,10 +225,10 @@ def own_loss_of(network: WithOwnLoss, host: Host) -> OwnLoss:
 def _of_evaluate(network: WithOwnLoss, host: Host) -> OwnLoss:
     names = network.names
 
-    def scores(params: Any, inputs: Any, targets: Any) -> dict[str, Any]:
+    def scores(params: Any, inputs: Any, targets: Any, num_samples: int) -> dict[str, Any]:
         found = np.empty(len(names))
         if names and len(inputs):
-            given = params | {".inputs": inputs, ".targets": targets, ".seed": 0}
+            given = params | {".inputs": inputs, ".targets": targets, ".samples": num_samples, ".seed": 0}
             host.run([Call(SPLIT_SCORES, {name: read_only(each) for name, each in given.items()}, {".scores": found})])
         return {name: np.full(len(inputs), value) for name, value in zip(names, found, strict=True)}
 

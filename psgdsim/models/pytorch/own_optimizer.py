@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import warnings
 from collections.abc import Callable
 from typing import Any
 
 from psgdsim.base.errors import shown
+from psgdsim.base.signatures import num_required
 from psgdsim.models.base import Turn
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.rounds import Batches, Round, Worker
@@ -16,12 +16,6 @@ from psgdsim.models.pytorch.tensors import Tensor, torch
 
 MakeOptimizer = Callable[..., Any]
 """`(module)` or `(module, learning_rate)` -> an optimizer, or a pair of it and its scheduler."""
-
-
-def num_required(function: Callable[..., Any]) -> int:
-    """Return the number of positional arguments that a function needs."""
-    parameters = inspect.signature(function).parameters.values()
-    return sum(each.default is each.empty and each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters)
 
 
 def made(make: MakeOptimizer, module: Any, learning_rate: float) -> tuple[Any, Any]:

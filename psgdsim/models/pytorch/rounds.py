@@ -38,9 +38,9 @@ class Batches:
         taken: the size of each batch that has been taken so far.
     """
 
-    def __init__(self, ids: Sequence[np.ndarray], read: Callable[[np.ndarray], Any]) -> None:
+    def __init__(self, ids: Sequence[np.ndarray], read: Callable[[np.ndarray], Any], num_samples: int = 0) -> None:
         self._ids, self._read = ids, read
-        self.dataset = range(len(np.unique(np.concatenate(ids))))
+        self.dataset = range(num_samples or len(np.unique(np.concatenate(ids))))
         self.batch_size = len(ids[0])
         self.taken: list[int] = []
 

@@ -24,6 +24,7 @@ from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.building.earlier_run import is_pretrained, with_earlier_run
 from psgdsim.scenario.building.own_training import between_steps
+from psgdsim.scenario.building.streams import load_for
 from psgdsim.scenario.checks import fitting_state, misfits_of_evaluation
 from psgdsim.scenario.schema import Evaluation, Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
@@ -31,7 +32,7 @@ from psgdsim.scenario.spec import DataSpec, PartSpec
 
 def load_data(scenario: Scenario) -> Dataset:
     """Return the data; as PyTorch's batches if the model has its own loss, or the data has no other form."""
-    return _pinned(scenario).load(scenario.seed, as_batches=scenario.model.build().facts.has_own_loss)
+    return load_for(scenario, _pinned(scenario), as_batches=scenario.model.build().facts.has_own_loss)
 
 
 def _pinned(scenario: Scenario) -> DataSpec:

@@ -146,7 +146,7 @@ class _Client:
         """Return the state after all local steps, the values to record, and the change in the control variate."""
         node, task, clients = self._node, self._task, self._clients
         state = self._fresh._replace(params=clients.sharing.joined(call.params, self._fresh.params))
-        batches = clients.batches(task, node.world_size, node.rank, call.serial)
+        batches = clients.batches(task, node.world_size, node.rank, call.serial, call.position)
         if self._own is not None:
             ids = [each for _, each in batches]
             values, state = await self._own.train(state, ids, call.number, serial=call.serial, is_fresh=True)

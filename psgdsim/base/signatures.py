@@ -1,0 +1,35 @@
+"""The arguments of users' functions."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+
+def num_required(function: Callable[..., Any]) -> int:
+    """Return the number of positional arguments that a function needs.
+
+    Example:
+        >>> num_required(lambda net, rate=0.1: None)
+        1
+    """
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except ValueError:  # some built-in functions have no signature
+        return 0
+    return sum(each.default is each.empty and each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters)
+
+
+def takes(function: Any, num: int) -> bool:
+    """Return whether an object can be called with this many positional arguments.
+
+    Example:
+        >>> takes(lambda net, rate=0.1: None, 2), takes("adam", 1)
+        (True, False)
+    """
+    try:
+        inspect.signature(function).bind(*range(num))
+    except (TypeError, ValueError):
+        return False
+    return True
