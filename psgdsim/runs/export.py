@@ -21,6 +21,7 @@ from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE
 from psgdsim.runs.tracking.follow import follow
 from psgdsim.runs.tracking.trackers import check
+from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.objects import Data
 
 FORMATS: Final = {
@@ -60,6 +61,7 @@ def export(
                 raise PsgdsimError(f"{run.folder}: {name}: {error}") from error
 
 
+@holding_code
 def save_model(
     folder: str | os.PathLike[str],
     out: str | os.PathLike[str],

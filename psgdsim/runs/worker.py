@@ -125,6 +125,7 @@ def _run(
     from psgdsim.base.errors import PsgdsimError
     from psgdsim.real.launchers import devices
     from psgdsim.scenario.parts.families import import_plugin
+    from psgdsim.scenario.parts.local_code import holding_code
 
     try:
         for module in request.modules:
@@ -132,7 +133,7 @@ def _run(
         resolved = scenario.loads(request.text, request.out)
         if request.mode == "sim":  # the sweep cannot know the GPUs of a cluster's machines
             devices.prepare(resolved, is_real=False)
-        failure = carry_out(request, resolved, progress, stage, cache).error
+        failure = holding_code(carry_out)(request, resolved, progress, stage, cache).error
     except PsgdsimError as error:
         return Reply(str(error), type(error).__name__)
     return Reply(None if failure is None else str(failure), type(failure).__name__, has_results=True)

@@ -83,6 +83,31 @@ def test_a_script_that_also_runs_beside_its_guard_starts_no_run_when_it_is_impor
     assert len(list((tmp_path / "runs").iterdir())) == 1
 
 
+COUNTING = """
+from dataclasses import replace
+plain, shapes = model, {}
+
+def apply(params, inputs):
+    shapes[inputs.shape] = shapes.get(inputs.shape, 0) + 1
+    return plain.apply(params, inputs)
+
+model = replace(plain, apply=apply)
+"""
+
+
+def test_an_object_that_a_simulation_has_used_is_still_the_imported_one(script, tmp_path):
+    sweep = 'psgdsim.sweep(SCENARIO, model=model, data=data, seeds=3, jobs=2, out="sweep", announce=print)'
+    done = script(
+        f'{COUNTING}{GUARD}    psgdsim.run(SCENARIO, model=model, data=data, out="sim")\n'
+        f"    assert shapes\n    {REAL}    {sweep}\n    {sweep}\n"
+        '    shapes[1] = 1\n    psgdsim.run(SCENARIO, model=model, data=data, mode="real")\n'
+    )
+    assert "3 of 3 runs are there already" in done.stdout, done.stderr
+    assert "one by one" not in done.stdout
+    assert len({psgdsim.load_run(tmp_path / name).summary["params_sha256"] for name in ("sim", "real")}) == 1
+    assert "they import another train.model" in done.stderr.splitlines()[-1]
+
+
 def test_data_that_each_import_draws_anew_is_never_replaced_by_another_draw(script, tmp_path):
     done = script(
         f'{GUARD}    psgdsim.run(SCENARIO, model=model, data=data, out="sim")\n'

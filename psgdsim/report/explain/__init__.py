@@ -18,6 +18,7 @@ from psgdsim.report.scripts import waits_of
 from psgdsim.report.units import number_text
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.read import objects_for
+from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.objects import Data
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 
@@ -95,6 +96,7 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
     return replace(found, folder=run.folder, subject=f"{run.summary['scenario']}, {how}", waits=waits)
 
 
+@holding_code
 def what_if(
     folder: str | os.PathLike[str],
     changes: Overrides,

@@ -17,6 +17,7 @@ from psgdsim.runs.results.identity import OBJECT, Identity, read_identity
 from psgdsim.runs.results.inputs import content_hash, input_files
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.objects import Objects, WithObjects, objects_of
 from psgdsim.scenario.reading.overrides import assignments_of
 
@@ -70,6 +71,7 @@ def with_state(folder: Path, task: Task, params: Params) -> Params:
     return task.evaluator.with_state(params)
 
 
+@holding_code
 def module_of(folder: Path, params: Params, objects: Objects) -> Any:
     """Return a new PyTorch module with the final parameters of a run."""
     task = task_of(folder, objects)

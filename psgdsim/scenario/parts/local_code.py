@@ -1,21 +1,22 @@
-"""Hashes of local parts: those that no import registers, because a notebook cell or a script has defined them.
+"""Hashes of objects, and of local parts: those that no import registers, because a notebook or script defines them.
 
-Such a part has no file that could be hashed, so its hash covers its code and the variables that it reads. A part may
-change these while it runs, for example to count its calls. Changes during a call of psgdsim therefore do not count.
+These have no file that could be hashed, so a hash covers the code and the variables that it reads. The code may change
+them while it runs, for example to fill a cache or count its calls. Changes during a call of psgdsim therefore do not
+count.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextvars import Context, ContextVar
 from functools import wraps
 from types import FunctionType
-from typing import Final, ParamSpec, TypeVar
+from typing import Final, NamedTuple, ParamSpec, TypeVar
 from weakref import WeakKeyDictionary
 
 from psgdsim.base import edits
-from psgdsim.base.content import factory_digest
+from psgdsim.base.content import content_digest, factory_digest
 from psgdsim.base.lazy import jax
 from psgdsim.base.registry import Part
 from psgdsim.codecs.shapes import forget_shapes
@@ -24,11 +25,19 @@ from psgdsim.core.codec_times import forget_times
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
 
-_held: Final = ContextVar[dict[Part, str] | None]("held", default=None)
-"""The hashes of the local parts that the current call of psgdsim has used, as they were at their first use."""
+
+class _Held(NamedTuple):
+    """A hash as it was at the first use, and the function that returns the present one."""
+
+    digest: str
+    present: Callable[[], str]
+
+
+_held: Final = ContextVar[dict[Hashable, _Held] | None]("held", default=None)
+"""The local parts, and the ids of the objects, that the current call of psgdsim has used."""
 
 _before_use: Final[dict[str, str]] = {}
-"""For the hash that a part had after a call of psgdsim, the one that it had before."""
+"""For the hash that a part or object had after a call of psgdsim, the one that it had before."""
 
 _last_used: Final = WeakKeyDictionary[FunctionType, str]()
 """For each function of a local part, the hash of the part with which it was last used."""
@@ -43,12 +52,32 @@ def is_local(part: Part) -> bool:
 
 def code_digest(part: Part) -> str:
     """Return the hash of a local part."""
+    return _as_first_used(part, lambda: _present_digest(part), lambda: factory_digest(part.factory)[0])
+
+
+def object_digest(value: object) -> str:
+    """Return the hash of a model or data set, without the changes that calls of psgdsim have made."""
+
+    def unused() -> str:
+        found = content_digest(value)
+        return _before_use.get(found, found)
+
+    return _as_first_used(id(value), unused, lambda: content_digest(value))
+
+
+def _as_first_used(key: Hashable, unused: Callable[[], str], present: Callable[[], str]) -> str:
     held = _held.get()
     if held is None:
-        return _present_digest(part)
-    if part not in held:
-        held[part] = _present_digest(part)
-    return held[part]
+        return unused()
+    if key not in held:
+        held[key] = _Held(unused(), present)
+    return held[key].digest
+
+
+def hold_object(value: object) -> None:
+    """Fix the hash of an object for the current call of psgdsim, which is about to use it."""
+    if _held.get() is not None:
+        object_digest(value)
 
 
 def hold(part: Part) -> None:
@@ -64,18 +93,20 @@ def release() -> None:
 
 
 def holding_code(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
-    """Decorate an entry point, so that what local parts change during it does not change their hashes."""
+    """Decorate an entry point, so that what local parts and objects change during it does not change their hashes."""
 
     @wraps(function)
     def holding(*arguments: Arguments.args, **keywords: Arguments.kwargs) -> Result:
-        held: dict[Part, str] = {}
+        if _held.get() is not None:  # one entry point calls another
+            return function(*arguments, **keywords)
+        held: dict[Hashable, _Held] = {}
         token = _held.set(held)
         try:
             return function(*arguments, **keywords)
         finally:
             _held.reset(token)
-            for part, digest in held.items():
-                _before_use[factory_digest(part.factory)[0]] = digest
+            for digest, present in held.values():
+                _before_use[present()] = digest
 
     return holding
 

@@ -18,7 +18,6 @@ from types import ModuleType
 from typing import Any, Final
 
 from psgdsim.base import edits
-from psgdsim.base.content import content_digest
 from psgdsim.base.errors import ScenarioError, shown
 from psgdsim.base.log import logger
 from psgdsim.base.sources import top_of
@@ -26,6 +25,7 @@ from psgdsim.data.base import Dataset, DatasetPart, datasets
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.parts.families import plugin_module, refuse_during_import, script_name
+from psgdsim.scenario.parts.local_code import hold_object, object_digest
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PARTITION
 
@@ -60,12 +60,13 @@ class Given:
     def __call__(self) -> Any:
         """Return the object as the product of its family."""
         value = self.value
+        hold_object(value)
         return DatasetPart(lambda _: value) if isinstance(value, Dataset) else value
 
     @cached_property
     def digest(self) -> str:
-        """A hash of the object's code and values, as they were when it was first asked for."""
-        return content_digest(self.value)
+        """A hash of the object's code and values, as they were when it was first asked for; see `object_digest`."""
+        return object_digest(self.value)
 
 
 Objects = Mapping[str, Given]

@@ -135,6 +135,32 @@ def test_a_sweep_reuses_only_the_runs_of_an_equal_object(bare):
     assert changed[0] == bits(psgdsim.run(bare, model=space["model"], data=points()))
 
 
+def test_what_a_run_leaves_in_an_object_is_no_change(bare):
+    space = notebook()
+    exec(
+        "calls = []\ndef apply(params, inputs, plain=apply):\n    calls.append(1)\n    return plain(params, inputs)",
+        space,
+    )
+    objects = {"model": replace(space["model"], apply=space["apply"]), "data": points()}
+    bare["checkpoint"] = {"every": "2 steps"}
+
+    def is_reused() -> bool:
+        lines: list[str] = []
+        psgdsim.sweep(bare, out="sweep", announce=lines.append, **objects)
+        return "there already" in lines[-1]
+
+    assert not is_reused()
+    psgdsim.run(bare, out="run", **objects)
+    psgdsim.save_model("run", "run.safetensors", **objects)
+    what_if("run", "max_steps=2", **objects)
+    assert space["calls"]
+    assert "has changed" not in log(psgdsim.resume("run", overrides="max_steps=6", **objects))
+    assert is_reused()
+    space["SCALE"] = 2.0
+    assert not is_reused()
+    assert "given as model has changed" in log(psgdsim.resume("run", overrides="max_steps=8", **objects))
+
+
 def test_jobs_and_forks_need_importable_objects(bare, monkeypatch):
     objects = {"model": softmax_regression(), "data": points()}
     with pytest.raises(ScenarioError, match="jobs=2 needs other processes"):
