@@ -50,7 +50,7 @@ def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
     functions = []
 
     def parts_of(value: Any) -> list[Any]:
-        if isinstance(value, FunctionType) and not _is_library(value.__globals__.get("__name__", "")):
+        if isinstance(value, FunctionType) and not is_library(value.__globals__.get("__name__", "")):
             functions.append(value)
             return _of_own_function(value)
         return _parts(value) + _details(value)
@@ -108,7 +108,7 @@ def _wrapped(wrapper: Any) -> list[Any]:
 
 
 def _of_class(kind: type) -> list[Any]:
-    if _is_library(kind.__module__):
+    if is_library(kind.__module__):
         return [kind.__module__, kind.__qualname__]
     own = [(name, each) for name, each in vars(kind).items() if isinstance(each, FunctionType) or name[:2] != "__"]
     return [kind.__qualname__, kind.__bases__, *own]
@@ -116,14 +116,14 @@ def _of_class(kind: type) -> list[Any]:
 
 def _of_function(function: FunctionType) -> list[Any]:
     parts = [function.__qualname__, *_closure(function)]
-    if _is_library(function.__globals__.get("__name__", "")):
+    if is_library(function.__globals__.get("__name__", "")):
         return parts
-    names = [name for name in dict.fromkeys(_names(function.__code__)) if name[:2] != "__"]
+    names = [name for name in dict.fromkeys(code_names(function.__code__)) if name[:2] != "__"]
     spaces = [function.__globals__]
     for space in spaces:  # it grows by the user's modules, for `nets.UNet`
         for value in (space[name] for name in names if name in space):
             parts.append(value)
-            is_own = isinstance(value, ModuleType) and not _is_library(value.__name__)
+            is_own = isinstance(value, ModuleType) and not is_library(value.__name__)
             if is_own and all(vars(value) is not each for each in spaces):
                 spaces.append(vars(value))
     return [*parts, function.__code__, function.__defaults__, function.__kwdefaults__]
@@ -141,7 +141,7 @@ def _of_own_function(function: FunctionType) -> list[Any]:
     read = _operands(code, "LOAD_GLOBAL", "LOAD_NAME")
     values = [*_closure(function), *((name, space[name]) for name in read if name in space and name[:2] != "__")]
     modules = [*_closure(function), *map(space.get, read), *map(_imported, _operands(code, "IMPORT_NAME"))]
-    values += _attributes(modules, list(dict.fromkeys(_names(code))))
+    values += _attributes(modules, list(dict.fromkeys(code_names(code))))
     return [*values, code, function.__defaults__, function.__kwdefaults__, dict(vars(function))]
 
 
@@ -191,11 +191,12 @@ def _is_global_generator(value: object) -> bool:
     return any(getattr(sys.modules.get(module), name, None) is value for module, name in homes.items())
 
 
-def _names(code: CodeType) -> Iterator[str]:
+def code_names(code: CodeType) -> Iterator[str]:
+    """Yield the names of globals and attributes in a function and in those within it."""
     yield from code.co_names
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _names(constant)
+            yield from code_names(constant)
 
 
 def _of_array(value: Any) -> list[Any]:
@@ -219,7 +220,7 @@ def _of_values(value: Any) -> list[Any]:
         return list(value.items() if kind is dict else value)
     if isinstance(value, set | frozenset):  # the order of texts differs between processes
         return sorted(repr(each) for each in value if type(each) in (*_ATOMS, tuple))
-    if dataclasses.is_dataclass(kind) and _is_library(kind.__module__):  # without what it has cached
+    if dataclasses.is_dataclass(kind) and is_library(kind.__module__):  # without what it has cached
         return [kind, *(getattr(value, each.name) for each in dataclasses.fields(kind))]
     return [] if kind.__name__ in _OF_THE_PROCESS else _state(value)
 
@@ -234,7 +235,8 @@ def _state(value: Any) -> list[Any]:
     return [state] if isinstance(state, str) else [list(each) if isinstance(each, Iterator) else each for each in state]
 
 
-def _is_library(module: str) -> bool:
+def is_library(module: str) -> bool:
+    """Whether a module is part of psgdsim, of Python or of an installed package."""
     if module.partition(".")[0] in ("psgdsim", *sys.stdlib_module_names):
         return True
     found = None if module == "__main__" else sys.modules.get(module) or sys.modules.get(module.partition(".")[0])

@@ -19,6 +19,7 @@ from psgdsim.codecs.differences import diana as diana
 from psgdsim.codecs.differences import ef21 as ef21
 from psgdsim.codecs.feedback import error_feedback as error_feedback
 from psgdsim.codecs.grid import laq_grid as laq_grid
+from psgdsim.codecs.host import on_host as on_host
 from psgdsim.codecs.identity import identity as identity
 from psgdsim.codecs.layers import layers as layers
 from psgdsim.codecs.low_rank import power_sgd as power_sgd

@@ -16,6 +16,8 @@ Packing and reduction are optional:
     unpack(payload, like) -> payload                     the inverse of `pack`; validates its input
     reduction                                            how an all-reduce sums encoded updates (`Reduction`)
 
+`on_host` makes a codec from a class in numpy or PyTorch. It is not compiled, and its shapes may vary.
+
 A codec only encodes and decodes. The strategy decides which ranks send, receive and wait.
 """
 
@@ -164,6 +166,8 @@ class Codec:
             declares otherwise then reach it as matrices `(inputs, outputs)`. A codec that contains another one passes
             this on.
         facts: what it declares about its method; see `CodecFacts`.
+        is_on_host: whether it contains a codec from `on_host`. Its functions then run uncompiled, and the shapes of its
+            payloads and states may vary. A codec that contains another one passes this on.
     """
 
     init: Callable[[PyTree], State]
@@ -178,6 +182,12 @@ class Codec:
     is_ragged: bool = False
     is_oriented: bool = False
     facts: CodecFacts = CodecFacts()
+    is_on_host: bool = False
+
+    @property
+    def has_fixed_size(self) -> bool:
+        """Whether the size of a message follows from the shapes of the update."""
+        return self.pack is None and not self.is_on_host
 
     def declaring(self, **facts: Any) -> Codec:
         """Return this codec with some fields of `CodecFacts` set, as in `codec.declaring(has_feedback=True)`."""
@@ -259,6 +269,7 @@ def leafwise(codec: Codec) -> Codec:
         is_ragged=codec.is_ragged,
         is_oriented=codec.is_oriented,
         facts=codec.facts,
+        is_on_host=codec.is_on_host,
     )
 
 
@@ -334,6 +345,7 @@ def flat(codec: Codec) -> Codec:
         reduction=None if codec.reduction is None else _flat_reduction(codec.reduction),
         is_ragged=codec.is_ragged,
         facts=codec.facts,
+        is_on_host=codec.is_on_host,
     )
 
 

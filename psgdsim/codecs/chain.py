@@ -32,6 +32,8 @@ def chain(codecs: Annotated[list[Codec], Field(min_length=1)]) -> Codec:
             message: not `threshold`, `compressed`, or `dgc` with a warm-up.
     """
     for place, codec in enumerate(codecs[:-1]):
+        if codec.is_on_host:
+            raise ValueError(f"codecs: expected a codec on the host only as the last; got one as number {place + 1}")
         if codec.is_ragged:
             raise ValueError(
                 "codecs: expected codecs before the last that send as many floats in each message, such as top_k "
@@ -97,6 +99,7 @@ def _pair(first: Codec, second: Codec) -> Codec:
         is_structured=first.is_structured or second.is_structured,
         is_ragged=second.is_ragged,
         is_oriented=first.is_oriented or second.is_oriented,
+        is_on_host=first.is_on_host or second.is_on_host,
     )
 
 

@@ -36,6 +36,11 @@ def compressed(codec: Codec, level: Annotated[int, Field(ge=1, le=22)] = 3) -> C
         codec: the codec whose payload is compressed.
         level: Zstandard's compression level; higher is slower and smaller.
     """
+    if codec.is_on_host:
+        raise ValueError(
+            "codec: expected one whose payloads have a known size; got one on the host, which can compress "
+            "them itself, as with np.frombuffer(zlib.compress(values), np.uint8)"
+        )
     if importlib.util.find_spec("zstandard") is None:
         raise ValueError('the package zstandard is missing: pip install -e ".[zstd]"')
 

@@ -75,6 +75,7 @@ def layers(layers: Annotated[dict[str, Codec], Field(min_length=1)]) -> Codec:
         is_ragged=any(codec.is_ragged for codec in patterns.values()),
         is_oriented=any(codec.is_oriented for codec in patterns.values()),
         facts=CodecFacts(suits_state=True),  # a pattern can give the state a codec of its own
+        is_on_host=any(codec.is_on_host for codec in patterns.values()),
     )
 
 

@@ -93,6 +93,8 @@ def _longest(array: Any) -> int:
 @functools.lru_cache(maxsize=256)
 def stacked(codec: Codec) -> Codec:
     """Return a codec of stacked parts, each with its own state and key. Packed payloads are lists, not stacks."""
+    if codec.is_on_host:
+        return _listed(codec)
 
     def encode(parts: PyTree, state: State, key: Key) -> tuple[Payload, State]:
         return jax.vmap(codec.encode)(parts, state, jax.random.split(key, _num(parts)))
@@ -104,14 +106,43 @@ def stacked(codec: Codec) -> Codec:
 
     def unpack(payloads: Any, like: PyTree) -> Any:
         assert codec.unpack is not None
-        if not isinstance(payloads, list) or len(payloads) != _num(like):
-            raise CodecError(f"payload: expected a list of {_num(like)}, one per part; got {payloads!r:.80}")
-        each = [codec.unpack(one, _blank_part(like)) for one in payloads]
+        each = [codec.unpack(one, _blank_part(like)) for one in _checked(payloads, like)]
         return jax.tree.map(lambda *leaves: np.stack(leaves), *each)
 
     return Codec(
         jax.vmap(codec.init), encode, jax.vmap(codec.decode), pack=codec.pack and pack, unpack=codec.unpack and unpack
     )
+
+
+def _listed(codec: Codec) -> Codec:
+    """Return `stacked` for a codec on the host, whose payloads and states are lists because their shapes vary."""
+
+    def unstacked(parts: PyTree) -> list[Any]:
+        return [jax.tree.map(lambda leaf, i=i: leaf[i], parts) for i in range(_num(parts))]
+
+    def encode(parts: PyTree, states: State, key: Key) -> tuple[Payload, State]:
+        coded = list(map(codec.encode, unstacked(parts), states, jax.random.split(key, _num(parts))))
+        return [payload for payload, _ in coded], [state for _, state in coded]
+
+    def decode(payloads: Payload, states: State, like: PyTree) -> tuple[PyTree, State]:
+        decoded = list(map(codec.decode, _checked(payloads, like), states, unstacked(like)))
+        parts = jax.tree.map(lambda *leaves: jnp.stack(leaves), *(part for part, _ in decoded))
+        return parts, [state for _, state in decoded]
+
+    def each(function: Callable[[Payload, PyTree], Payload]) -> Callable[[Payload, PyTree], Payload]:
+        return lambda payloads, like: [function(one, _blank_part(like)) for one in _checked(payloads, like)]
+
+    def init(like: PyTree) -> State:
+        return list(map(codec.init, unstacked(like)))
+
+    pack, unpack = codec.pack and each(codec.pack), codec.unpack and each(codec.unpack)
+    return Codec(init, encode, decode, pack=pack, unpack=unpack, is_on_host=True)
+
+
+def _checked(payloads: Any, like: PyTree) -> list[Any]:
+    if not isinstance(payloads, list) or len(payloads) != _num(like):
+        raise CodecError(f"payload: expected a list of {_num(like)}, one per part; got {payloads!r:.80}")
+    return payloads
 
 
 @functools.lru_cache(maxsize=256)

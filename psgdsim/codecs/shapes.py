@@ -1,17 +1,21 @@
-"""Shapes and dtypes of a codec's outputs, found by tracing without encoding anything."""
+"""Shapes and dtypes of a codec's outputs, found by tracing; a codec on the host encodes an example instead."""
 
 from __future__ import annotations
 
 import functools
 import math
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psgdsim.base import trees
 from psgdsim.base.errors import CodecError, place
-from psgdsim.base.lazy import jax
+from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec
+from psgdsim.codecs.host import ON_HOST, uncompiled
+
+_OF_COMPILING: Final = ("Tracer", "Concret", "JAX arrays are immutable")
+"""Words in the errors of code that needs an array's values, or changes them in place."""
 
 
 def payload_shapes(codec: Codec, like: PyTree) -> Any:
@@ -30,7 +34,18 @@ def _payload_shapes(codec: Codec, structure: Any, kinds: tuple[tuple[Any, Any], 
         return codec.encode(update, codec.init(update), jax.random.key(0))[0]
 
     like = structure.unflatten(jax.ShapeDtypeStruct(*kind) for kind in kinds)  # type: ignore[no-untyped-call]
-    return jax.eval_shape(encode, like)
+    if not codec.is_on_host:
+        return jax.eval_shape(encode, like)
+    with jax.ensure_compile_time_eval():
+        shape_of: Any = jax.ShapeDtypeStruct
+        arrays = jax.tree.map(np.asarray, encode(_example(like)))
+        return jax.tree.map(lambda leaf: shape_of(leaf.shape, leaf.dtype) if leaf.dtype.kind != "U" else None, arrays)
+
+
+def _example(like: PyTree) -> Any:
+    """Return an update of Gaussian values."""
+    generator = np.random.default_rng(0)
+    return jax.tree.map(lambda leaf: jnp.asarray(generator.standard_normal(leaf.shape, np.float32), leaf.dtype), like)
 
 
 def forget_shapes() -> None:
@@ -67,39 +82,46 @@ class Returned(NamedTuple):
 def returned(codec: Codec, like: PyTree) -> Returned:
     """Trace a codec's `init`, `encode` and `decode` in sequence, for updates shaped as `like`.
 
+    A codec on the host is called with an example, and the result has its values.
+
     Raises:
         CodecError: a function fails, or does not return a pair where it should; the message names it.
     """
-    key = jax.eval_shape(lambda: jax.random.key(0))  # a concrete key would initialise jax's backend
-    state = _traced("init", codec.init, like)
-    payload, encoder = _pair("encode", "(payload, state)", codec.encode, like, state, key)
-    return Returned(state, payload, encoder, *_pair("decode", "(update, state)", codec.decode, payload, state, like))
+    call = functools.partial(_result, is_on_host=codec.is_on_host)
+    if codec.is_on_host:
+        like, key = _example(like), jax.random.key(0)
+    else:
+        key = jax.eval_shape(lambda: jax.random.key(0))  # a concrete key would initialise jax's backend
+    state = call("init", codec.init, like)
+    payload, encoder = _pair("encode", "(payload, state)", call("encode", codec.encode, like, state, key))
+    decoded = _pair("decode", "(update, state)", call("decode", codec.decode, payload, state, like))
+    return Returned(state, payload, encoder, *decoded)
 
 
 def check_functions(codec: Codec, like: PyTree) -> None:
-    """Check by tracing, without computing anything, that a codec supports updates shaped as `like`.
+    """Check, as `returned` calls it, that a codec supports updates shaped as `like`.
 
     Raises:
         CodecError: a function fails or returns the wrong structure; the message names it.
     """
     found = returned(codec, like)
     ends = ("encode returns a state of", found.encoder), ("decode returns a state of", found.decoder)
-    for what, tree, expected in (*[(*end, found.state) for end in ends], ("it decodes to", found.update, like)):
+    states = [] if codec.is_on_host else [(*end, found.state) for end in ends]
+    for what, tree, expected in (*states, ("it decodes to", found.update, like)):
         got, wanted = trees.shapes(tree), trees.shapes(expected)
         if got != wanted:
             raise CodecError(f"{what} {got}; expected the shapes and dtypes that were given, {wanted}")
 
 
-def _pair(name: str, expected: str, function: Callable[..., Any], *arguments: Any) -> tuple[Any, Any]:
-    pair = _traced(name, function, *arguments)
+def _pair(name: str, expected: str, pair: Any) -> tuple[Any, Any]:
     if not isinstance(pair, tuple) or len(pair) != 2:
         raise CodecError(f"{name} returns {type(pair).__name__}; expected {expected}")
     return pair
 
 
-def _traced(name: str, function: Callable[..., Any], *arguments: Any) -> Any:
+def _result(name: str, function: Callable[..., Any], *arguments: Any, is_on_host: bool) -> Any:
     try:
-        return jax.eval_shape(function, *arguments)
+        return uncompiled(function)(*arguments) if is_on_host else jax.eval_shape(function, *arguments)
     except CodecError:
         raise
     except Exception as error:  # user code may raise anything
@@ -110,4 +132,6 @@ def _traced(name: str, function: Callable[..., Any], *arguments: Any) -> Any:
 def _hint(message: str) -> str:
     """Return advice if numpy or PyTorch has refused one of the tracers with which jax compiles."""
     is_refused = "TracerArrayConversionError" in message or ("Tracer" in message and "Tensor" in message)
-    return "; jax compiles a codec, so write it with jax.numpy, not with numpy or PyTorch" if is_refused else ""
+    if is_refused:
+        return f"; jax compiles a codec, so write it with jax.numpy, not with numpy or PyTorch; or, {ON_HOST}"
+    return f"; jax compiles a codec: {ON_HOST}" if any(word in message for word in _OF_COMPILING) else ""

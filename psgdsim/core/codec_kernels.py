@@ -10,10 +10,11 @@ from typing import Any, Final, Literal
 
 from psgdsim.base import rng, trees
 from psgdsim.base.errors import CodecError
-from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Key, Payload, PyTree
 from psgdsim.base.xla.jit import jit_of
 from psgdsim.codecs.base import Codec
+from psgdsim.codecs.host import uncompiled
 from psgdsim.codecs.shapes import payload_shapes
 from psgdsim.core.codec_times import CountedAs
 from psgdsim.core.node import Kernel
@@ -104,17 +105,7 @@ class Coding:
             with jax.ensure_compile_time_eval():
                 return rng.key(self.seed, self.purpose)
 
-        def encode(update: PyTree, state: Any, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
-            key = jax.random.fold_in(jax.random.fold_in(key, rank), step)
-            update, mark = self._marked(update)
-            payload, after = self.codec.encode(update, state, key)
-            too_large = _has_nonfinite(payload) & (mark == 0)
-            if self._skips:
-                blank = self.codec.encode(jax.tree.map(lambda leaf: 0 * leaf, update), state, key)
-                payload, after = _choose(too_large, blank, (payload, after))
-            return payload, after, jax.numpy.where(too_large, TOO_LARGE, mark)
-
-        encode = jit_of(self.codec, encode, self._skips)
+        encode = self._host_encoder() if self.codec.is_on_host else self._compiled_encoder()
         pack = self.codec.pack
 
         def encode_at(update: PyTree, state: Any, rank: int, step: int) -> Any:
@@ -134,6 +125,34 @@ class Coding:
         function = encode_at if pack is None else CountedAs(encode_packed, encode_at)
         return Kernel("encode", function, "codec", judge=self._judge, timed=self._timed())
 
+    def _compiled_encoder(self) -> Callable[..., Any]:
+        def encode(update: PyTree, state: Any, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
+            update, key, mark = self._prepared(update, key, rank, step)
+            payload, after = self.codec.encode(update, state, key)
+            too_large = _has_nonfinite(payload) & (mark == 0)
+            if self._skips:
+                blank = self.codec.encode(jax.tree.map(lambda leaf: 0 * leaf, update), state, key)
+                payload, after = _choose(too_large, blank, (payload, after))
+            return payload, after, jax.numpy.where(too_large, TOO_LARGE, mark)
+
+        return jit_of(self.codec, encode, self._skips)
+
+    def _host_encoder(self) -> Callable[..., Any]:
+        prepared = jit_of(self.codec, self._prepared, self._skips)
+
+        def encode(update: PyTree, state: Any, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
+            update, key, mark = prepared(update, key, rank, step)
+            if mark and not self._skips:  # the run ends, and must not blame the user's code for failing at NaN
+                update = jax.tree.map(jnp.ones_like, update)
+            payload, after = self.codec.encode(update, state, key)
+            if not mark and not _is_finite(payload):
+                mark = jnp.full_like(mark, TOO_LARGE)
+                if self._skips:
+                    payload, after = self.codec.encode(jax.tree.map(jnp.zeros_like, update), state, key)
+            return payload, after, mark
+
+        return uncompiled(encode)
+
     @cached_property
     def guard(self) -> Kernel:
         """`(update, rank, step) -> update`: check an update as `encode` does, for updates encoded another way."""
@@ -143,6 +162,12 @@ class Coding:
             return self._judge(update, None, rank, step)
 
         return Kernel("guard", lambda update, _rank, _step: marked(update), judge=judge)
+
+    def _prepared(self, update: PyTree, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
+        """Return the update to encode, the key of this message, and the update's mark."""
+        key = jax.random.fold_in(jax.random.fold_in(key, rank), step)
+        update, mark = self._marked(update)
+        return update, key, mark
 
     def _marked(self, update: PyTree) -> tuple[Any, Any]:
         """Return the update to encode, and the 1-based index of its first non-finite leaf (0: none)."""
@@ -186,7 +211,8 @@ class Coding:
         """
 
         def decode(payload: Payload, state: Any, like: PyTree) -> tuple[Any, Any]:
-            self._check_payload(payload, like)
+            if not self.codec.is_on_host:
+                self._check_payload(payload, like)
             update, after = self.codec.decode(payload, state, like)
             got, expected = trees.shapes(update), trees.shapes(like)
             if got != expected:
@@ -195,7 +221,7 @@ class Coding:
                 )
             return update, after
 
-        decode = jit_of(self.codec, decode)
+        decode = uncompiled(decode) if self.codec.is_on_host else jit_of(self.codec, decode)
         unpack = self.codec.unpack
         if unpack is None:
             if not self.codec.is_identity:
@@ -238,6 +264,12 @@ def _has_nonfinite(payload: Payload) -> Any:
     """Return whether a payload contains a non-finite float."""
     floats = [leaf for leaf in jax.tree.leaves(payload) if jnp.issubdtype(leaf.dtype, jnp.floating)]
     return jnp.any(jnp.stack([~jnp.isfinite(leaf).all() for leaf in floats])) if floats else jnp.bool_(False)
+
+
+def _is_finite(payload: Payload) -> bool:
+    """Return whether a payload has only finite floats; jax would compile this for each new shape."""
+    arrays = map(np.asarray, jax.tree.leaves(payload))
+    return all(np.isfinite(array).all() for array in arrays if jnp.issubdtype(array.dtype, jnp.floating))
 
 
 def _choose(is_first: Any, first: Any, second: Any) -> Any:

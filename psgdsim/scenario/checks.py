@@ -129,11 +129,11 @@ def _misfits_of_large_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     large = scenario.timed_as
     if large is None:
         return
-    compute = scenario.compute
+    compute, codec = scenario.compute, scenario.codec.build()
     reasons = {
         f"model {scenario.model.kind!r}, which does not learn": not scenario.model.build().has_values,
         f"strategy {scenario.strategy.kind!r}, whose messages depend on values": scenario.strategy.build().needs_values,
-        f"codec {scenario.codec.kind!r}, whose message sizes depend on values": scenario.codec.build().pack,
+        f"codec {scenario.codec.kind!r}, whose message sizes depend on values": not codec.has_fixed_size,
         f"compute {compute.kind!r}, which times the small model; use flops or constant": compute.build().is_measured,
     }
     yield from ((("timed_as",), f"expected null with {reason}") for reason, holds in reasons.items() if holds)

@@ -9,10 +9,9 @@ from functools import cached_property
 from typing import Any, Final
 
 from psgdsim.base import trees
-from psgdsim.base.errors import CodecError, ScenarioError, told
+from psgdsim.base.errors import ScenarioError, told
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params, Personal
-from psgdsim.codecs.shapes import check_functions
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.metrics.base import Criterion
@@ -25,6 +24,7 @@ from psgdsim.data.report import lines as data_lines
 from psgdsim.models.base import Model
 from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
+from psgdsim.scenario.building.codecs import check_codecs
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, load_data, partition_of
@@ -441,10 +441,7 @@ def _check_shapes(scenario: Scenario, task: Task) -> None:
     params = jax.eval_shape(lambda: task.init.function(0, None).params)
     if task.model.facts.has_values:
         check_memory(scenario, sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in jax.tree.leaves(params)))
-    try:
-        check_functions(task.codec, params)
-    except CodecError as error:
-        raise ScenarioError(f"scenario {scenario.name!r}: codec {scenario.codec.kind!r}: {error}") from None
+    check_codecs(scenario, task, params)
 
 
 def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:

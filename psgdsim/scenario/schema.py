@@ -485,7 +485,7 @@ class Scenario(Section):
                 problems = list(misfits(self) if self.script is None else misfits_of_script(self))
             except (ValueError, PsgdsimError) as error:
                 problems = [blame(str(error), ("strategy",), self.strategy, type(self).model_fields)]
-            if self.codec.build().pack is not None and not (self.script or self.model.build().has_values):
+            if not (self.codec.build().has_fixed_size or self.script or self.model.build().has_values):
                 size = f"expected messages of one size with model {self.model.kind!r}, which has no values"
                 problems.append((("codec",), f"{size}; got {self.codec.kind!r}, whose messages depend on them"))
             problems += list(self._broken_machine_rules()) or self._broken_event_rules()

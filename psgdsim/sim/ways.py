@@ -99,7 +99,7 @@ def _has_no_clock_on_server(experiment: Experiment) -> bool:
 def _has_equal_messages(experiment: Experiment) -> bool:
     task = experiment.task
     has_equal_batches = task.global_rows % experiment.world_size == 0 and not task.partition.has_rates
-    return has_equal_batches and task.codec.pack is None and task.codec.unpack is None
+    return has_equal_batches and task.codec.has_fixed_size and task.codec.unpack is None
 
 
 # --- the other conditions that take more than a line --------------------------------------------------------------

@@ -10,6 +10,8 @@ from psgdsim.base import trees
 from psgdsim.base.io.checkpoint import load, save
 from psgdsim.base.lazy import jax, np
 from psgdsim.codecs.base import Codec
+from psgdsim.codecs.host import uncompiled
+from psgdsim.codecs.purity import check_purity
 from psgdsim.codecs.shapes import returned
 from psgdsim.core import wire
 
@@ -41,7 +43,7 @@ def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: b
     the sum of two payloads must equal the payload of the sum, up to rounding.
 
     For the last update, jitted and eager calls must also give the same payload bits, and the same decoded values up to
-    rounding.
+    rounding. A codec on the host is not compiled, and the shapes of its payloads and states may vary.
 
     Args:
         codec: the codec.
@@ -50,7 +52,8 @@ def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: b
 
     Raises:
         AssertionError: a check fails; the message names the check and the update.
-        CodecError: `init`, `encode` or `decode` fails, or does not return the expected pair.
+        CodecError: `init`, `encode` or `decode` fails, or does not return the expected pair; or the codec draws from
+            a generator, or changes a Python variable, outside its state.
         TypeError: the argument is not a codec.
 
     Example:
@@ -60,6 +63,7 @@ def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: b
     if not isinstance(codec, Codec):
         raise TypeError(f"expected a codec, as its factory returns it, such as top_k(ratio=0.1); got {codec!r}")
     tried = example_updates() if updates is None else updates
+    check_purity(codec, tried[0])
     for update in tried:
         returned(codec, update)
         jitted = _Jitted(codec, update)
@@ -72,8 +76,9 @@ def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: b
             _check_zero(jitted)
         if codec.is_summable:
             _check_sum(jitted)
-        _law(jitted.num_traces == 2, "what is called many times with the same shapes compiles once", update)
-    _check_plain(_Jitted(codec, tried[-1]))
+        _law(jitted.num_traces <= 2, "what is called many times with the same shapes compiles once", update)
+    if not codec.is_on_host:
+        _check_plain(_Jitted(codec, tried[-1]))
 
 
 class _Jitted:
@@ -88,7 +93,10 @@ class _Jitted:
 
     def __init__(self, codec: Codec, update: Any) -> None:
         self.codec, self.update, self.num_traces = codec, update, 0
-        self._encode, self._decode = jax.jit(self._counted(codec.encode)), jax.jit(self._counted(codec.decode))
+        if codec.is_on_host:
+            self._encode, self._decode = uncompiled(codec.encode), uncompiled(codec.decode)
+        else:
+            self._encode, self._decode = jax.jit(self._counted(codec.encode)), jax.jit(self._counted(codec.decode))
         self.start = jax.jit(codec.init)(update)
 
     def _counted(self, function: Any) -> Any:
@@ -132,8 +140,9 @@ def _check_steps(jitted: _Jitted) -> None:
     for seed in range(3):
         payload, encoder = jitted.encode(state=encoder, seed=seed)
         decoded, decoder = jitted.decode(payload, decoder)
-        _law(_shapes(encoder) == _shapes(start), "the encoder's state keeps its shapes", update)
-        _law(_shapes(decoder) == _shapes(start), "the decoder's state keeps its shapes", update)
+        if not jitted.codec.is_on_host:
+            _law(_shapes(encoder) == _shapes(start), "the encoder's state keeps its shapes", update)
+            _law(_shapes(decoder) == _shapes(start), "the decoder's state keeps its shapes", update)
         is_like = _shapes(decoded) == _shapes(update)
         _law(is_like, "what is decoded has the tree, shapes and dtypes of the update", update)
     first, again = (jitted.encode()[0] for _ in range(2))
@@ -142,8 +151,8 @@ def _check_steps(jitted: _Jitted) -> None:
 
 def _check_wire(jitted: _Jitted) -> None:
     codec, update = jitted.codec, jitted.update
-    expected, _ = jax.eval_shape(codec.encode, update, jitted.start, jax.random.key(0))
-    sent = jax.tree.map(np.asarray, jitted.encode()[0])
+    sent = trees.numbers(jitted.encode()[0])
+    expected = sent if codec.is_on_host else jax.eval_shape(codec.encode, update, jitted.start, jax.random.key(0))[0]
     frame = wire.pack(sent)
     _law(wire.nbytes(expected) == len(frame), "the size of a frame is known from shapes alone", update)
     _, received = wire.unpack_frame(frame)
@@ -155,7 +164,7 @@ def _check_wire(jitted: _Jitted) -> None:
 def _check_pack(jitted: _Jitted) -> None:
     codec, update = jitted.codec, jitted.update
     _law(codec.pack is not None and codec.unpack is not None, "`pack` and `unpack` come together", update)
-    payload = jax.tree.map(np.asarray, jitted.encode()[0])
+    payload = trees.numbers(jitted.encode()[0])
     packed: Any = codec.pack and codec.pack(payload, update)
     _, received = wire.unpack_frame(wire.pack(packed))
     unpacked = codec.unpack and codec.unpack(received, update)
@@ -168,7 +177,7 @@ def _check_resume(jitted: _Jitted) -> None:
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "states.safetensors"
         save(file, ends)
-        loaded = load(file, (jitted.start, jitted.start)).tree
+        loaded = load(file, ends if jitted.codec.is_on_host else (jitted.start, jitted.start)).tree
     _law(_same_bits(ends, loaded), "states come back from a checkpoint bit for bit", jitted.update)
     after, seen = _two_steps(jitted, ends, 2)
     resumed, seen_again = _two_steps(jitted, loaded, 2)

@@ -44,6 +44,9 @@ def bench(
             "--codec", metavar="SPEC", help="A name, or such as '{kind: top_k, ratio: 0.1}'; repeatable. Default: all."
         ),
     ] = None,
+    plugins: Annotated[
+        list[str] | None, typer.Option("--plugin", metavar="MODULE", help="A module with your own codecs; repeatable.")
+    ] = None,
     link: Annotated[
         str, typer.Option(metavar="BANDWIDTH", help="Link bandwidth for the comparison with uncompressed values.")
     ] = "1 Gbit/s",
@@ -59,11 +62,14 @@ def bench(
     """
     from psgdsim.base.units import BANDWIDTH
     from psgdsim.cli.codecs.bench import built_in, measure_all, read_codec
+    from psgdsim.scenario.parts.families import import_plugin
 
     try:
         bandwidth = BANDWIDTH.parse(link)
     except ValueError as error:
         raise PsgdsimError(f"--link: {error}") from None
+    for module in plugins or ():
+        import_plugin(module)
     chosen = {spec: read_codec(spec) for spec in (specs or built_in())}
     typer.echo(f"{_HEADER[0]:<40}" + "".join(f"{name:>12}" for name in _HEADER[1:]))
     rows = []

@@ -13,6 +13,8 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.registry import REQUIRED
 from psgdsim.codecs.base import Codec, codecs
+from psgdsim.codecs.host import uncompiled
+from psgdsim.codecs.purity import check_purity
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.reading.diagnostics import override_label
@@ -133,9 +135,11 @@ def _as_matrix(vector: np.ndarray) -> np.ndarray:
 
 def _measure(spec: str, codec: Codec, vector: np.ndarray, copy_time: float) -> Measurement:
     update = jax.numpy.asarray(vector)
-    encode, decode = jax.jit(codec.encode), jax.jit(codec.decode)
+    check_purity(codec, update)
+    prepared: Any = uncompiled if codec.is_on_host else jax.jit
+    encode, decode = prepared(codec.encode), prepared(codec.decode)
     wait: Any = jax.block_until_ready
-    start = jax.jit(codec.init)(update)
+    start = prepared(codec.init)(update)
 
     def coded(seed: int) -> Any:
         payload, _ = encode(update, start, jax.random.key(seed))

@@ -43,7 +43,7 @@ class CodedParts(Stateful):
         self._second = task.coding(again, AGAIN + coding.purpose)
         self._gathered = task.coding(in_parts(again, parts), AGAIN + coding.purpose)
         self._cut, self._mean = _kernels(parts)
-        self._is_packed = codec.pack is not None
+        self._is_packed = not codec.has_fixed_size
 
     @property
     def snapshot(self) -> Any:
@@ -103,6 +103,7 @@ def _again(codec: Codec) -> Codec:
         codec.decode,
         pack=codec.pack,
         unpack=codec.unpack,
+        is_on_host=codec.is_on_host,
     )
 
 

@@ -1,0 +1,203 @@
+"""Codecs in numpy or PyTorch, with Python state, which run uncompiled.
+
+Programs treat states as values: they keep old ones, use one for several peers, and save them. So a state is a snapshot
+of the object's attributes, and a single object takes on each state for the time of a call.
+"""
+
+from __future__ import annotations
+
+import sys
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import cached_property
+from typing import Any, Final, Literal
+
+from psgdsim.base import trees
+from psgdsim.base.errors import CodecError, place
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Array, Key, Payload, PyTree
+from psgdsim.codecs.base import Codec
+from psgdsim.codecs.snapshots import Snapshots, is_of, to_numpy, to_tensor
+
+METHODS: Final = "encode(self, update) and decode(self, payload, like)"
+
+ON_HOST: Final = (
+    f"to run it uncompiled, write a class with {METHODS}, "
+    "and return psgdsim.codecs.flat(psgdsim.codecs.on_host(MyCodec))"
+)
+"""The advice for a codec that cannot be compiled."""
+
+
+def on_host(make: Callable[[], Any], *, arrays: Literal["numpy", "torch"] = "numpy") -> Codec:
+    """Create a codec from a class in numpy or PyTorch, which runs uncompiled and may keep state in its attributes.
+
+    Each sender has its own object, and each receiver has one for each sender. The methods may change their arguments.
+    The global generators of numpy, PyTorch (CPU) and Python are seeded anew for each message.
+
+    Wire size: that of the payload, which may differ from message to message.
+
+    Args:
+        make: a class, or a function without arguments that returns a new object. Its method `encode(update)` returns
+            a payload: arrays, numbers and text, in dicts, lists and tuples. `decode(payload, like)` returns the update;
+            `like` is zeros of the update's shapes.
+        arrays: whether the methods get numpy arrays, or PyTorch's tensors on the CPU. They may return either.
+
+    Raises:
+        CodecError: `make` or `arrays` is not valid.
+
+    Example:
+        >>> class Positive:
+        ...     def encode(self, update):
+        ...         return np.flatnonzero(update > 0), update[update > 0]
+        ...
+        ...     def decode(self, payload, like):
+        ...         like[payload[0]] = payload[1]
+        ...         return like
+        >>> from psgdsim.codecs import flat
+        >>> flat(on_host(Positive)).is_on_host
+        True
+    """
+    if not callable(make) or (hasattr(make, "encode") and not isinstance(make, type)):
+        name = type(make).__name__
+        raise CodecError(f"on_host: expected a class or a function; got a {name}: write on_host(lambda: {name}(...))")
+    if arrays not in ("numpy", "torch"):
+        raise CodecError(f"on_host: arrays: expected 'numpy' or 'torch'; got {arrays!r}")
+    end = HostFunctions(make, is_torch=arrays == "torch")
+    return Codec(end.init, end.encode, end.decode, is_ragged=True, is_on_host=True)
+
+
+class HostFunctions:
+    """The three functions of a codec on the host."""
+
+    def __init__(self, make: Callable[[], Any], *, is_torch: bool) -> None:
+        self.make, self._is_torch = make, is_torch
+
+    @cached_property
+    def _object(self) -> tuple[Any, Snapshots]:
+        made = []
+        for _ in range(2):
+            with jax.ensure_compile_time_eval(), _calling("__init__", seed=0):  # both ends draw the same numbers
+                user = self.make()
+                if not all(hasattr(user, name) for name in ("encode", "decode", "__dict__")):
+                    raise CodecError(f"expected an object with {METHODS}, and without __slots__; got {user!r:.60}")
+                made.append((user, Snapshots(user)))
+        if made[0][0] is made[1][0] or not np.array_equal(made[0][1].first, made[1][1].first):
+            raise CodecError(
+                "on_host: expected a new and equal object each time, as in each process of a real run; if it creates "
+                "a generator, give that a seed, or draw from the global ones, such as np.random.rand()"
+            )
+        return made[0]
+
+    def init(self, _like: PyTree) -> Array:
+        """Return the snapshot of a new object."""
+        return self._object[1].first
+
+    def encode(self, update: PyTree, state: Array, key: Key) -> tuple[Payload, Array]:
+        """Encode an update, with generators that are seeded from the key."""
+        given = self._copied(update)
+        seed = int.from_bytes(_concrete(jax.random.key_data(key)).tobytes(), "little")
+        return self._call("encode", state, seed, _sendable, given)
+
+    def decode(self, payload: Payload, state: Array, like: PyTree) -> tuple[PyTree, Array]:
+        """Decode a payload, with generators that are seeded from it."""
+        zeros = jax.tree.map(lambda leaf: np.zeros(leaf.shape, leaf.dtype), like)
+        given = self._copied(payload), self._copied(zeros)
+        update, state = self._call("decode", state, _checksum(payload), lambda got: _shaped(got, like), *given)
+        return jax.tree.map(jnp.asarray, update), state
+
+    def _call(self, name: str, state: Array, seed: int, convert: Callable[[Any], Any], *given: Any) -> tuple[Any, Any]:
+        (user, snapshots), before = self._object, _concrete(state)
+        with _calling(name, seed):
+            snapshots.restore(before)
+            return convert(getattr(user, name)(*given)), snapshots.take()
+
+    def _copied(self, tree: PyTree) -> Any:
+        def copied(leaf: Any) -> Any:
+            array = np.array(_concrete(leaf), order="C")
+            return to_tensor(array) if self._is_torch else array
+
+        return jax.tree.map(lambda leaf: copied(leaf) if hasattr(leaf, "dtype") else leaf, tree)
+
+
+@contextmanager
+def _calling(name: str, seed: int) -> Iterator[None]:
+    """Run a user's method alone, with the same random numbers and rounding in every process.
+
+    jax's arrays must have been read before: their computation may wait for the generators.
+    """
+    from psgdsim.base.factory_rng import seeded_if_imported
+
+    with seeded_if_imported(seed, "codec"), ExitStack() as stack:
+        if (torch := sys.modules.get("torch")) is not None:
+            stack.callback(torch.set_num_threads, torch.get_num_threads())
+            torch.set_num_threads(1)
+        try:
+            yield
+        except CodecError as error:
+            raise CodecError(f"{name}: {error}") from None
+        except Exception as error:  # user code may raise anything
+            message = f"{type(error).__name__}: {error}".splitlines()[0]
+            raise CodecError(f"{name} fails: {message}{place(error)}") from error
+
+
+def _concrete(array: Array) -> Any:
+    if isinstance(array, jax.core.Tracer):
+        raise CodecError(
+            "a codec on the host cannot be compiled; a codec that contains it must say so, as in "
+            "Codec(init, encode, decode, is_on_host=inner.is_on_host), and call it outside jax.jit and jax.vmap"
+        )
+    return np.asarray(array)
+
+
+def _checksum(payload: Payload) -> int:
+    """Return a seed that all receivers of a message agree on."""
+    found = 0
+    for leaf in jax.tree.leaves(payload):
+        found = zlib.crc32(np.asarray(leaf).tobytes(), found)
+    return found
+
+
+def _sendable(value: Any) -> Payload:
+    """Return a copy of a payload in the types of the wire format."""
+    if value is None or type(value) in (bool, int, float, str):
+        return value
+    if isinstance(value, dict) and all(type(key) is str for key in value):
+        return {key: _sendable(value[key]) for key in sorted(value)}
+    if isinstance(value, list | tuple):
+        return (list if isinstance(value, list) else tuple)(map(_sendable, value))
+    if is_of(value, "torch", "Tensor"):
+        value = to_numpy(value)
+    if isinstance(value, np.ndarray | np.generic | jax.Array) and value.dtype.kind not in "OSU":
+        return np.array(value, order="C")
+    advice = ": write np.frombuffer(data, np.uint8)" if isinstance(value, bytes | bytearray) else ""
+    raise CodecError(
+        "expected a payload of arrays, numbers and text, in lists, tuples and dicts with text as keys; "
+        f"got a {type(value).__name__}, {value!r:.40}{advice}"
+    )
+
+
+def _shaped(update: Any, like: PyTree) -> Any:
+    """Return a copy of a decoded update in the dtypes of `like`; numpy often computes in float64."""
+    got = jax.tree.map(lambda leaf: np.asarray(to_numpy(leaf) if is_of(leaf, "torch", "Tensor") else leaf), update)
+    found, wanted = ({name: list(leaf.shape) for name, leaf in trees.named_leaves(tree)} for tree in (got, like))
+    if found != wanted:
+        raise CodecError(f"expected an update with the shapes {wanted}; got {found}")
+    arrays = dict(trees.named_leaves(got))
+    return trees.map_named(lambda name, leaf: np.array(arrays[name], leaf.dtype), like)
+
+
+def uncompiled(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function of a codec that `is_on_host`, ready to be called in place of a compiled one.
+
+    The codecs around and beside the one on the host get jax's arrays, as they would if they were compiled. Arrays of 64
+    bits stay numpy's, because jax would cut them.
+    """
+
+    def converted(leaf: Any) -> Any:
+        if isinstance(leaf, jax.core.Tracer):
+            raise CodecError("a codec on the host needs values; this strategy or engine has only shapes")
+        is_narrow = isinstance(leaf, np.ndarray) and jax.dtypes.canonicalize_dtype(leaf.dtype) == leaf.dtype
+        return jax.device_put(leaf) if is_narrow else leaf
+
+    return lambda *arguments: function(*jax.tree.map(converted, arguments))

@@ -1,0 +1,187 @@
+"""The Python variables and random generators that a codec's functions can reach, and their changes."""
+
+from __future__ import annotations
+
+import functools
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from types import CellType, FunctionType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.content import code_names, content_digest, is_library
+from psgdsim.base.lazy import np
+from psgdsim.codecs.base import Codec
+from psgdsim.codecs.host import HostFunctions
+from psgdsim.codecs.snapshots import global_generators, is_of
+
+MAX_ITEMS: Final = 10_000
+"""Larger containers hold data, and are not searched."""
+
+
+class _Holder(NamedTuple):
+    """A container, class or cell, its name, and a shallow copy of its contents."""
+
+    name: str
+    value: Any
+    contents: dict[Any, Any]
+
+
+class Variable(NamedTuple):
+    """An entry of a container, an attribute, a global, or a variable of a closure."""
+
+    holder: _Holder
+    key: Any
+
+    @property
+    def name(self) -> str:
+        """Its name in the user's code, or that of its container."""
+        return self.holder.name or str(self.key)
+
+    @property
+    def value(self) -> Any:
+        """Its present value, or None."""
+        return _contents(self.holder.value).get(self.key)
+
+    @contextmanager
+    def set_to(self, value: Any) -> Iterator[None]:
+        """Give it another value for a block."""
+        before = self.value
+        _put(self.holder.value, self.key, value)
+        try:
+            yield
+        finally:
+            _put(self.holder.value, self.key, before)
+
+
+class Reach:
+    """The variables and random generators that a codec's functions can reach, as they were when this was made.
+
+    Attributes:
+        has_own_code: whether any of the functions is not psgdsim's.
+    """
+
+    def __init__(self, codec: Codec) -> None:
+        self.has_own_code = False
+        self._holders: list[_Holder] = []
+        self._generators: dict[str, Any] = {}
+        seen: dict[int, object] = {}
+        todo: list[tuple[str, Any]] = [("", (codec.init, codec.encode, codec.decode, codec.reduction))]
+        while todo:
+            name, value = todo.pop()
+            if id(value) not in seen:
+                seen[id(value)] = value
+                todo += self._children(name, value)
+
+    def _children(self, name: str, value: Any) -> list[tuple[str, Any]]:  # noqa: PLR0911 - one per kind
+        if isinstance(value, FunctionType):
+            return self._of_function(value)
+        if isinstance(value, MethodType):
+            return [(name, value.__func__), (name, value.__self__)]
+        if isinstance(value, functools.partial):
+            return [(name, (value.func, value.args, value.keywords))]
+        if isinstance(value, tuple):
+            return [(name, each) for each in value[:MAX_ITEMS]]
+        if isinstance(value, CellType | dict | list | deque):
+            return self._hold(name, value)
+        if isinstance(value, HostFunctions):  # its object's attributes are the codec's state
+            self.has_own_code = True
+            return [("", value.make)]
+        if _state(value) is not None:
+            self._generators[f"the generator {name!r}"] = value
+            return []
+        return self._of_object(name, value)
+
+    def _of_object(self, name: str, value: Any) -> list[tuple[str, Any]]:
+        if isinstance(value, type):
+            return [] if is_library(value.__module__) else [*self._hold("", value), ("", value.__bases__)]
+        home = type(value).__module__
+        if home.startswith(("psgdsim.codecs", "types")) or not is_library(home):
+            return [("", getattr(value, "__dict__", None)), ("", type(value))]
+        return [(name, value.__wrapped__)] if callable(value) and hasattr(value, "__wrapped__") else []
+
+    def _of_function(self, function: FunctionType) -> list[tuple[str, Any]]:
+        cells = list(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
+        home = function.__globals__.get("__name__", "")
+        if home.startswith(("psgdsim.", "jax.")):
+            return cells
+        self.has_own_code = True
+        names, spaces = set(code_names(function.__code__)), [function.__globals__]
+        modules = [each for key, each in spaces[0].items() if key in names and isinstance(each, ModuleType)]
+        spaces += [vars(each) for each in modules if not is_library(each.__name__)]
+        found: list[tuple[str, Any]] = [*cells, ("", vars(function)), ("", function.__kwdefaults__)]
+        found.append((f"a default of {function.__name__}", function.__defaults__))
+        for space in spaces:
+            own = {key: space[key] for key in names if key in space and not key.startswith("__")}
+            self._holders.append(_Holder("", space, own))
+            found += [(key, each) for key, each in own.items() if _is_near(each, home)]
+        return found
+
+    def _hold(self, name: str, value: Any) -> list[tuple[str, Any]]:
+        contents = _contents(value)
+        if len(contents) > MAX_ITEMS:
+            return []
+        self._holders.append(_Holder(name, value, contents))
+        return [(name or str(key), each) for key, each in contents.items()]
+
+    def draws(self) -> dict[str, str]:
+        """Return a hash of each generator's present state, by its name."""
+        shared = {f"{library}'s global generator": each for library, each in global_generators().items()}
+        return {name: content_digest(_state(each)) for name, each in (shared | self._generators).items()}
+
+    def changes(self) -> Iterator[Variable]:
+        """Yield the variables that have changed."""
+        for holder in self._holders:
+            now = _contents(holder.value)
+            is_module = "__builtins__" in now  # only the globals that the code names are held
+            for key in holder.contents if is_module else holder.contents | now:
+                if now.get(key, ...) is not holder.contents.get(key, ...):
+                    yield Variable(holder, key)
+
+    def undo(self) -> None:
+        """Give all variables their earlier values."""
+        for holder, key in list(self.changes()):
+            if isinstance(holder.value, list | deque):
+                holder.value.clear()
+                holder.value.extend(holder.contents.values())
+            elif key in holder.contents:
+                _put(holder.value, key, holder.contents[key])
+            elif isinstance(holder.value, dict):
+                del holder.value[key]
+
+
+def _is_near(value: Any, home: str) -> bool:
+    """Whether a global is worth searching: no function of another library, which reaches all of that library."""
+    other = value.__globals__.get("__name__", "") if isinstance(value, FunctionType) else home
+    return other.partition(".")[0] == home.partition(".")[0] or not is_library(other)
+
+
+def _contents(holder: Any) -> dict[Any, Any]:
+    if isinstance(holder, CellType):
+        with suppress(ValueError):  # not assigned yet
+            return {None: holder.cell_contents}
+        return {}
+    if isinstance(holder, type):
+        return dict(vars(holder))
+    return dict(holder) if isinstance(holder, dict) else dict(enumerate(holder))
+
+
+def _put(holder: Any, key: Any, value: Any) -> None:
+    if isinstance(holder, CellType):
+        holder.cell_contents = value
+    elif isinstance(holder, type):
+        setattr(holder, key, value)
+    else:
+        holder[key] = value
+
+
+def _state(value: Any) -> Any:
+    """Return the state of a random generator; None for any other value."""
+    if isinstance(value, np.random.Generator):
+        return value.bit_generator.state
+    if is_of(value, "random", "Random"):
+        with suppress(NotImplementedError):  # the system's generator has none
+            return value.getstate()
+    if isinstance(value, np.random.RandomState):
+        return value.get_state(legacy=False)
+    return value.get_state() if is_of(value, "torch", "Generator") else None

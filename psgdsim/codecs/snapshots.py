@@ -1,0 +1,301 @@
+"""The attributes of a Python object as one array of bytes, which programs hold and save like any other codec state.
+
+A snapshot has only data. It refers to classes, functions and the like by their position in a list of those that the new
+object had, so loading one can neither import nor call anything else.
+"""
+
+from __future__ import annotations
+
+import itertools
+import sys
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterator
+from logging import Logger
+from types import MethodType, SimpleNamespace
+from typing import Any, Final
+
+import msgspec
+
+from psgdsim.base.errors import CodecError
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.types import Array
+
+_ATOMS: Final = (type(None), bool, float, str, bytes)
+_MAPPINGS: Final[dict[str, Any]] = {kind.__name__: kind for kind in (dict, OrderedDict, Counter, defaultdict)}
+_COLLECTIONS: Final[dict[str, Any]] = {kind.__name__: kind for kind in (tuple, set, frozenset)}
+_BIT_GENERATORS: Final = ("MT19937", "PCG64", "PCG64DXSM", "Philox", "SFC64")
+
+
+class Snapshots:
+    """Takes and restores the snapshots of one object.
+
+    Attributes:
+        first: the snapshot of the new object.
+    """
+
+    def __init__(self, root: object) -> None:
+        self._root = root
+        self._constants: list[Any] = [root]
+        self.first = _Writer(self._constants, is_new=True).snapshot(root)
+
+    def take(self) -> Array:
+        """Return the object's present state; raise `CodecError` for an attribute that cannot be saved."""
+        return _Writer(self._constants, is_new=False).snapshot(self._root)
+
+    def restore(self, snapshot: Array) -> None:
+        """Give the object new attributes, which share no memory with the snapshot."""
+        attributes = _Reader(self._constants).read(msgspec.msgpack.decode(snapshot.data))
+        vars(self._root).clear()
+        vars(self._root).update(attributes)
+
+
+def to_numpy(tensor: Any) -> Any:
+    """Return a tensor as a numpy array, which may share its memory."""
+    import torch
+
+    dense, name = tensor.detach().cpu(), str(tensor.dtype).removeprefix("torch.")
+    if not name.startswith(("bfloat", "float8")):
+        return dense.numpy()
+    return dense.contiguous().reshape(-1).view(torch.uint8).numpy().view(name).reshape(tensor.shape)
+
+
+def to_tensor(array: Any) -> Any:
+    """Return a tensor that shares the memory of a contiguous, writable numpy array."""
+    import torch
+
+    if not array.dtype.name.startswith(("bfloat", "float8")):
+        return torch.from_numpy(array)
+    return torch.from_numpy(array.reshape(-1).view(np.uint8)).view(getattr(torch, array.dtype.name)).view(array.shape)
+
+
+def is_of(value: object, module: str, *kinds: str) -> bool:
+    """Whether a value is of a class of a module, which this does not import."""
+    found = sys.modules.get(module)
+    return found is not None and isinstance(value, tuple(getattr(found, kind) for kind in kinds))
+
+
+def global_generators() -> dict[str, Any]:
+    """Return the generators behind the libraries' random functions, by library; None for one that is not imported."""
+    homes = {
+        "Python": ("random", "_inst"),
+        "numpy": ("numpy.random.mtrand", "_rand"),
+        "PyTorch": ("torch", "default_generator"),
+    }
+    return {library: getattr(sys.modules.get(module), name, None) for library, (module, name) in homes.items()}
+
+
+class _Writer:
+    """Turns values into atoms, or lists that begin with their kind."""
+
+    def __init__(self, constants: list[Any], *, is_new: bool) -> None:
+        self._constants, self._is_new = constants, is_new
+        self._places = {id(value): place for place, value in enumerate(constants)}
+        self._seen: dict[int, tuple[int, object]] = {}  # it holds each value, so that no other gets its id
+        self._arrays: list[tuple[int, str, Any]] = []
+
+    def snapshot(self, root: object) -> Array:
+        data = msgspec.msgpack.encode(self._write(vars(root), "self", is_attributes=True))
+        for (_, path, array), (_, other, neighbour) in itertools.pairwise(sorted(self._arrays, key=lambda a: a[:2])):
+            if np.shares_memory(array, neighbour):
+                raise CodecError(f"{other} shares memory with {path}; expected separate arrays: keep a copy of one")
+        return np.frombuffer(data, np.uint8)
+
+    def _write(self, value: Any, path: str, *, is_attributes: bool = False) -> Any:
+        if type(value) in _ATOMS:
+            return value
+        if type(value) is int:
+            return ["int", f"{value:x}"]  # a generator's state has more than 64 bits
+        if id(value) in self._places:
+            return ["constant", self._places[id(value)]]
+        if (plain := self._immutable(value, path)) is not None:
+            return plain
+        if id(value) in self._seen:
+            return ["again", self._seen[id(value)][0]]
+        number = len(self._seen)
+        self._seen[id(value)] = number, value
+        found = self._container(value, path, is_attributes=is_attributes) or self._array(value, path)
+        found = found or self._generator(value, path) or self._object(value, path)
+        return ["new", number, *found] if found else self._constant(value, path)
+
+    def _immutable(self, value: Any, path: str) -> list[Any] | None:  # noqa: PLR0911 - one per kind
+        kind = type(value)
+        if kind in _COLLECTIONS.values():
+            items = [self._write(each, f"{path}[{i}]") for i, each in enumerate(value)]
+            return [kind.__name__, items if kind is tuple else sorted(items, key=repr)]
+        if isinstance(value, tuple) and hasattr(value, "_fields"):
+            return ["named", self._write(kind, path), self._write(tuple(value), path)]
+        if kind in (slice, range):
+            return [kind.__name__, self._write((value.start, value.stop, value.step), path)]
+        if kind is MethodType:
+            return ["method", self._write(value.__func__, path), self._write(value.__self__, path)]
+        if isinstance(value, np.generic):
+            return ["scalar", _written(np.asarray(value))]
+        if isinstance(value, np.dtype):
+            return ["dtype", _name(value)]
+        if is_of(value, "torch", "Size", "dtype", "device"):
+            return [f"torch.{kind.__name__}", list(value) if isinstance(value, tuple) else str(value)]
+        return None
+
+    def _container(self, value: Any, path: str, *, is_attributes: bool) -> list[Any] | None:
+        kind = type(value)
+        if kind in (list, deque):
+            items = [self._write(each, f"{path}[{i}]") for i, each in enumerate(value)]
+            return [kind.__name__, getattr(value, "maxlen", None), items]
+        if kind not in _MAPPINGS.values():
+            return None
+        default, pairs = self._write(getattr(value, "default_factory", None), path), []
+        for key, each in value.items():
+            inner = f"{path}.{key}" if is_attributes else f"{path}[{key!r}]" if type(key) in (str, int) else path
+            pairs.append([self._write(key, path), self._write(each, inner)])
+        return [kind.__name__, default, pairs]
+
+    def _array(self, value: Any, path: str) -> list[Any] | None:
+        if isinstance(value, jax.Array) and not jax.numpy.issubdtype(value.dtype, jax.dtypes.prng_key):
+            return ["jax", _written(np.asarray(value))]
+        is_tensor = is_of(value, "torch", "Tensor")
+        if not is_tensor and type(value) is not np.ndarray:
+            return None
+        array = to_numpy(value) if is_tensor else value
+        if array.dtype.hasobject or array.dtype.names:
+            raise CodecError(f"{path}: expected an array of numbers; got the dtype {array.dtype}")
+        self._arrays.append((array.ctypes.data, path, array))
+        if not is_tensor:
+            return ["array", _written(array)]
+        is_trained = value.is_leaf and value.requires_grad
+        gradient = self._write(value.grad if is_trained else None, f"{path}.grad")
+        is_parameter = is_of(value, "torch.nn", "Parameter")
+        return ["tensor", _written(array), str(value.device), is_parameter, is_trained, gradient]
+
+    def _generator(self, value: Any, path: str) -> list[Any] | None:
+        if any(value is each for each in global_generators().values()):
+            return None
+        if isinstance(value, np.random.Generator):
+            return ["Generator", self._write(value.bit_generator.state, path)]
+        if isinstance(value, np.random.RandomState):
+            return ["RandomState", self._write(value.get_state(legacy=False), path)]
+        if is_of(value, "random", "Random"):
+            return ["Random", self._write(value.getstate(), path)]
+        if is_of(value, "torch", "Generator"):
+            return ["torch.Generator", _written(value.get_state().numpy()), str(value.device)]
+        return None
+
+    def _object(self, value: Any, path: str) -> list[Any] | None:
+        kind: Any = type(value)
+        is_plain = kind.__new__ is object.__new__ or kind is SimpleNamespace
+        if not is_plain or not hasattr(value, "__dict__") or isinstance(value, Logger):
+            return None
+        return ["object", self._write(kind, path), self._write(vars(value), path, is_attributes=True)]
+
+    def _constant(self, value: Any, path: str) -> list[Any]:
+        name = (value if isinstance(value, type) else type(value)).__name__
+        has_hidden_state = isinstance(value, Iterator | bytearray | list | dict | set | np.ndarray)
+        if has_hidden_state or not self._is_new:
+            advice = "" if has_hidden_state else "; an object of another class must be created in __init__"
+            raise CodecError(
+                f"{path}: expected numbers, text, arrays, tensors, random generators, or containers of these, which a "
+                f"checkpoint can hold; got a {name}{advice}"
+            )
+        self._places[id(value)] = len(self._constants)
+        self._constants.append(value)
+        return ["constant", self._places[id(value)]]
+
+
+def _name(dtype: Any) -> str:
+    return str(dtype.str if dtype.kind in "SU" else dtype.name)
+
+
+def _written(array: Any) -> list[Any]:
+    return [_name(array.dtype), array.shape, array.tobytes()]
+
+
+def _read_array(written: list[Any]) -> Any:
+    dtype, shape, data = written
+    return np.frombuffer(bytearray(data), dtype).reshape(shape)
+
+
+class _Reader:
+    """The inverse of `_Writer`."""
+
+    def __init__(self, constants: list[Any]) -> None:
+        self._constants = constants
+        self._seen: dict[int, Any] = {}
+
+    def read(self, written: Any) -> Any:
+        match written:
+            case ["int", digits]:
+                return int(digits, 16)
+            case ["constant", place]:
+                return self._constants[place]
+            case ["again", number]:
+                return self._seen[number]
+            case ["new", number, *rest]:
+                value = self._seen[number] = self._new(rest)
+                self._fill(value, rest)
+                return value
+            case [kind, *rest]:
+                return self._immutable(kind, *rest)
+        return written
+
+    def _immutable(self, kind: str, first: Any, second: Any = None) -> Any:
+        if kind in _COLLECTIONS:
+            return _COLLECTIONS[kind](map(self.read, first))
+        torch: Any = sys.modules.get("torch")
+        readers: dict[str, Any] = {
+            "named": lambda: tuple.__new__(self.read(first), self.read(second)),
+            "slice": lambda: slice(*self.read(first)),
+            "range": lambda: range(*self.read(first)),
+            "method": lambda: MethodType(self.read(first), self.read(second)),
+            "scalar": lambda: _read_array(first)[()],
+            "dtype": lambda: np.dtype(first),
+            "torch.Size": lambda: torch.Size(first),
+            "torch.device": lambda: torch.device(first),
+            "torch.dtype": lambda: {str(a): a for a in vars(torch).values() if type(a) is torch.dtype}[first],
+        }
+        return readers[kind]()
+
+    def _new(self, written: list[Any]) -> Any:  # noqa: PLR0911 - one per kind
+        """Return a value without its children, which may refer to it."""
+        match written:
+            case ["list" | "deque" as kind, maxlen, _]:
+                return [] if kind == "list" else deque(maxlen=maxlen)
+            case ["defaultdict", default, _]:
+                return defaultdict(self.read(default))
+            case ["object", kind, _]:
+                return (found := self.read(kind)).__new__(found)
+            case ["array" | "jax" as kind, array]:
+                return _read_array(array) if kind == "array" else jax.numpy.asarray(_read_array(array))
+            case ["tensor", array, device, is_parameter, is_trained, _]:
+                tensor = to_tensor(_read_array(array)).to(device).requires_grad_(is_trained)
+                return sys.modules["torch.nn"].Parameter(tensor, is_trained) if is_parameter else tensor
+            case ["torch.Generator", state, device]:
+                return sys.modules["torch"].Generator(device).set_state(to_tensor(_read_array(state)))
+            case ["Generator" | "RandomState" | "Random" as kind, state]:
+                return _generator(kind, self.read(state))
+        return _MAPPINGS[written[0]]()
+
+    def _fill(self, value: Any, written: list[Any]) -> None:
+        kind, children = written[0], written[-1]
+        if kind in ("list", "deque"):
+            value.extend(map(self.read, children))
+        elif kind in _MAPPINGS:
+            for key, each in children:
+                name = self.read(key)
+                value[name] = self.read(each)
+        elif kind == "object":
+            vars(value).update(self.read(children))
+        elif kind == "tensor":
+            value.grad = self.read(children)
+
+
+def _generator(kind: str, state: Any) -> Any:
+    if kind == "Random":
+        generator = sys.modules["random"].Random(0)
+        generator.setstate(state)
+        return generator
+    bits = {name: getattr(np.random, name) for name in _BIT_GENERATORS}[state["bit_generator"]](0)
+    if kind == "Generator":
+        bits.state = state
+        return np.random.Generator(bits)
+    legacy = np.random.RandomState(bits)
+    legacy.set_state(state)
+    return legacy

@@ -1,0 +1,42 @@
+"""Check a scenario's codecs against the model's arrays, before a run starts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from psgdsim.base.errors import CodecError, ScenarioError
+from psgdsim.base.types import Params
+from psgdsim.codecs.purity import check_purity
+from psgdsim.codecs.shapes import check_functions
+from psgdsim.core.task import Task
+from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.spec import PartSpec, specs_in
+
+
+def check_codecs(scenario: Scenario, task: Task, params: Params) -> None:
+    """Raise `ScenarioError` if the task's codec cannot encode the parameters, or it or the strategy's is not pure."""
+    own = [(spec, spec.build()) for spec in _outermost_codecs(scenario.strategy)]
+    for spec, codec in [(scenario.codec, task.codec), *own]:
+        with _blaming(scenario, spec):
+            if codec.is_on_host and not task.model.facts.has_values:
+                raise CodecError("a codec on the host needs values; expected neither timed_as nor the model 'sized'")
+            check_purity(codec, params)
+    with _blaming(scenario, scenario.codec):
+        check_functions(task.codec, params)
+
+
+def _outermost_codecs(spec: PartSpec) -> Iterator[PartSpec]:
+    codecs = [each for each in specs_in([spec]) if each.part.family == "codec"]
+    inner = {id(each) for codec in codecs for each in specs_in(list(codec.parameters.values()))}
+    return (each for each in codecs if id(each) not in inner)
+
+
+@contextmanager
+def _blaming(scenario: Scenario, spec: PartSpec) -> Iterator[None]:
+    try:
+        yield
+    except CodecError as error:
+        own = [each.kind for each in specs_in([spec]) if not each.part.is_built_in and each.kind != spec.kind]
+        inside = f" with {', '.join(map(repr, dict.fromkeys(own)))}" if own else ""
+        raise ScenarioError(f"scenario {scenario.name!r}: codec {spec.kind!r}{inside}: {error}") from None
