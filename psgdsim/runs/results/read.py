@@ -129,7 +129,7 @@ class RunResult(Displayed):
     @cached_property
     def worker_evals(self) -> dict[str, np.ndarray]:
         """The columns of `worker_evals.csv`, one row per evaluation, model and worker; needs `evaluate.per_worker`."""
-        if "test_loss_mean" not in self.summary.get("metrics", ()):
+        if not any(name.endswith("_worst_tenth") for name in self.summary.get("metrics", ())):
             raise MissingFile(f"{self.folder}: no values per worker; expected a run with evaluate.per_worker: true")
         return self._table("worker_evals.csv")
 
