@@ -7,7 +7,7 @@ import importlib.util
 import re
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +17,13 @@ _IMPORTED: Final = re.compile(rb"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+\S+|import[ \t
 def top_of(module: str) -> str:
     """Return the top-level module or package that a module belongs to."""
     return module.partition(".")[0]
+
+
+def is_built_in(function: object) -> bool:
+    """Return whether psgdsim itself defines a function, the function of a `partial`, or a callable object's class."""
+    while isinstance(function, partial):
+        function = function.func
+    return top_of(getattr(function, "__module__", None) or "") == "psgdsim"
 
 
 def place_of(top: str) -> Path | None:

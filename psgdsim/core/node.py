@@ -6,17 +6,21 @@ module defines everything it may await. `sim.node` implements it in virtual time
 Values are opaque to programs: a tensor may be a handle to a result that has not been computed yet. All arithmetic uses
 `Node.compute` with a `Kernel`; a program that must branch on a number fetches it with `Node.read`. Containers (tuples,
 lists, dicts, `TrainState`) are transparent; only their leaves are opaque.
+
+A program may also hold numpy's arrays and PyTorch's tensors, and change them in place: the node copies those that it is
+given, and those that it returns belong to the program. Ranks and steps may be numpy's integers.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Final, Literal, Protocol
 
 from psgdsim.base.errors import StrategyError
+from psgdsim.base.sources import is_built_in
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core.fast_paths import FastPaths
 from psgdsim.core.views.protocol import Request, View
@@ -30,7 +34,7 @@ MAX_CHAINED: Final = 64
 
 @dataclass(frozen=True)
 class Kernel:
-    """A pure, deterministic function of values and plain numbers that a program passes to `Node.compute`.
+    """A deterministic function of values and plain numbers that a program passes to `Node.compute`.
 
     Args:
         name: its name in traces and errors.
@@ -69,6 +73,9 @@ class Kernel:
             A copy of the kernel with another `function` must replace this too.
         is_reduction: whether its first two arguments are lists with an entry for each worker, whose length does not
             affect the shapes of its result; a weighted sum is.
+        is_pure: whether its result depends only on its arguments, and it changes nothing. A simulation may then trace
+            it, share a result among ranks, and skip it when a run resumes. Otherwise it runs once per call, on the
+            program's own arrays and containers. With None, it is pure if it is wrapped in `jax.jit`.
     """
 
     name: str
@@ -90,6 +97,16 @@ class Kernel:
     chained: Callable[..., Any] | None = None
     donating: Callable[..., Any] | None = None
     is_reduction: bool = False
+    is_pure: bool | None = None
+
+    @cached_property
+    def as_impure(self) -> Kernel | None:
+        """This kernel with `is_pure=False`; None if it is pure by its declaration, or by the rule for None."""
+        is_compiled = hasattr(self.function, "lower")
+        is_taken_as_pure = is_compiled or is_built_in(self.function) or self.judge is not None
+        if self.is_pure or (self.is_pure is None and is_taken_as_pure):
+            return None
+        return replace(self, is_pure=False)
 
 
 @dataclass(frozen=True)
@@ -195,19 +212,19 @@ class Node(FastPaths, ABC):
 
     @abstractmethod
     async def read(self, value: PyTree) -> Any:
-        """Return the contents of a value as numpy arrays, in the same pytree structure."""
+        """Return the contents of a value as new numpy arrays, in the same pytree structure."""
 
     @abstractmethod
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         """Send a payload to one rank; return once the network has accepted all of it.
 
         Messages to one rank arrive in the order of the calls, even of simultaneous ones. The same holds for multicasts,
-        but a multicast and a `send` may overtake each other. Containers in the payload may be changed once the call
-        waits.
+        but a multicast and a `send` may overtake each other. The payload is copied before the call waits. Each
+        receiver gets numpy's arrays and PyTorch's tensors as its own, the tensors on the CPU.
 
         Args:
             dst: the receiver's rank, not this one.
-            payload: a pytree (dicts, lists, tuples, None) of values, ints, floats, bools and short strings.
+            payload: a pytree (dicts, lists, tuples, None) of values, arrays, tensors, numbers and short strings.
             tag: identifies the message and its step, in at most 32 bytes.
 
         Raises:
@@ -266,7 +283,7 @@ class Node(FastPaths, ABC):
 
         Args:
             operation: such as `collectives.ring_all_reduce`.
-            vector: a value of shape `(d,)`.
+            vector: a value of shape `(d,)`; for an all-reduce, also a tree.
             tag: names the operation and the step.
         """
         return await operation(self, vector, tag=tag)

@@ -17,7 +17,7 @@ from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.io.treedef import filled, outline
-from psgdsim.base.lazy import jax
+from psgdsim.base.lazy import jax, np
 from psgdsim.compat.checkpoints import FORMER_FORMAT, with_present_keys
 
 FOLDER: Final = "checkpoints"
@@ -107,7 +107,13 @@ def loads(name: object, data: bytes) -> Any:
 def restored(saved: Any, like: Any) -> Any:
     """Convert a loaded state back to the program's types, using its initial state `like` as the template."""
     plain, arrays = outline(saved)
-    return with_present_keys(filled(plain, [jax.numpy.asarray(array) for array in arrays]), like)
+    return with_present_keys(filled(plain, list(map(_for_program, arrays))), like)
+
+
+def _for_program(array: Any) -> Any:
+    """Return an array as jax's, unless that would narrow it: a program's numpy array may have 64 bits."""
+    is_wide = isinstance(array, np.ndarray) and jax.dtypes.canonicalize_dtype(array.dtype) != array.dtype
+    return array if is_wide else jax.numpy.asarray(array)
 
 
 def _name(array: Any) -> str:

@@ -26,7 +26,7 @@ from psgdsim.sim.arrays.run import ArrayRun
 from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.forecast import forecast
 from psgdsim.sim.recovery.rank_values import ASTRAY
-from psgdsim.sim.recovery.resuming import former_ends, is_of_vectorized, is_timed_otherwise
+from psgdsim.sim.recovery.resuming import former_ends, is_of_vectorized, is_timed_otherwise, obstacle_of
 from psgdsim.sim.refusals import check_simulated
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import numbers, processes
@@ -188,6 +188,8 @@ def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:
         return experiment
     if has_former_calls(saved.ranks[0]):
         return _from_start(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
+    if obstacle := obstacle_of(saved):
+        return _from_start(experiment, journal, f"{obstacle}; the run cannot be replayed")
     if is_timed_otherwise(saved, experiment):
         reason = "with these keys of checkpoint and real, or in this release, the earlier steps take another course"
         return _from_start(experiment, journal, reason)

@@ -9,8 +9,10 @@ from typing import Any
 from psgdsim.base.errors import StrategyError, shown
 from psgdsim.base.registry import Family
 from psgdsim.base.settings import Count
+from psgdsim.base.sources import is_built_in
 from psgdsim.codecs.base import Codec
 from psgdsim.compat.arguments import STRATEGY_ARGUMENTS, with_flat_names
+from psgdsim.core.copying_node import CopyingNode
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Steps, Updates
@@ -36,11 +38,18 @@ def _no_summary(_world_size: int, _rows: Sequence[Row]) -> dict[str, Any]:
 
 
 def _guarded(program: Program) -> Program:
-    """Wrap a program so that it always returns a coroutine, even if it raises or is not an `async def`."""
+    """Wrap a program so that it always returns a coroutine, even if it raises or is not an `async def`.
 
-    def start(node: Node, task: Task) -> Coroutine[Any, Any, None]:
+    A user's program also gets a node that copies arrays. A program that starts another must do so through this.
+    """
+    function: Callable[..., Any] = program
+    needs_copies = not is_built_in(getattr(program, "program", program))  # `Symmetric` only marks its program
+
+    def start(node: Node, task: Task, *more: Any) -> Coroutine[Any, Any, None]:
+        if needs_copies and type(node) is not CopyingNode:
+            node = CopyingNode(node, task.first_step)
         try:
-            running = program(node, task)
+            running = function(node, task, *more)
         except Exception as error:
             return _fail(error)
         if isinstance(running, Coroutine):

@@ -8,12 +8,13 @@ from typing import Any, cast
 
 from psgdsim.base import trees
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.lazy import jax
 from psgdsim.core import run_checkpoints
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values import unwrap, wrap
+from psgdsim.sim.values import Value, unwrap, wrap
 
 
 def flaw_of_hand_over(experiment: Experiment, steps: Sequence[int]) -> str | None:
@@ -82,10 +83,14 @@ class _Handing:
         self.has_restored = True
         if self._saved is None:
             return state
-        return wrap(run_checkpoints.restored(run_checkpoints.loads("the state", self._saved), state))
+        saved, are_handles = run_checkpoints.loads("the state", self._saved)
+        leaves, structure = jax.tree.flatten(run_checkpoints.restored(saved, state))
+        pairs = zip(leaves, are_handles, strict=True)
+        return structure.unflatten([wrap(leaf) if is_handle else leaf for leaf, is_handle in pairs])
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         self.digests[step] = trees.digest(unwrap(list(models)))
         if state is not None and step in self._steps:
-            self.states[step] = run_checkpoints.dumps(unwrap(state))
+            are_handles = [isinstance(leaf, Value) for leaf in jax.tree.leaves(state)]
+            self.states[step] = run_checkpoints.dumps((unwrap(state), are_handles))
         return await self._node.checkpoint(step, models, state)

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from psgdsim.base.lazy import jax, np
 from psgdsim.core import wire
+from psgdsim.core.copying_node import CopyingNode
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
@@ -106,7 +107,7 @@ def _run(
     results: dict[int, Any] = {}
 
     async def worker(node: Node, _task: Task) -> None:
-        results[node.rank] = await program(node)
+        results[node.rank] = await program(CopyingNode(node))
         await node.checkpoint(1, [])
 
     experiment = _experiment(num_ranks)

@@ -4,6 +4,9 @@ Each docstring gives the cost for N ranks, a message of m bytes, latency alpha a
 network, excluding headers; lg is the base-2 logarithm. Every participating rank calls the same function with the same
 settings. Use `recursive_doubling_all_reduce` for short vectors, `ring_all_reduce` or `halving_doubling_all_reduce` for
 long ones, and `hierarchical_all_reduce` if some ranks are better connected than others.
+
+All-reduces and `reduce` also take a tree, which they send as one vector for each dtype. Sums are values, which
+`Node.read` turns into numpy's arrays; 64-bit arrays are added and sent in 32 bits, as jax computes.
 """
 
 from psgdsim.core.collectives.base import ADD as ADD

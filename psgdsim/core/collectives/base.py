@@ -81,9 +81,6 @@ FROM_VECTORS = Kernel("unravel", lazy_jit(trees.from_vectors), on_host=_from_vec
 """`(vectors, like) -> tree`."""
 
 
-_OF_VECTORS = (Pattern.RING_ALL_REDUCE, Pattern.RING_REDUCE_SCATTER, Pattern.DIRECT_ALL_REDUCE)
-
-
 class Group:
     """The ranks of a collective. A rank's place is its index in the list, from 0 to `size - 1`.
 
@@ -129,7 +126,7 @@ class Group:
         """Return a collective as one event of this group, if the driver has one; see `FastPaths.shortcut`."""
         if self.size == 1:
             return None
-        if pattern in _OF_VECTORS and isinstance(value, dict | list | tuple):
+        if pattern is Pattern.RING_REDUCE_SCATTER and isinstance(value, dict | list | tuple):
             raise ProgramError(
                 f"rank {self.node.rank}: collective {tag!r}: expected one vector; got a {type(value).__name__}; "
                 "node.compute(collectives.RAVEL, tree) makes one, and UNRAVEL reverses that"

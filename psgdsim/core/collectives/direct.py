@@ -8,6 +8,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Payload
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
+from psgdsim.core.collectives.entry import of_trees
 from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Kernel, Node
 
@@ -33,6 +34,7 @@ UNSTACK: Final = Kernel(
 """`(payload, num) -> payloads`: the inverse of `STACK`."""
 
 
+@of_trees
 async def direct_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks, each of which adds up one part; every rank ends with the same bits.
 
@@ -41,12 +43,12 @@ async def direct_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks
 
     Args:
         node: this rank.
-        vector: a value of shape `(d,)`.
+        vector: a value of shape `(d,)`, or a tree of values of any shapes.
         tag: names the operation and the step.
         ranks: the participating ranks; all workers by default.
 
     Returns:
-        The sum, shape `(d,)`.
+        The sum, with the shapes of `vector`.
     """
     group = Group(node, ranks)
     if group.size == 1:

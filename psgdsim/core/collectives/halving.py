@@ -14,10 +14,12 @@ from typing import Any
 
 from psgdsim.base.types import Array, Payload
 from psgdsim.core.collectives.base import ADD, JOIN, SPLIT, Group, Ranks, offsets
+from psgdsim.core.collectives.entry import of_trees, of_uncut_trees, of_vectors
 from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Node
 
 
+@of_uncut_trees
 async def recursive_doubling_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks by exchanging it whole with lg N partners; every rank ends with the same bits.
 
@@ -28,12 +30,12 @@ async def recursive_doubling_all_reduce(node: Node, vector: Array, *, tag: str, 
 
     Args:
         node: this rank.
-        vector: a value of shape `(d,)`.
+        vector: a value of shape `(d,)`, or a tree of values of any shapes.
         tag: names the operation and the step.
         ranks: the participating ranks; all workers by default.
 
     Returns:
-        The sum, shape `(d,)`.
+        The sum, with the shapes of `vector`.
     """
     group = Group(node, ranks)
     if whole := group.shortcut(Pattern.RECURSIVE_DOUBLING_ALL_REDUCE, vector, tag):
@@ -47,6 +49,7 @@ async def recursive_doubling_all_reduce(node: Node, vector: Array, *, tag: str, 
     return await core.leave(vector, vector, tag)
 
 
+@of_trees
 async def halving_doubling_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks by recursive halving, then doubling; every rank ends with the same bits.
 
@@ -56,12 +59,12 @@ async def halving_doubling_all_reduce(node: Node, vector: Array, *, tag: str, ra
 
     Args:
         node: this rank.
-        vector: a value of shape `(d,)`.
+        vector: a value of shape `(d,)`, or a tree of values of any shapes.
         tag: names the operation and the step.
         ranks: the participating ranks; all workers by default.
 
     Returns:
-        The sum, shape `(d,)`.
+        The sum, with the shapes of `vector`.
     """
     group = Group(node, ranks)
     if whole := group.shortcut(Pattern.HALVING_DOUBLING_ALL_REDUCE, vector, tag):
@@ -78,6 +81,7 @@ async def halving_doubling_all_reduce(node: Node, vector: Array, *, tag: str, ra
     return await core.leave(vector, vector, tag)
 
 
+@of_vectors
 async def halving_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks by recursive halving and leave one part of the sum with each.
 

@@ -7,12 +7,14 @@ from typing import Any
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.types import Array
 from psgdsim.core.collectives.base import JOIN, Group, Ranks
+from psgdsim.core.collectives.entry import of_trees
 from psgdsim.core.collectives.ring import ring_all_gather, ring_all_reduce, ring_reduce_scatter
 from psgdsim.core.collectives.tree import broadcast, reduce
 from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Node
 
 
+@of_trees
 async def hierarchical_all_reduce(
     node: Node, vector: Array, *, tag: str, group_size: int, ranks: Ranks | None = None
 ) -> Any:
@@ -27,13 +29,13 @@ async def hierarchical_all_reduce(
 
     Args:
         node: this rank.
-        vector: a value of shape `(d,)`.
+        vector: a value of shape `(d,)`, or a tree of values of any shapes.
         tag: names the operation and the step.
         group_size: ranks per group, q; divides the number of ranks.
         ranks: the participating ranks, group by group; all workers by default.
 
     Returns:
-        The sum, shape `(d,)`.
+        The sum, with the shapes of `vector`.
 
     Raises:
         ProgramError: the number of ranks is not a multiple of `group_size`.
@@ -51,6 +53,7 @@ async def hierarchical_all_reduce(
     return await node.compute(JOIN, parts)
 
 
+@of_trees
 async def leader_all_reduce(node: Node, vector: Array, *, tag: str, group_size: int, ranks: Ranks | None = None) -> Any:
     """Reduce to each group's first rank, all-reduce among these leaders, then broadcast; all end with the same bits.
 
@@ -62,13 +65,13 @@ async def leader_all_reduce(node: Node, vector: Array, *, tag: str, group_size: 
 
     Args:
         node: this rank.
-        vector: a value of shape `(d,)`.
+        vector: a value of shape `(d,)`, or a tree of values of any shapes.
         tag: names the operation and the step.
         group_size: ranks per group, q.
         ranks: the participating ranks, group by group; all workers by default.
 
     Returns:
-        The sum, shape `(d,)`.
+        The sum, with the shapes of `vector`.
     """
     group = Group(node, ranks)
     if group_size > 1 and (whole := group.shortcut(Pattern.LEADER_ALL_REDUCE, vector, tag, group_size=group_size)):

@@ -6,10 +6,12 @@ from typing import Any
 
 from psgdsim.base.types import Payload
 from psgdsim.core.collectives.base import Group
+from psgdsim.core.collectives.entry import of_payloads
 from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Node
 
 
+@of_payloads
 async def all_gather(node: Node, payload: Payload, *, tag: str, senders: range | list[int] | None = None) -> list[Any]:
     """Send each sender's payload to all ranks, by one multicast each.
 

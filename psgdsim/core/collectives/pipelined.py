@@ -6,10 +6,12 @@ from typing import Any, NamedTuple
 
 from psgdsim.base.types import Array
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
+from psgdsim.core.collectives.entry import of_trees
 from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Node
 
 
+@of_trees
 async def pipelined_tree_all_reduce(
     node: Node, vector: Array, *, tag: str, segments: int = 8, ranks: Ranks | None = None
 ) -> Any:
@@ -28,13 +30,13 @@ async def pipelined_tree_all_reduce(
 
     Args:
         node: this rank.
-        vector: a value of shape `(d,)`.
+        vector: a value of shape `(d,)`, or a tree of values of any shapes.
         tag: names the operation and the step.
         segments: number of segments of each half.
         ranks: the participating ranks; all workers by default.
 
     Returns:
-        The sum, shape `(d,)`.
+        The sum, with the shapes of `vector`.
     """
     group = Group(node, ranks)
     if group.size == 1:

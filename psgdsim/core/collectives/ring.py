@@ -7,10 +7,12 @@ from typing import Any
 
 from psgdsim.base.types import Array, Payload
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
+from psgdsim.core.collectives.entry import of_payloads, of_trees, of_vectors
 from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Node
 
 
+@of_trees
 async def ring_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks around a ring; every rank ends with the same bits.
 
@@ -19,12 +21,12 @@ async def ring_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks |
 
     Args:
         node: this rank.
-        vector: a value of shape `(d,)`.
+        vector: a value of shape `(d,)`, or a tree of values of any shapes.
         tag: names the operation and the step.
         ranks: the participating ranks, in the order of the ring; all workers by default.
 
     Returns:
-        The sum, shape `(d,)`.
+        The sum, with the shapes of `vector`.
     """
     group = Group(node, ranks)
     if group.size == 1:
@@ -51,14 +53,20 @@ class RingInChunks:
     nbytes: float
 
     async def __call__(self, node: Node, vector: Array, *, tag: str) -> Any:
-        """Sum a vector over all ranks."""
-        return await node.as_one(self._sum(node.unpaired, vector, tag))
+        """Sum a vector or a tree over all ranks."""
+        return await _sum_in_chunks(node, vector, tag=tag, nbytes=self.nbytes)
 
-    async def _sum(self, node: Node, vector: Array, tag: str) -> Any:
-        whole = Group(node).shortcut(Pattern.RING_ALL_REDUCE, vector, tag, self.nbytes)
+
+@of_trees
+async def _sum_in_chunks(node: Node, vector: Array, *, tag: str, nbytes: float) -> Any:
+    async def total(node: Node) -> Any:
+        whole = Group(node).shortcut(Pattern.RING_ALL_REDUCE, vector, tag, nbytes)
         return await (whole or ring_all_reduce(node, vector, tag=tag))
 
+    return await node.as_one(total(node.unpaired))
 
+
+@of_vectors
 async def ring_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks around a ring and leave one part of the sum with each.
 
@@ -82,6 +90,7 @@ async def ring_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: Ran
     return chunks[group.place]
 
 
+@of_payloads
 async def ring_all_gather(node: Node, payload: Payload, *, tag: str, ranks: Ranks | None = None) -> list[Any]:
     """Send each rank's payload to all ranks, around a ring.
 

@@ -10,11 +10,13 @@ from typing import Any
 
 from psgdsim.base.types import Array, Payload
 from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
+from psgdsim.core.collectives.entry import of_payloads, of_uncut_trees, of_vectors
 from psgdsim.core.collectives.ring import ring_all_gather
 from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Node
 
 
+@of_uncut_trees
 async def reduce(node: Node, vector: Array, *, tag: str, root: int | None = None, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks at one of them, along a binomial tree.
 
@@ -24,13 +26,13 @@ async def reduce(node: Node, vector: Array, *, tag: str, root: int | None = None
 
     Args:
         node: this rank.
-        vector: a value of shape `(d,)`.
+        vector: a value of shape `(d,)`, or a tree of values of any shapes.
         tag: names the operation and the step.
         root: the rank that gets the sum; the first of `ranks` by default.
         ranks: the participating ranks; all workers by default.
 
     Returns:
-        The sum, shape `(d,)`, at the root; None elsewhere.
+        The sum, with the shapes of `vector`, at the root; None elsewhere.
     """
     group = _rooted(Group(node, ranks), root)
     distance = 1
@@ -45,6 +47,7 @@ async def reduce(node: Node, vector: Array, *, tag: str, root: int | None = None
     return vector
 
 
+@of_payloads
 async def broadcast(
     node: Node, payload: Payload, *, tag: str, root: int | None = None, ranks: Ranks | None = None
 ) -> Any:
@@ -73,6 +76,7 @@ async def broadcast(
     return payload
 
 
+@of_vectors
 async def scatter_broadcast(
     node: Node, vector: Array, *, tag: str, root: int | None = None, ranks: Ranks | None = None
 ) -> Any:
@@ -105,6 +109,7 @@ async def scatter_broadcast(
     return await node.compute(JOIN, parts)
 
 
+@of_uncut_trees
 async def tree_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks by a reduce and a broadcast along a binomial tree; all end with the same bits.
 
@@ -113,12 +118,12 @@ async def tree_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks |
 
     Args:
         node: this rank.
-        vector: a value of shape `(d,)`.
+        vector: a value of shape `(d,)`, or a tree of values of any shapes.
         tag: names the operation and the step.
         ranks: the participating ranks; all workers by default.
 
     Returns:
-        The sum, shape `(d,)`.
+        The sum, with the shapes of `vector`.
     """
     if whole := Group(node, ranks).shortcut(Pattern.TREE_ALL_REDUCE, vector, tag):
         return await whole
@@ -126,6 +131,7 @@ async def tree_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks |
     return await broadcast(node, total, tag=tag, ranks=ranks)
 
 
+@of_payloads
 async def barrier(node: Node, *, tag: str, ranks: Ranks | None = None) -> None:
     """Wait until all ranks have called it.
 

@@ -11,6 +11,7 @@ import struct
 from collections.abc import Callable
 from typing import Any, Final
 
+from psgdsim.base.copies import sent_tensor
 from psgdsim.base.errors import ProtocolError
 from psgdsim.base.lazy import np
 from psgdsim.core.wire.layout import (
@@ -138,4 +139,5 @@ _LEAVES: Final[dict[int, Callable[[_Reader], Any]]] = {
     Mark.FLOAT: _Reader.read_float,
     Mark.TEXT: _Reader.read_text,
     Mark.ARRAY: _Reader.read_array,
+    Mark.TENSOR: lambda reader: reader.read_array().view(sent_tensor()),
 }

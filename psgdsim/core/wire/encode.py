@@ -7,6 +7,7 @@ import struct
 from collections.abc import Iterator
 from typing import Any
 
+from psgdsim.base.copies import sent_tensor
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Array, Payload, PyTree
@@ -146,7 +147,8 @@ def _encode(tree: PyTree, path: str, depth: int, spec: bytearray) -> Iterator[Bu
 def _encode_array(leaf: Array, path: str, spec: bytearray) -> Buffer:
     code = _array_code(leaf, path)
     array = np.asarray(leaf).astype(dtype_of(code), copy=False)
-    spec += struct.pack(f"<BBB{len(leaf.shape)}Q", Mark.ARRAY, code, len(leaf.shape), *leaf.shape)
+    mark = Mark.TENSOR if type(leaf) is sent_tensor() else Mark.ARRAY
+    spec += struct.pack(f"<BBB{len(leaf.shape)}Q", mark, code, len(leaf.shape), *leaf.shape)
     flat: Any = np.ascontiguousarray(array).reshape(-1).view(np.uint8)
     return memoryview(flat)
 

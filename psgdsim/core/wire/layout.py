@@ -3,7 +3,7 @@
 The spec identifies each node of the tree by one byte (`Mark`), followed by
 
 - a container's number of children, u32, and its children; a dict's children each follow their key;
-- an array's dtype code u8, number of dimensions u8 and dimensions u64;
+- an array's or a tensor's dtype code u8, number of dimensions u8 and dimensions u64;
 - a string's length, u32, and its UTF-8 bytes.
 
 Arrays, bools (1 byte), ints and floats (8 bytes each) have their values in the body. The spec is padded with zeros to a
@@ -21,7 +21,7 @@ from psgdsim.base.lazy import np
 Buffer = bytes | bytearray | memoryview
 
 VERSION: Final = 2
-"""The version of the frame format; it must change with any change to this module."""
+"""The version of the frame format; it must change whenever the bytes of a payload do."""
 
 HEADER_NBYTES: Final = 64
 
@@ -63,6 +63,7 @@ class Mark:
     LIST: Final = ord("L")
     DICT: Final = ord("D")
     ARRAY: Final = ord("A")
+    TENSOR: Final = ord("P")
     BOOL: Final = ord("B")
     INT: Final = ord("I")
     FLOAT: Final = ord("F")

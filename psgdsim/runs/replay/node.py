@@ -232,7 +232,8 @@ class ReplayNode(Node):
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         """Run a kernel, unless it was cancelled, and compare its result if there are hashes."""
-        arguments = snapshot(arguments)
+        if kernel.is_pure is not False:
+            arguments = snapshot(arguments)
         entry = await Pending("compute", kernel.name)
         result = _call(kernel, arguments)
         if entry.error is not None:

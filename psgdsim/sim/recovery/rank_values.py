@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -26,12 +27,21 @@ ASTRAY: Final = (
     "ends; start a new run"
 )
 
+FEW_VALUES: Final = 256
+MAX_LARGE_READS: Final = 4
+"""A rank's checkpoints keep this many reads of more than `FEW_VALUES` numbers, such as those of the initial model."""
+
 Place = tuple[int, int]
 """The number of a call, and that of a leaf in its result."""
 
 
 class RankValues:
-    """The values of one rank in a run that is checkpointed, or resumed from the result of `state`."""
+    """The values of one rank in a run that is checkpointed, or resumed from the result of `state`.
+
+    Attributes:
+        has_caught_up: whether it has made all calls that were saved.
+        obstacle: why its calls cannot be replayed without their values; empty if they can.
+    """
 
     def __init__(
         self, values: Values, shapes: Shapes, saved: Mapping[str, Any] | None, changed: set[RankValues]
@@ -55,12 +65,16 @@ class RankValues:
             self._known = _tensors(saved)
         self._decided = iter(self._decisions[:])
         self.has_caught_up = not self._num_known
+        self.obstacle = ""
+        self._num_large_reads = 0
 
     def call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         """Return the result of a kernel."""
         place = self._num_calls
         self._num_calls += 1
         self._changed.add(self)
+        if kernel.is_pure is False and not self.obstacle:
+            self.obstacle = f"the kernel {kernel.name!r} is neither wrapped in jax.jit nor declared with is_pure=True"
         is_known = place < self._num_known
         result = self._recall(kernel, arguments) if is_known else self._compute(kernel, arguments)
         leaves = jax.tree.leaves(result)
@@ -83,7 +97,7 @@ class RankValues:
 
     def _compute(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         result = self._values.call(kernel, arguments)
-        if self._shapes.of(kernel, arguments) is None:
+        if not self.obstacle and self._shapes.of(kernel, arguments) is None:
             self._decisions.append(_noted(result, lambda _: None))
         return result
 
@@ -100,11 +114,15 @@ class RankValues:
 
     def read(self, value: Any) -> Any:
         """Return the numbers behind a value."""
+        self._num_large_reads += _is_large(value)
+        if self._num_large_reads > MAX_LARGE_READS and not self.obstacle:
+            self.obstacle = "the strategy reads whole arrays, which a simulation's checkpoints do not keep"
         noted = next(self._decided, None)
         if noted is not None:
             return _read(noted, lambda dtype, data, shape: np.frombuffer(bytes.fromhex(data), dtype).reshape(shape))
         found = numbers(value)
-        self._decisions.append(_noted(found, lambda leaf: leaf.tobytes().hex()))
+        if not self.obstacle:
+            self._decisions.append(_noted(found, lambda leaf: leaf.tobytes().hex()))
         return found
 
     def hold(self) -> None:
@@ -173,6 +191,12 @@ class VectorizedRankValues(RankValues):
         """Return the state needed to resume."""
         deferred = [place for place, value in self._in_use.items() if type(value) is Rows and value.call is not None]
         return {**super().state(), "deferred": deferred}
+
+
+def _is_large(value: PyTree) -> bool:
+    """Return whether a value has arrays with many numbers; scalars and flags are what programs branch on."""
+    arrays = [leaf for leaf in jax.tree.leaves(value) if getattr(leaf, "shape", ()) and leaf.dtype != bool]
+    return sum(math.prod(leaf.shape) for leaf in arrays) > FEW_VALUES
 
 
 def _is_per_rank(arguments: tuple[Any, ...]) -> bool:

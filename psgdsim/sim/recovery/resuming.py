@@ -3,7 +3,8 @@
 A coroutine's local variables cannot be restored, but the scenario determines what programs do. A resumed simulation
 therefore replays its clock from the start and skips all computations that were already done. A checkpoint holds the
 tensors that were still referenced, each keyed by the call that returned it, and the few numbers that programs had read,
-because these determine the control flow.
+because these determine the control flow. If programs compute outside pure kernels, a replay would need all arrays that
+they have ever read. Such a checkpoint holds no values, and the run is computed again.
 """
 
 from __future__ import annotations
@@ -28,6 +29,14 @@ from psgdsim.strategies.common.master_copies import FLOAT32
 
 _TIMING: Final = "timing"
 """The key of `_timing` in a checkpoint."""
+
+_OBSTACLE: Final = "obstacle"
+"""The key of `RankValues.obstacle` in a checkpoint."""
+
+
+def obstacle_of(saved: RunState) -> str:
+    """Return why a checkpoint holds no values; empty if it does."""
+    return str(saved.ranks[0].get(_OBSTACLE, ""))
 
 
 def is_timed_otherwise(saved: RunState, experiment: Experiment) -> bool:
@@ -162,6 +171,9 @@ class Resuming:
         if not self.is_due(step, is_end=is_end):
             return
         self.refuse_if_astray()
+        if obstacle := next((values.obstacle for values in self._ranks.values() if values.obstacle), ""):
+            self.save(step, {0: {_OBSTACLE: obstacle}}, evals())
+            return
         ranks: dict[int, dict[str, Any]] = {node.ranks[0]: {"num_replaced": node.log.num_replaced} for node in nodes}
         for rank, values in self._ranks.items():
             ranks[rank] |= values.state()

@@ -50,7 +50,10 @@ class Value:
         return np.asarray(self.array)
 
     def __repr__(self) -> str:
-        return f"Value({self.dtype}{list(self.shape)})"
+        """Return dtype and shape, and the contents if they exist, for a debugger; it starts no computation."""
+        kind = f"{self.dtype}{list(self.shape)}"
+        is_shown = self.is_ready and hasattr(self.array, "__array__") and isinstance(self.dtype, np.dtype)
+        return f"Value({kind}, {np.array2string(self.numbers, threshold=16)})" if is_shown else f"Value({kind})"
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"a value has no {name!r}; {ADVICE}")

@@ -14,6 +14,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, leaf_array, leaf_handle, numbers
+from psgdsim.sim.values.impure import call_impure
 from psgdsim.sim.values.tracing import trace
 
 MAX_MISSES: Final = 256
@@ -42,6 +43,8 @@ class OneByOne:
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of handles."""
+        if kernel.is_pure is False:
+            return call_impure(kernel, arguments)
         return piecewise(self._call, kernel, arguments)
 
     def read(self, value: PyTree) -> PyTree:

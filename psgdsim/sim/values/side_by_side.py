@@ -69,7 +69,7 @@ class SideBySide(OneByOne):
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of handles."""
-        if kernel.kind != "gradient":
+        if kernel.kind != "gradient" or kernel.is_pure is False:
             return super().call(kernel, arguments)
         if id(kernel) not in self._spread:
             self._originals.append(kernel)

@@ -179,6 +179,9 @@ class VectorizedNode(Rank):
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
         """Compute the result of a collective of all workers without simulating its messages."""
         exchange = self._exchange_of(operation)
+        is_sum = exchange.pattern in (Pattern.RING_ALL_REDUCE, Pattern.DIRECT_ALL_REDUCE)
+        if is_sum and len(getattr(vector, "shape", ())) != 1:
+            raise Parted("an all-reduce of a tree")
         cluster = self._run.cluster
         if cluster.network.slow_start is not None or not ways.has_fluid_messages(self._run.experiment):
             raise Parted("a collective of many messages")

@@ -51,9 +51,9 @@ class Falsification:
 
 def _attacked(strategy: Strategy, group: Attackers) -> Strategy:
     """Return a strategy whose server forges the updates of one more group of workers."""
-    program: Any = strategy.server
 
     async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
+        program: Any = strategy.program(node.rank, node.world_size)
         await program(node, task, (*attackers, group))
 
     return replace(strategy, server=server, engines=Engines())

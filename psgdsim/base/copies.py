@@ -1,0 +1,180 @@
+"""Copies of the arrays that a program can change in place: numpy's arrays and PyTorch's tensors.
+
+psgdsim keeps arrays without copying them, so it needs ones that never change. jax's arrays and a simulation's handles
+are such arrays already, and pass through all functions here. PyTorch is imported only to deliver a tensor.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections import OrderedDict
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any, Final
+
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.types import Array, Payload, PyTree
+from psgdsim.base.xla import host_arrays
+
+_PLAIN: Final = frozenset({bool, int, float, str, type(None)})
+
+_ALIGNED_NBYTES: Final = 2**14
+"""From this size a copy is aligned, which saves jax another copy [byte]."""
+
+
+@functools.cache
+def sent_tensor() -> type[Any]:
+    """Return the subclass of numpy's arrays that stands for one of PyTorch's tensors in a message."""
+    return type("SentTensor", (np.ndarray,), {})
+
+
+def frozen(tree: PyTree) -> PyTree:
+    """Return a tree that its owner cannot change: new containers, and read-only numpy copies of writable arrays.
+
+    Example:
+        >>> import numpy as np
+        >>> tree = {"x": np.zeros(2)}
+        >>> copy = frozen(tree)
+        >>> tree["x"] += 1
+        >>> copy
+        {'x': array([0., 0.])}
+    """
+    return map_leaves(_frozen, tree)
+
+
+def frozen_payload(payload: Payload) -> Payload:
+    """Like `frozen`, but `received` turns the copies of tensors into tensors again."""
+    return map_leaves(_sent, payload)
+
+
+def received(payload: Payload) -> Payload:
+    """Return a payload whose numpy arrays and tensors are writable; read-only ones may be shared, and are copied."""
+    return map_leaves(_received, payload)
+
+
+def writable(tree: PyTree) -> PyTree:
+    """Return a tree with writable copies of its numpy arrays."""
+    return map_leaves(lambda leaf: leaf.copy() if isinstance(leaf, np.ndarray) else leaf, tree)
+
+
+def of_kinds(saved: PyTree, like: PyTree) -> PyTree:
+    """Return a saved state with tensors or writable numpy arrays wherever a program's initial state has them.
+
+    Args:
+        saved: the state, with arrays of numpy or jax, or with handles.
+        like: the initial state. Where it has no array, as in a list that was empty at first, its first array decides.
+    """
+    first = next((leaf for leaf in jax.tree.leaves(like) if getattr(leaf, "shape", ())), None)
+
+    def convert(part: PyTree, example: PyTree) -> PyTree:
+        if type(part) is dict:
+            examples = example if isinstance(example, dict) else {}
+            return {key: convert(child, examples.get(key)) for key, child in part.items()}
+        if isinstance(part, list | tuple):
+            others = dict(enumerate(example)) if isinstance(example, list | tuple) else {}
+            return _rebuilt(part, [convert(child, others.get(place)) for place, child in enumerate(part)])
+        return map_leaves(lambda leaf: _of_kind(leaf, first if example is None else example), part)
+
+    return convert(saved, like)
+
+
+def map_leaves(function: Callable[[Any], Any], tree: PyTree) -> PyTree:
+    """Like `jax.tree.map`, but it skips plain numbers, and dicts keep their order; a `state_dict` becomes a dict."""
+    kind = type(tree)
+    if kind in _PLAIN:
+        return tree
+    if kind is dict or (kind is OrderedDict and any(map(is_tensor, tree.values()))):
+        return {key: map_leaves(function, child) for key, child in tree.items()}
+    if kind is list or kind is tuple:
+        return kind([map_leaves(function, child) for child in tree])
+    if hasattr(tree, "dtype"):
+        return function(tree)
+    children, structure = jax.tree.flatten(tree, is_leaf=lambda part: part is not tree)
+    if len(children) == 1 and children[0] is tree:
+        return tree
+    return structure.unflatten([map_leaves(function, child) for child in children])
+
+
+def is_tensor(leaf: object) -> bool:
+    """Return whether a leaf is one of PyTorch's tensors."""
+    return isinstance(leaf, getattr(sys.modules.get("torch"), "Tensor", ()))
+
+
+def _rebuilt(sequence: Any, children: list[Any]) -> Any:
+    return sequence._make(children) if hasattr(sequence, "_make") else type(sequence)(children)
+
+
+def _frozen(leaf: Array) -> Array:
+    if is_tensor(leaf):
+        leaf = _as_numpy(leaf)
+    elif not (isinstance(leaf, np.ndarray) and _may_change(leaf)):
+        return leaf
+    copy = _copy(leaf)
+    array = copy
+    while isinstance(array, np.ndarray):
+        array.flags.writeable = False
+        array = array.base
+    return copy
+
+
+def _may_change(array: Any) -> bool:
+    """Return whether an array is writable, or is a view of one that is, as from `numpy.broadcast_to`."""
+    while isinstance(array, np.ndarray):
+        if array.flags.writeable:
+            return True
+        array = array.base
+    return False
+
+
+def _copy(array: Array) -> Array:
+    if array.nbytes < _ALIGNED_NBYTES or array.dtype.hasobject:
+        return np.array(array, order="C")
+    copy = host_arrays.empty(array.nbytes).view(array.dtype).reshape(array.shape)
+    copy[...] = array
+    return copy
+
+
+def _sent(leaf: Array) -> Array:
+    return _frozen(leaf).view(sent_tensor()) if is_tensor(leaf) else _frozen(leaf)
+
+
+def _received(leaf: Array) -> Array:
+    if not isinstance(leaf, np.ndarray):
+        return leaf
+    if type(leaf) is sent_tensor():
+        return _as_tensor(leaf)
+    if not leaf.shape:  # frames do not tell numpy's scalars from arrays without axes
+        return leaf[()]
+    return leaf if leaf.flags.writeable else _copy(leaf)
+
+
+def _of_kind(leaf: Array, example: object) -> Array:
+    if isinstance(leaf, jax.Array):
+        is_key = jax.dtypes.issubdtype(leaf.dtype, jax.dtypes.prng_key)
+        if is_key or not (is_tensor(example) or isinstance(example, np.ndarray | np.generic)):
+            return leaf
+    elif not isinstance(leaf, np.ndarray):
+        return leaf
+    if is_tensor(example):
+        return _as_tensor(leaf)
+    copy = np.array(leaf)
+    return copy if copy.shape or isinstance(example, np.ndarray) else copy[()]
+
+
+def _as_numpy(tensor: Any) -> Array:
+    import ml_dtypes
+
+    torch = sys.modules["torch"]
+    if tensor.dtype == torch.bfloat16:
+        return tensor.detach().view(torch.int16).numpy(force=True).view(ml_dtypes.bfloat16)
+    return tensor.numpy(force=True)
+
+
+def _as_tensor(array: Array) -> Any:
+    """Return a copy in PyTorch's own memory, whose alignment decides the order in which its kernels add."""
+    torch = import_module("torch")
+    array = np.asarray(array)
+    if array.dtype.name == "bfloat16":
+        return torch.tensor(array.view(np.int16)).view(torch.bfloat16)
+    return torch.tensor(array)

@@ -1,0 +1,155 @@
+"""The node of a user's program, which may change its arrays in place.
+
+Drivers share arrays between ranks, and read them long after a call has returned: in deferred kernels, evaluations and
+checkpoints, and in frames that wait for a socket. psgdsim's own programs never change an array, so they pay for no
+copies. Every other program gets this node, in both modes.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Coroutine, Mapping, Sequence
+from typing import Any
+
+from psgdsim.base.copies import frozen, frozen_payload, is_tensor, of_kinds, received, writable
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.log import logger
+from psgdsim.base.sources import is_built_in
+from psgdsim.base.types import Array, Params, Payload, PyTree
+from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.node import ANY, Collective, Kernel, Message, Node, Take
+from psgdsim.core.wrapped_node import WrappedNode
+
+# ruff: noqa: D102 - `Node` documents the methods
+
+
+class CopyingNode(WrappedNode):
+    """Copies the writable arrays that pass between a program and its driver, and makes ranks and steps plain integers.
+
+    Args:
+        node: the driver's node.
+        first_step: the step at which the program starts.
+    """
+
+    def __init__(self, node: Node, first_step: int = 1) -> None:
+        super().__init__(node)
+        self._must_restore = first_step > 1
+
+    def __getattr__(self, name: str) -> Any:
+        """Return an attribute that only the driver's node has."""
+        return getattr(self._node, name)
+
+    @property
+    def inner(self) -> Node:
+        """The driver's node, for psgdsim's own code that is given frozen values."""
+        return self._node
+
+    # --- values -----------------------------------------------------------------------------------------------
+
+    async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        if kernel.as_impure is not None:
+            return await self._node.compute(kernel.as_impure, *arguments)
+        return await self._node.compute(kernel, *frozen(arguments))
+
+    async def iterate(self, kernel: Kernel, num: int, carry: PyTree, *arguments: Any) -> Any:
+        if kernel.as_impure is not None:
+            return await Node.iterate(self, kernel, num, carry, *arguments)
+        return await self._node.iterate(kernel, integer(num), frozen(carry), *frozen(arguments))
+
+    async def read(self, value: PyTree) -> Any:
+        return writable(await self._node.read(frozen(value)))
+
+    # --- messages ---------------------------------------------------------------------------------------------
+
+    async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
+        await self._node.send(integer(dst), frozen_payload(payload), tag=tag)
+
+    async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
+        await self._node.multicast(integers(dsts), frozen_payload(payload), tag=tag)
+
+    async def send_each(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
+        await self._node.send_each(integers(dsts), frozen_payload(payload), tag=tag)
+
+    async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
+        seconds = None if timeout is None else float(timeout)
+        return _delivered(await self._node.recv(integer(src), tag=tag, timeout=seconds))
+
+    async def recv_each(self, srcs: Sequence[int], take: Take, *, tag: str) -> Sequence[Any]:
+        return await self._node.recv_each(integers(srcs), lambda message: take(_delivered(message)), tag=tag)
+
+    async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
+        if is_built_in(operation) and _is_immutable(vector):  # a faster engine recognizes the operation itself
+            return await self._node.collective(operation, vector, tag=tag)
+
+        def copying(node: Node, vector: Array, *, tag: str) -> Coroutine[Any, Any, Any]:
+            return operation(CopyingNode(node), vector, tag=tag)
+
+        return await self._node.collective(copying, vector, tag=tag)
+
+    def shortcut(self, exchange: Exchange, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
+        whole = self._node.shortcut(exchange, frozen_payload(value), tag)
+        return None if whole is None else delivering(whole)
+
+    async def sleep(self, seconds: float) -> None:
+        await self._node.sleep(float(seconds))
+
+    # --- steps ------------------------------------------------------------------------------------------------
+
+    def record(self, **values: Any) -> None:
+        if isinstance(values.get("staleness"), np.generic):
+            values["staleness"] = values["staleness"].item()
+        self._node.record(**frozen(values))
+
+    def keep_local(self, local: Mapping[str, Array]) -> None:
+        self._node.keep_local(frozen(dict(local)))
+
+    def saved_local(self) -> Mapping[str, Array]:
+        local: Mapping[str, Array] = writable(self._node.saved_local())
+        return local
+
+    async def restore(self, state: PyTree) -> Any:
+        self._must_restore = False
+        saved = await self._node.restore(state)
+        return state if saved is state else of_kinds(saved, state)
+
+    async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
+        if self._must_restore:
+            self._warn_of_unused(step, state)
+        return await self._node.checkpoint(integer(step), frozen(models), frozen(state))
+
+    def _warn_of_unused(self, step: int, state: PyTree) -> None:
+        self._must_restore = False
+        if jax.tree.leaves(state) and self.rank in (0, self.world_size):
+            logger.warning(
+                f"rank {self.rank} continues at step {step} with its initial state, because its program does not ask "
+                "for the saved one; write `state = await node.restore(state)` before its loop"
+            )
+
+    async def is_last(self, step: int) -> bool:
+        return await self._node.is_last(integer(step))
+
+    def end_step(self, step: int, moment: Any = None) -> None:
+        self._node.end_step(integer(step), moment)
+
+
+async def delivering(operation: Coroutine[Any, Any, Payload]) -> Payload:
+    """Return the result of a collective with arrays that belong to the caller."""
+    return received(await operation)
+
+
+def integer(number: Any) -> Any:
+    """Return an integer of numpy, jax or PyTorch as Python's, and anything else unchanged."""
+    return operator.index(number) if hasattr(number, "dtype") else number
+
+
+def integers(numbers: Any) -> Any:
+    """Return a collection of ranks as a list of Python's integers; a range stays, because groups search it faster."""
+    return numbers if isinstance(numbers, range) else [integer(number) for number in numbers]
+
+
+def _is_immutable(tree: PyTree) -> bool:
+    return not any(isinstance(leaf, np.ndarray) or is_tensor(leaf) for leaf in jax.tree.leaves(tree))
+
+
+def _delivered(message: Message) -> Message:
+    return Message(message.src, message.tag, received(message.payload))
