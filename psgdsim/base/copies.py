@@ -93,7 +93,7 @@ def map_leaves(function: Callable[[Any], Any], tree: PyTree) -> PyTree:
     children, structure = jax.tree.flatten(tree, is_leaf=lambda part: part is not tree)
     if len(children) == 1 and children[0] is tree:
         return tree
-    return structure.unflatten([map_leaves(function, child) for child in children])
+    return jax.tree.unflatten(structure, [map_leaves(function, child) for child in children])
 
 
 def is_tensor(leaf: object) -> bool:
@@ -151,7 +151,7 @@ def _received(leaf: Array) -> Array:
 
 def _of_kind(leaf: Array, example: object) -> Array:
     if isinstance(leaf, jax.Array):
-        is_key = jax.dtypes.issubdtype(leaf.dtype, jax.dtypes.prng_key)
+        is_key = jax.numpy.issubdtype(leaf.dtype, jax.dtypes.prng_key)
         if is_key or not (is_tensor(example) or isinstance(example, np.ndarray | np.generic)):
             return leaf
     elif not isinstance(leaf, np.ndarray):

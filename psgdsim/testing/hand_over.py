@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, cast
 
 from psgdsim.base import trees
+from psgdsim.base.copies import map_leaves, of_kinds
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import jax
 from psgdsim.core import run_checkpoints
@@ -14,7 +15,7 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values import Value, unwrap, wrap
+from psgdsim.sim.values import unwrap, wrap
 
 
 def flaw_of_hand_over(experiment: Experiment, steps: Sequence[int]) -> str | None:
@@ -83,14 +84,11 @@ class _Handing:
         self.has_restored = True
         if self._saved is None:
             return state
-        saved, are_handles = run_checkpoints.loads("the state", self._saved)
-        leaves, structure = jax.tree.flatten(run_checkpoints.restored(saved, state))
-        pairs = zip(leaves, are_handles, strict=True)
-        return structure.unflatten([wrap(leaf) if is_handle else leaf for leaf, is_handle in pairs])
+        saved = of_kinds(run_checkpoints.restored(run_checkpoints.loads("the state", self._saved), state), state)
+        return map_leaves(lambda leaf: wrap(leaf) if isinstance(leaf, jax.Array) else leaf, saved)
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         self.digests[step] = trees.digest(unwrap(list(models)))
         if state is not None and step in self._steps:
-            are_handles = [isinstance(leaf, Value) for leaf in jax.tree.leaves(state)]
-            self.states[step] = run_checkpoints.dumps((unwrap(state), are_handles))
+            self.states[step] = run_checkpoints.dumps(unwrap(state))
         return await self._node.checkpoint(step, models, state)

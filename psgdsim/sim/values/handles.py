@@ -53,7 +53,10 @@ class Value:
         """Return dtype and shape, and the contents if they exist, for a debugger; it starts no computation."""
         kind = f"{self.dtype}{list(self.shape)}"
         is_shown = self.is_ready and hasattr(self.array, "__array__") and isinstance(self.dtype, np.dtype)
-        return f"Value({kind}, {np.array2string(self.numbers, threshold=16)})" if is_shown else f"Value({kind})"
+        if not is_shown:
+            return f"Value({kind})"
+        contents = np.array2string(self.numbers, threshold=16, edgeitems=2)
+        return f"Value({kind}, {' '.join(contents.split())})"
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"a value has no {name!r}; {ADVICE}")

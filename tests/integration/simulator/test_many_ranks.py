@@ -193,4 +193,4 @@ def test_a_wait_far_past_max_time_is_named():
 
 def test_a_tree_in_place_of_a_vector_gets_advice():
     with pytest.raises(PsgdsimError, match=r"expected one vector; got a dict.*RAVEL"):
-        time_program(lambda node: collectives.ring_all_reduce(node, {"w": sized(8)}, tag="sum"), 3, star(1e9, 0.0))
+        time_program(lambda node: collectives.ring_reduce_scatter(node, {"w": sized(8)}, tag="sum"), 3, star(1e9, 0.0))

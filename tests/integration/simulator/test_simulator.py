@@ -106,7 +106,7 @@ def test_awaiting_something_foreign_names_program_and_line():
 )
 def test_arithmetic_on_a_value_is_refused_with_its_line(use):
     async def worker(node, task):
-        use(await node.compute(Kernel("zero", lambda: np.zeros(()))))
+        use(await node.compute(Kernel("zero", lambda: np.zeros(()), is_pure=True)))
 
     error = str(simulate(worker).error)
     assert "pass it to node.compute(kernel, ...)" in error
@@ -172,9 +172,10 @@ def test_target_accuracy_ends_a_run_early(tmp_path):
     assert result.summary["steps"] < 55
 
 
-def test_values_show_shape_but_no_numbers():
+def test_values_show_their_shape_and_a_debugger_their_numbers():
     value = Computed(__import__("numpy").zeros((2, 3), "float32"))
-    assert (value.shape, str(value.dtype), repr(value)) == ((2, 3), "float32", "Value(float32[2, 3])")
+    assert (value.shape, str(value.dtype)) == ((2, 3), "float32")
+    assert repr(value) == "Value(float32[2, 3], [[0. 0. 0.] [0. 0. 0.]])"
     with pytest.raises(ProgramError):
         bool(value)
 
