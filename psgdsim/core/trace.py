@@ -470,6 +470,7 @@ class Outcome:
         machines: the machine of each rank of a real run.
         devices: the device that each rank computed on, such as `cpu` or `gpu 0 (NVIDIA A100)`; one for a simulation.
         is_exact: whether identical computations gave identical bits on all ranks.
+        drift: in a simulation, the largest difference between replicas, relative to the largest parameter.
         lost_rows: the step rows received from ranks that were lost before their final report.
         lost_nbytes: the bytes that those ranks had sent by then, by rank.
         values_from: the name of the run whose values it has, if only its clock was simulated.
@@ -500,6 +501,7 @@ class Outcome:
     personal: Personal = field(default_factory=dict)
     restarts: list[Restart] | None = None
     calm: Outcome | None = None
+    drift: float = 0.0
 
     @property
     def rows(self) -> list[dict[str, Any]]:

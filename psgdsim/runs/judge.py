@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
+import math
+from typing import Final
+
 from psgdsim.base.errors import PeerLost, PsgdsimError, RankFailed, StrategyError
+from psgdsim.base.log import logger
 from psgdsim.core.metrics.base import PROBLEM
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.preflight import Mode
+from psgdsim.runs.results.summary import scored_rank
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.warnings.rules import divergence
+
+MAX_DRIFT: Final = 1e-3
+"""The largest `Outcome.drift` that rounding explains."""
+
+UNREPLICATED: Final = "Strategy(..., models=Models(is_replicated=False))"
+SERVER_ONLY: Final = (
+    "write Strategy(..., is_lock_step=False), and let workers call node.end_step(step) instead of node.checkpoint"
+)
 
 
 def check_divergence(experiment: Experiment, outcome: Outcome) -> None:
@@ -22,6 +35,7 @@ def judge(experiment: Experiment, mode: Mode, outcome: Outcome) -> None:
     if outcome.error is None:
         outcome.error = _disagreement(experiment, mode, outcome) or _early_end(experiment, outcome)
         outcome.error = outcome.error or _failed_metric(outcome)
+        _say_whose_model(experiment, outcome)
     elif _is_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
         kind, why = experiment.scenario.strategy.kind, experiment.strategy.recovery.needs_all
         outcome.error.add_note(f"strategy {kind!r} cannot continue without a rank: {why}")
@@ -39,21 +53,68 @@ def _is_loss(error: Exception) -> bool:
 
 
 def _disagreement(experiment: Experiment, mode: Mode, outcome: Outcome) -> StrategyError | None:
-    """Return an error if ranks that should hold the same parameters do not."""
-    if not outcome.is_exact or (mode == "sim" and experiment.scenario.execution == "batched"):
-        return None  # replicas that were computed in different batches, or on unlike machines, may differ by rounding
+    """Return an error if ranks that should hold the same parameters do not; after an unforeseen end, only warn."""
+    digests = _digests(experiment, outcome)
+    first = min(digests, default=0)
+    odd = [rank for rank, digest in digests.items() if digest != digests[first]]
+    if not odd or _is_rounding(experiment, mode, outcome):
+        return None
+    rank = max(odd) if max(odd) >= experiment.world_size else min(odd)  # a server tells more about the cause
+    size = f", by up to {outcome.drift:.2g} of their size" if 0 < outcome.drift < math.inf else ""
+    found = f"rank {rank} ends with other parameters than rank {first}{size}"
+    if experiment.task.schedule.is_stopped(outcome.evals):  # `Node.is_last` cannot tell a program to finish its round
+        outcome.warnings.append(f"{found}; the run has scored the model of rank {first}, and ended within a round")
+        logger.info(outcome.warnings[-1])
+        return None
+    return StrategyError(f"{found}, but the strategy declares equal replicas; {_remedy(experiment, outcome, rank)}")
+
+
+def _digests(experiment: Experiment, outcome: Outcome) -> dict[int, str]:
+    """Return the digests of the replicas, by rank; a fault may have kept some ranks from the last step."""
     replicas = set(experiment.strategy.replicas(experiment.world_size))
     if outcome.membership is not None:
         replicas.intersection_update(outcome.membership.members)
-    digests = {report.rank: report.digest for report in outcome.reports if report.rank in replicas}
-    first = min(digests, default=0)
-    odd = [rank for rank, digest in digests.items() if digest != digests[first]]
-    if not odd:
-        return None
-    return StrategyError(
-        f"rank {odd[0]} ends with other parameters than rank {first} (sha256 {digests[odd[0]][:12]}... against "
-        f"{digests[first][:12]}...), which this strategy rules out; the machines' arithmetic differs"
-    )
+    reports = [report for report in outcome.reports if report.rank in replicas]
+    if experiment.faults and outcome.membership is None:
+        steps = {report.rank: report.rows[-1]["step"] for report in reports if report.rows}
+        last = max(steps.values(), default=0)
+        reports = [report for report in reports if steps.get(report.rank) == last]
+    return {report.rank: report.digest for report in reports}
+
+
+def _is_rounding(experiment: Experiment, mode: Mode, outcome: Outcome) -> bool:
+    """Return whether replicas may differ as they do, because other machines, devices or batches computed them."""
+    if not outcome.is_exact:
+        return True
+    if mode != "sim" or experiment.scenario.execution == "exact":
+        return False
+    may_round = outcome.engine == "vectorized" or any(not device.startswith("cpu") for device in outcome.devices)
+    return may_round and not outcome.drift > MAX_DRIFT  # NaN: the run has diverged, and says so
+
+
+def _remedy(experiment: Experiment, outcome: Outcome, rank: int) -> str:
+    """Return what to change in a strategy whose replica on a rank differs."""
+    if experiment.scenario.strategy.part.is_built_in:
+        return "the machines' arithmetic differs"
+    if 0 < outcome.drift <= MAX_DRIFT:
+        return f"let all ranks add in the same order, or write {UNREPLICATED}"
+    if rank >= experiment.world_size:
+        return f"to score the server's model, {SERVER_ONLY}"
+    return f"if each worker has a model of its own, write {UNREPLICATED}"
+
+
+def _say_whose_model(experiment: Experiment, outcome: Outcome) -> None:
+    """Name the rank whose model is scored, if a user's strategy has several that differ."""
+    strategy = experiment.strategy
+    ranks = experiment.counting_ranks
+    is_obvious = strategy.models.is_replicated or len(ranks) == 1 or not outcome.evals
+    if is_obvious or experiment.scenario.strategy.part.is_built_in:
+        return
+    rank = scored_rank(experiment, outcome)
+    line = f"the ranks have models of their own, and evaluations score that of rank {rank}"
+    if strategy.num_servers and rank < experiment.world_size:
+        line += f", a worker; to score the server's model, {SERVER_ONLY}"
+    logger.info(line)
 
 
 def _early_end(experiment: Experiment, outcome: Outcome) -> StrategyError | None:

@@ -110,6 +110,7 @@ def summarize(
         "bytes": _bytes(outcome),
         "links": _links(outcome),
         "final": final_metrics(outcome.evals),
+        **({"scored_rank": scored_rank(experiment, outcome)} if outcome.evals else {}),
         "params_sha256": trees.digest(outcome.models) if outcome.models else None,
         "seconds": _seconds(outcome),
         "staleness": experiment.strategy.staleness(staleness),
@@ -136,6 +137,12 @@ def summarize(
     summary |= experiment.strategy.summarize(scenario.world_size, rows)
     plain: dict[str, Any] = finite(summary)
     return plain
+
+
+def scored_rank(experiment: Experiment, outcome: Outcome) -> int:
+    """Return the rank whose models a run's last evaluation has scored."""
+    members = () if outcome.membership is None else outcome.membership.members
+    return min(members, default=experiment.counting_ranks[0])
 
 
 def _engine(outcome: Outcome) -> dict[str, Any]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.types import Array, Params
 from psgdsim.core.trace import Outcome, RankReport
 from psgdsim.sim import ways
 from psgdsim.sim.ranks.rank import Rank
@@ -46,6 +48,7 @@ def outcome_of(run: _Run, *, can_compute: bool) -> Outcome:
         outcome.models = numbers(list(models))
     if can_compute:
         outcome.personal = numbers(run.personal.known)
+        outcome.drift = _drift(run, reports)
     if isinstance(run.values, SideBySide):
         outcome.devices = run.values.device_names
     if run.experiment.may_restart or run.restarts.done:
@@ -56,6 +59,27 @@ def outcome_of(run: _Run, *, can_compute: bool) -> Outcome:
     if outcome.error is not None or run.restarts.has_run_out:
         outcome.time = float(run.env.now)
     return outcome
+
+
+def _drift(run: _Run, reports: Sequence[RankReport]) -> float:
+    """Return `Outcome.drift`; only replicas with different digests are read."""
+    replicas = run.experiment.strategy.replicas(run.experiment.world_size)
+    distinct = {each.digest: each.rank for each in reports if each.rank in replicas and run.nodes[each.rank].is_up}
+    if len(distinct) < 2:
+        return 0.0
+    models: dict[int, Sequence[Params]] = {}
+    for node in run.distinct_nodes:
+        models |= zip(node.ranks, node.models_of_each(), strict=True)
+    vectors = (_vector(models[rank]) for rank in distinct.values())
+    first = next(vectors)
+    with np.errstate(all="ignore"):  # a run may have diverged
+        gaps = [np.abs(each - first).max(initial=0.0) if each.shape == first.shape else np.inf for each in vectors]
+        return float(np.max(gaps) / np.abs(first).max(initial=0.0))
+
+
+def _vector(models: Sequence[Params]) -> Array:
+    leaves = jax.tree.leaves(numbers(list(models)))
+    return np.concatenate([np.zeros(0), *(np.asarray(leaf, np.float64).ravel() for leaf in leaves)])
 
 
 def _ways_of(run: _Run) -> list[str]:
