@@ -231,7 +231,7 @@ class Simulation:
         if self.failure.error is None and not self.programs.have_ended:
             if self._is_vectorized:
                 raise Parted("all wait for each other")
-            self.failure.keep(deadlock(self))
+            self.failure.keep(self.programs.unnoticed or deadlock(self))
         self.programs.stop_all()
         if self._pairs is not None:
             self._pairs.finish()

@@ -474,6 +474,23 @@ def _guessed_redundancy(experiment: Experiment, outcome: Outcome) -> str | None:
     )
 
 
+def _reset_programs(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Say which programs of a user's strategy have started again without their state."""
+    is_elastic = experiment.strategy.recovery.elasticity is not None  # a new member gets a copy of the state
+    if is_elastic or experiment.scenario.strategy.part.is_built_in:
+        return None
+    restarted = {row["rank"] for row in outcome.rows if row.get("incarnation", 1) > 1}
+    if outcome.restarts:  # all ranks have started again, and only the counting ones have saved a state
+        restarted.update(range(experiment.counting_ranks[0]))
+    if not restarted:
+        return None
+    ranks = ", ".join(map(str, sorted(restarted)[:MAX_LISTED])) + ", ..." * (len(restarted) > MAX_LISTED)
+    return (
+        f"strategy: after a crash, the program of rank {ranks} started again from its first line; what it had kept in "
+        "its variables, such as momentum, residuals or its count of steps, was reset"
+    )
+
+
 CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     divergence,
     has_not_learnt,
@@ -486,6 +503,7 @@ CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     _renamed_columns,
     _estimated_codec_time,
     _guessed_redundancy,
+    _reset_programs,
 )
 """Checks after a successful run. Each returns a warning or None."""
 

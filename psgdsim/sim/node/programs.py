@@ -31,12 +31,14 @@ class Programs:
         running: by node, its latest program, which may have ended.
         awaited: the nodes whose program runs or will run again; the run is over when there are none.
         must_look: whether a check for a deadlock is due.
+        unnoticed: the first loss that the strategy cannot survive, but whose rank was back before any other missed it.
     """
 
     def __init__(self, run: _Run, launch: Launch) -> None:
         self.running: dict[Rank, Running] = {}
         self.awaited: set[Rank] = set()
         self.must_look = False
+        self.unnoticed: RankFailed | None = None
         self._run = run
         self._launch = launch
 
@@ -152,10 +154,11 @@ class Programs:
         if not node.is_returning:
             return
         strategy = run.experiment.strategy
-        is_needed = strategy.is_lock_step and not strategy.recovery.tolerates_loss
-        if is_needed and node.has_state and not run.restarts.is_pending:
-            # It is back before any rank has missed it, but its state is lost all the same.
-            self.fail(rank, node.loss())
+        if not (strategy.recovery.tolerates_loss or run.restarts.is_pending):
+            self.unnoticed = self.unnoticed or node.loss()
+            if strategy.is_lock_step and node.models:
+                # It is back before any rank has missed it, but its models are lost all the same.
+                self.fail(rank, node.loss())
         node.restart()
         run.cluster.transport.restart(rank)
         run.cluster.partitions.look_again()

@@ -218,7 +218,6 @@ class SimNode(Process):
         has_paused = self.now > start
         self._close(step)
         self.models = models
-        self.has_state = state is not None
         if nbytes is not None:
             run.saving.add(self, state, nbytes)
         if not await run.steps.end(self):

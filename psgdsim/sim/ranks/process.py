@@ -34,7 +34,6 @@ class Process(Rank):
         thaw: while it is frozen, the event that fires when it continues; otherwise None.
         skips_until: the end of the last steps that it has begun to skip [s].
         restored: the state that its program continues from after a restart; None for the initial one.
-        has_state: whether its program has ended a step with a state, which a crash loses.
     """
 
     def __init__(self, experiment: Experiment, env: Clock, topology: Topology, rank: int) -> None:
@@ -49,7 +48,6 @@ class Process(Rank):
         self.thaw: simpy.Event | None = None
         self.skips_until = 0.0
         self.restored: PyTree = None
-        self.has_state = False
         self._env = env
         self._num_alarms = 0
 
@@ -106,7 +104,6 @@ class Process(Rank):
         self.fate = ""
         self.incarnation += 1
         self.models = ()
-        self.has_state = False
         self.begin_after(0, None)
 
     def begin_after(self, step: int, state: PyTree) -> None:

@@ -1,0 +1,119 @@
+"""A run of a user's strategy says whose model it scores, and what a crash has done to its programs."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+
+import jax
+import pytest
+
+import psgdsim
+from psgdsim import collectives
+from psgdsim.errors import PeerLost, RankFailed, StrategyError
+from psgdsim.node import Kernel
+from psgdsim.strategies import Engines, Models, Recovery, Strategy, register_strategy
+
+SHIFT = Kernel("shift", jax.jit(lambda tree, rank, size: jax.tree.map(lambda leaf: leaf + rank * size, tree)))
+
+
+@register_strategy("shifted_replicas")
+def shifted_replicas(shift: float, *, is_replicated: bool = True, has_server: bool = False) -> Strategy:
+    async def program(node, task):
+        params = (await node.compute(task.init, 0, None)).params
+        for step in task.steps():
+            if not await node.checkpoint(step, [await node.compute(SHIFT, params, node.rank, shift)]):
+                return
+
+    servers = {"server": program, "num_servers": 1} if has_server else {"engines": Engines(vectorized=True)}
+    return Strategy(program, models=Models(is_replicated=is_replicated), **servers)
+
+
+def shifted(tiny, tmp_path, said=None, **settings):
+    scenario = tiny | {"strategy": {"kind": "shifted_replicas", **settings}}
+    return psgdsim.run(scenario, out=tmp_path / "run", announce=None if said is None else said.append)
+
+
+@pytest.mark.parametrize(
+    ("settings", "advice"),
+    [
+        ({"shift": 0.1}, r"rank 1 ends with other parameters than rank 0, .*of its own, write .*is_replicated=False"),
+        ({"shift": 1e-6}, r"by up to \S+e-06 of their size, .*add in the same order"),
+        ({"shift": 0.1, "has_server": True}, r"rank 3 ends .*server's model, write .*is_lock_step=False"),
+    ],
+)
+def test_unequal_replicas_fail_with_what_to_write(settings, advice, tiny, tmp_path):
+    with pytest.raises(StrategyError, match=advice):
+        shifted(tiny, tmp_path, **settings)
+
+
+def test_the_vectorized_engine_may_only_round_differently(tiny, tmp_path):
+    many = tiny | {"world_size": 65}
+    assert shifted(many, tmp_path / "close", shift=1e-7).summary["engine"] == "vectorized"
+    with pytest.raises(StrategyError, match="rank 1 ends with other parameters"):
+        shifted(many, tmp_path / "far", shift=0.1)
+
+
+def test_a_target_that_cuts_a_round_short_only_warns(tiny, tmp_path):
+    run = shifted(tiny | {"target_accuracy": 0.001, "evaluate": {"every": "1 steps"}}, tmp_path, shift=0.1)
+    assert "the run has scored the model of rank 0" in run.summary["remarks"][-1]
+
+
+@pytest.mark.parametrize("has_server", [False, True])
+def test_a_run_says_whose_model_it_scores(has_server, tiny, tmp_path):
+    said = []
+    run = shifted(tiny, tmp_path, said, shift=0.1, is_replicated=False, has_server=has_server)
+    [line] = [line for line in said if "evaluations score that of rank 0" in line]
+    assert ("to score the server's model" in line) == has_server
+    assert run.summary["scored_rank"] == 0
+
+
+@register_strategy("mean_without_a_state")
+def mean_without_a_state() -> Strategy:
+    async def worker(node, task):
+        blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
+        for step in task.steps():
+            await collectives.barrier(node, tag=f"begin {step}")
+            _, mine = await node.compute(task.gradients, [state.params], [blocks.ids(step, node.rank)])
+            total = await collectives.ring_all_reduce(node, mine[0], tag=f"sum {step}")
+            state = await node.compute(task.apply, state, total)
+            if not await node.checkpoint(step, [state.params]):
+                return
+
+    return Strategy(worker)
+
+
+@pytest.mark.parametrize(("at", "step"), [("50 ms", 1), ("250 ms", 3)])
+def test_a_crash_that_is_over_before_it_is_noticed_is_no_deadlock(at, step, tiny, tmp_path):
+    tiny |= {"strategy": {"kind": "mean_without_a_state"}, "compute": {"kind": "constant", "time": "100 ms"}}
+    tiny["faults"] = [{"kind": "crash", "rank": 1, "at": at, "restart_after": "1 ms"}]
+    with pytest.raises(RankFailed, match=f"rank 1: step {step}: it crashed"):
+        psgdsim.run(tiny, out=tmp_path / "run")
+
+
+@register_strategy("patient_server")
+def patient_server() -> Strategy:
+    async def server(node, task):
+        params = (await node.compute(task.init, 0, None)).params
+        for step in task.steps():
+            await node.sleep(1)
+            if not await node.checkpoint(step, [params]):
+                break
+        with contextlib.suppress(PeerLost):
+            await node.send_each(range(node.world_size), None, tag="stop")
+
+    async def worker(node, task):
+        for step in itertools.islice(task.steps(), 2):
+            await node.sleep(1)
+            node.end_step(step)
+        await node.recv(node.servers[0], tag="stop")
+
+    return Strategy(worker, server=server, num_servers=1, is_lock_step=False, recovery=Recovery(survives_loss=True))
+
+
+def test_a_crash_that_resets_a_program_is_reported(tiny, tmp_path):
+    tiny["strategy"] = {"kind": "patient_server"}
+    tiny["faults"] = [{"kind": "crash", "rank": 2, "at": "1.5 s", "restart_after": "1 ms"}]
+    summary = psgdsim.run(tiny, out=tmp_path / "run").summary
+    assert any("the program of rank 2 started again" in line and "was reset" in line for line in summary["remarks"])
+    assert summary["scored_rank"] == 3
