@@ -14,7 +14,7 @@ from psgdsim.planning.large_models import MIN_ROUNDS
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.search import Search
 from psgdsim.planning.shortlist import is_federated, longest_period
-from psgdsim.planning.trials import Trial
+from psgdsim.planning.trials import Trial, Trials
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.warnings.rules import UNUSED
 
@@ -43,7 +43,14 @@ def doubts(plan: Plan, search: Search) -> Iterator[str]:
     remarks = {each.place: run.summary.get("remarks", ()) for each in winners if (run := trials[each].run)}
     if unused := {index: line for index in remarks for line in remarks[index] if UNUSED in line}:
         yield f"warning about the winner{_at(plan, unused)}: {next(iter(unused.values()))}"
-    for arm in dict.fromkeys(each.arm for each in winners):
+    deaf = [variant for variant in search.variants if _ignores_rate(trials, variant)]
+    if deaf:
+        names = ", ".join(dict.fromkeys(variant.method for variant in deaf))
+        yield (
+            f"warning: optimizer.learning_rate has no effect on {names}, so its step size is not tuned; "
+            "step with task.apply, or read task.optimizer.learning_rate"
+        )
+    for arm in dict.fromkeys(each.arm for each in winners if each.arm.variant not in deaf):
         rates = [each.arm.rate for each in trials.progress if each.arm.variant == arm.variant]
         if arm.rate in (min(rates), max(rates)):
             yield f"warning: the learning rate {arm.rate:g} is at the edge of those that {arm.variant.name} has tried"
@@ -52,6 +59,23 @@ def doubts(plan: Plan, search: Search) -> Iterator[str]:
         yield f"warning: the winner{_at(plan, early)} arrives at the first evaluation; set a harder target"
     if winners and all(len(search.measured(each.arm, each.place)) == 1 for each in winners):
         yield "with one seed, the order may be chance"
+
+
+def _ignores_rate(trials: Trials, variant: Variant) -> bool:
+    """Return whether a variant's trials that differ only in the learning rate have all had the same losses."""
+    curves: dict[Trial, list[dict[int, float]]] = {}
+    for trial, progress in trials.progress.items():
+        if trial.arm.variant == variant and progress.run is not None:
+            evals = progress.run.evals
+            curve = dict(zip(evals["step"].tolist(), evals["train_loss"].tolist(), strict=True))
+            curves.setdefault(trial._replace(arm=trial.arm._replace(rate=0.0)), []).append(curve)
+    are_equal = [
+        first[step] == other[step]
+        for first, *others in curves.values()
+        for other in others
+        for step in (first.keys() & other.keys()) - {0}
+    ]
+    return bool(are_equal) and all(are_equal)
 
 
 def _at(plan: Plan, indices: Iterable[int]) -> str:
