@@ -29,6 +29,7 @@ __all__ = [
     "register_attack",
     "register_client_selection",
     "register_codec",
+    "register_compute_time",
     "register_dataset",
     "register_metric",
     "register_model",
@@ -50,6 +51,7 @@ if _typing.TYPE_CHECKING:
     from psgdsim.codecs.base import register_codec as register_codec
     from psgdsim.comparisons import compare as compare
     from psgdsim.comparisons import plot as plot
+    from psgdsim.core.compute_times import register_compute_time as register_compute_time
     from psgdsim.core.metrics.base import register_metric as register_metric
     from psgdsim.core.optimizers import register_optimizer as register_optimizer
     from psgdsim.core.optimizers import register_schedule as register_schedule
@@ -91,6 +93,7 @@ else:
         "register_attack": "strategies.common.attacks",
         "register_client_selection": "strategies.federated.selection",
         "register_codec": "codecs.base",
+        "register_compute_time": "core.compute_times",
         "register_dataset": "data.base",
         "register_metric": "core.metrics.base",
         "register_model": "models.base",
@@ -112,6 +115,7 @@ else:
         "codecs",
         "collectives",
         "comparisons",
+        "compute_times",
         "data",
         "explanations",
         "fidelity",

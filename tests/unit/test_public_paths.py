@@ -18,6 +18,7 @@ REEXPORTING = [
     "checkpoint",
     "collectives",
     "comparisons",
+    "compute_times",
     "errors",
     "explanations",
     "fidelity",
