@@ -12,6 +12,10 @@ PROCESSES_VARIABLE: Final = "PSGDSIM_TORCH_PROCESSES"
 """Names the environment variable with the most processes that compute a simulation's PyTorch model."""
 
 
+StartProcess = Callable[[int, Sequence[int]], Any]
+"""Starts the process with this number, which makes calls that come through these files; returns its `Popen`."""
+
+
 class Call(NamedTuple):
     """One call of a function, which reads some named arrays and fills others.
 
@@ -44,6 +48,7 @@ class Host:
         device: the name of the device that computes.
         num_threads: the number of cores that one call uses.
         can_fork: whether a forked copy of this process gives the same results.
+        start_process: set if it cannot fork, but other processes can build it: `(number, files) -> process`.
         elsewhere: set by a driver, to make calls in its own way.
     """
 
@@ -51,6 +56,7 @@ class Host:
     device: str = "cpu"
     num_threads: int = 1
     can_fork: bool = False
+    start_process: StartProcess | None = None
     elsewhere: Elsewhere | None = None
 
     def run(self, calls: Sequence[Call]) -> None:

@@ -218,8 +218,10 @@ def _run_in(
             logger.info("max_steps is 0: the model is evaluated in this process, and no worker is needed")
         return evaluate_only(experiment, live)
     if mode == "sim":
+        from psgdsim.runs.gpu_processes import offer_gpus
         from psgdsim.sim.run import run_sim
 
+        offer_gpus(experiment)
         live.enter("compiling and simulating")
         return run_sim(experiment, progress, live)
 

@@ -15,6 +15,7 @@ import psgdsim
 from psgdsim import data, models
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models.host import PROCESSES_VARIABLE
+from psgdsim.models.pytorch import devices
 from psgdsim.models.pytorch.worker_state import packed, unpacked
 from psgdsim.sim.values import forks
 
@@ -353,6 +354,27 @@ def test_a_lost_worker_costs_the_others_no_round_and_a_restarted_client_has_no_s
     fault |= {"at_step": 2, "restart_after": "1 s"}
     result = run(own.model, strategy=FEDAVG | {"on_peer_loss": "drop", "quorum": 0.5}, faults=[fault], max_steps=4)
     assert [result.client_state(rank)["rounds"] for rank in range(2)] == [[1, 2, 3, 4], [3, 4]]
+    assert "after a crash, train continued on rank 1 with an empty worker.state" in result.said
+
+
+def test_a_restart_from_a_checkpoint_restores_the_states(run):
+    changes = {"checkpoint": {"every": "2 steps"}, "max_steps": 4}
+    fault = {"kind": "crash", "rank": 1, "at_step": 4, "restart_after": "1 s"}
+    calm, restarted = (run(own.model, **changes, faults=faults) for faults in ([], [fault]))
+    assert restarted.summary["params_sha256"] == calm.summary["params_sha256"]
+    assert restarted.summary["time_s"] > calm.summary["time_s"]
+
+
+@pytest.mark.real
+def test_workers_are_spread_over_gpus_with_a_process_for_each(run, monkeypatch):
+    alone = run(own.model)
+    monkeypatch.setattr(devices, "name_of", lambda _: "cuda (stand-in)")
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3,5")
+    monkeypatch.setenv(PROCESSES_VARIABLE, "2")
+    spread = run(own.model)
+    assert spread.summary["params_sha256"] == alone.summary["params_sha256"]
+    assert set(spread.steps["gpu"][spread.steps["rank"] < 2]) == {3, 5}
+    assert "they cannot import what was given as model=; one GPU computes" in run({"train": descend}).said
 
 
 @pytest.mark.real

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import numpy as np
 import torch
 from torch import nn
@@ -32,7 +34,8 @@ def train(net, batches, worker):
         optimizer.step()
     worker.state["optimizer"] = optimizer.state_dict()
     worker.state.setdefault("rounds", []).append(worker.round)
-    return {"loss": loss, "visits": len(worker.state["rounds"])}
+    gpu = os.environ.get("CUDA_VISIBLE_DEVICES", "")
+    return {"loss": loss, "gpu": int(gpu) if gpu.isdecimal() else -1}
 
 
 def score(net, batches):

@@ -146,6 +146,11 @@ def gpus() -> list[str]:
     platforms = os.environ.get("JAX_PLATFORMS") or os.environ.get("JAX_PLATFORM_NAME") or "cuda"
     if platforms.split(",")[0].strip().lower() not in ("cuda", "gpu", "rocm"):
         return []
+    return visible_gpus()
+
+
+def visible_gpus() -> list[str]:
+    """Like `gpus`, whatever jax is told to use."""
     visible = os.environ.get("CUDA_VISIBLE_DEVICES")
     if visible is not None:  # CUDA stops at the first invalid name, such as -1 or Slurm's NoDevFiles
         return list(itertools.takewhile(_GPU_NAME.fullmatch, map(str.strip, visible.split(","))))

@@ -475,9 +475,9 @@ def _guessed_redundancy(experiment: Experiment, outcome: Outcome) -> str | None:
 
 
 def _reset_programs(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Say which programs of a user's strategy have started again without their state."""
-    is_elastic = experiment.strategy.recovery.elasticity is not None  # a new member gets a copy of the state
-    if is_elastic or experiment.scenario.strategy.part.is_built_in:
+    """Say which ranks have started again without the state of a user's strategy or `train` function."""
+    lost = _lost_in_a_crash(experiment, outcome)
+    if lost is None:
         return None
     restarted = {row["rank"] for row in outcome.rows if row.get("incarnation", 1) > 1}
     if outcome.restarts:  # all ranks have started again, and only the counting ones have saved a state
@@ -485,10 +485,22 @@ def _reset_programs(experiment: Experiment, outcome: Outcome) -> str | None:
     if not restarted:
         return None
     ranks = ", ".join(map(str, sorted(restarted)[:MAX_LISTED])) + ", ..." * (len(restarted) > MAX_LISTED)
-    return (
-        f"strategy: after a crash, the program of rank {ranks} started again from its first line; what it had kept in "
-        "its variables, such as momentum, residuals or its count of steps, was reset"
-    )
+    return lost.format(ranks)
+
+
+def _lost_in_a_crash(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Return the warning for some ranks that have crashed, if their own code has state."""
+    is_elastic = experiment.strategy.recovery.elasticity is not None  # a new member gets a copy of the state
+    if not (is_elastic or experiment.scenario.strategy.part.is_built_in):
+        return (
+            "strategy: after a crash, the program of rank {} started again from its first line; what it had kept in "
+            "its variables, such as momentum, residuals or its count of steps, was reset"
+        )
+    own = experiment.task.model.own_round
+    if own is None or own.is_optimizer or outcome.restarts:  # a checkpoint has restored all states
+        return None
+    state = "a copy of another worker's worker.state" if is_elastic else "an empty worker.state"
+    return f"model: after a crash, train continued on rank {{}} with {state}"
 
 
 CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (

@@ -27,9 +27,9 @@ ASTRAY: Final = (
     "ends; start a new run"
 )
 
-FEW_VALUES: Final = 256
+FEW_NBYTES: Final = 1024
 MAX_LARGE_READS: Final = 4
-"""A rank's checkpoints keep this many reads of more than `FEW_VALUES` numbers, such as those of the initial model."""
+"""A rank's checkpoints keep this many reads of more than `FEW_NBYTES` bytes, such as those of the initial model."""
 
 Place = tuple[int, int]
 """The number of a call, and that of a leaf in its result."""
@@ -55,6 +55,7 @@ class RankValues:
         self._num_calls = 0
         self._course = 0  # a checksum of the calls
         self._decisions: list[Any] = []  # the numbers that were read, and the shapes that depended on numbers
+        self._first_notes: dict[str, int] = {}
         self._num_known = 0
         self._known_course = None
         self._known: dict[Place, Array] = {}
@@ -98,14 +99,21 @@ class RankValues:
     def _compute(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         result = self._values.call(kernel, arguments)
         if not self.obstacle and self._shapes.of(kernel, arguments) is None:
-            self._decisions.append(_noted(result, lambda _: None))
+            self._note_shapes(_noted(result, lambda _: None))
         return result
+
+    def _note_shapes(self, noted: Any) -> None:
+        """Keep the shapes of a result; those that recur, as a model's do, only as the place of their first note."""
+        first = self._first_notes.setdefault(repr(noted), len(self._decisions))
+        self._decisions.append(noted if first == len(self._decisions) else first)
 
     def _recall(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         """Return blank values for a call that the run has made before it was saved."""
         if self._shapes.of(kernel, arguments) is not None:
             return self._shapes.call(kernel, arguments)
-        found = _read(next(self._decided), lambda dtype, _, shape: Blank(shape, dtype))
+        noted = next(self._decided)
+        noted = self._decisions[noted] if isinstance(noted, int) else noted
+        found = _read(noted, lambda dtype, _, shape: Blank(shape, dtype))
         state = arguments[1] if kernel.kind == "codec" else None  # the one part of a result with named tuples in it
         like: PyTree = (None, state)
         if kernel.judge is not None:
@@ -196,7 +204,7 @@ class VectorizedRankValues(RankValues):
 def _is_large(value: PyTree) -> bool:
     """Return whether a value has arrays with many numbers; scalars and flags are what programs branch on."""
     arrays = [leaf for leaf in jax.tree.leaves(value) if getattr(leaf, "shape", ()) and leaf.dtype != bool]
-    return sum(math.prod(leaf.shape) for leaf in arrays) > FEW_VALUES
+    return sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in arrays) > FEW_NBYTES
 
 
 def _is_per_rank(arguments: tuple[Any, ...]) -> bool:

@@ -24,7 +24,7 @@ import numpy as np
 from psgdsim.base import global_rng
 from psgdsim.base.errors import PsgdsimError, told
 from psgdsim.base.types import Array
-from psgdsim.models.host import PROCESSES_VARIABLE, Call
+from psgdsim.models.host import PROCESSES_VARIABLE, Call, StartProcess
 from psgdsim.sim.values.handles import DType
 
 ALIGNMENT: Final = 64
@@ -46,20 +46,31 @@ class _Slot(NamedTuple):
 
 
 class Fork:
-    """One fork, with the memory that it shares with this process."""
+    """One fork, or else a process from `start`, with the memory that it shares with this process."""
 
-    def __init__(self, compute: Callable[[Call], None], others: Sequence[Fork]) -> None:
-        self._shared, self._sized = _Shared(), _Shared()
+    def __init__(self, compute: Callable[[Call], None], others: Sequence[Fork], start: StartProcess | None) -> None:
+        self._shared, self._sized = (_Shared(os.memfd_create("psgdsim")) for _ in range(2))
         self._pipe, theirs = Pipe()
         self._death = ""
+        with theirs:
+            files = [theirs.fileno(), self._shared.file, self._sized.file]
+            self._process = None if start is None else start(len(others), files)
+            self._pid = self._fork(compute, others, files) if self._process is None else self._process.pid
+
+    def _fork(self, compute: Callable[[Call], None], others: Sequence[Fork], files: list[int]) -> int:
         _flush()  # otherwise the fork would inherit the buffered output, and print it again
         with global_rng.LOCK, warnings.catch_warnings(action="ignore"):  # jax warns, but the fork does not use it
-            self._pid = os.fork()
-        if not self._pid:
+            pid = os.fork()
+        if not pid:
             for each in (self, *others):  # so that each fork sees the end of its pipe if this process is killed
                 each._pipe.close()  # noqa: SLF001 (the same class)
-            _serve(compute, theirs, self._shared, self._sized)
-        theirs.close()
+            serve(compute, files)
+        return pid
+
+    def _exit_code(self) -> int:
+        if self._process is not None:
+            return int(self._process.wait())
+        return os.waitstatus_to_exitcode(os.waitpid(self._pid, 0)[1])
 
     def make(self, call: Call, timeout: float) -> int:
         """Make a call, and return the most memory that the fork has added so far [byte].
@@ -101,8 +112,7 @@ class Fork:
 
     def _how_it_died(self) -> str:
         if not self._death:
-            _, status = os.waitpid(self._pid, 0)
-            how = _describe_exit(os.waitstatus_to_exitcode(status))
+            how = _describe_exit(self._exit_code())
             self._death = f"model: a process that computed it ended with {how}; {PROCESSES_VARIABLE}=1 starts none"
         return self._death
 
@@ -116,7 +126,7 @@ class Fork:
         """Release the fork that has been killed."""
         if not self._death:
             with contextlib.suppress(OSError):
-                os.waitpid(self._pid, 0)
+                self._exit_code()
         self._pipe.close()
         os.close(self._shared.file)
         os.close(self._sized.file)
@@ -145,8 +155,8 @@ def _request(function: str, inputs: tuple[_Slot, ...], outputs: tuple[_Slot, ...
 class _Shared:
     """Memory for the arrays of one call; it grows as calls need."""
 
-    def __init__(self) -> None:
-        self.file = os.memfd_create("psgdsim")
+    def __init__(self, file: int) -> None:
+        self.file = file
         self._memory: mmap.mmap | bytes = b""
         self._calls: dict[bytes, Call] = {}
 
@@ -178,8 +188,9 @@ def _aligned(nbytes: int) -> int:
     return nbytes + padding
 
 
-def _serve(compute: Callable[[Call], None], pipe: Connection, shared: _Shared, sized: _Shared) -> NoReturn:
-    """Make calls until the pipe is closed."""
+def serve(compute: Callable[[Call], None], files: Sequence[int]) -> NoReturn:
+    """Make calls until the pipe is closed; the files are the pipe and the two shared memories."""
+    pipe, shared, sized = Connection(files[0]), _Shared(files[1]), _Shared(files[2])
     code = 1
     try:
         gc.freeze()  # jax's objects must not be freed here

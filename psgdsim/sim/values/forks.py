@@ -23,7 +23,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.home_thread import at_home, serving
 from psgdsim.base.lazy import jax
 from psgdsim.base.log import logger
-from psgdsim.models.host import PROCESSES_VARIABLE, Call, Host
+from psgdsim.models.host import PROCESSES_VARIABLE, Call, Host, StartProcess
 from psgdsim.scenario.building.memory import machine_memory
 from psgdsim.sim.values.fork import Failed, Fork, memory
 
@@ -41,16 +41,19 @@ TIMEOUT: Final = 3.0
 TIMEOUT_FACTOR: Final = 5
 
 
+def asked_processes() -> int | None:
+    """Return the number in `PROCESSES_VARIABLE`, if it is set."""
+    asked = os.environ.get(PROCESSES_VARIABLE, "")
+    if asked and (not asked.isdecimal() or int(asked) == 0):
+        raise PsgdsimError(f"{PROCESSES_VARIABLE}: expected a number of processes, at least 1; got {asked!r}")
+    return int(asked) if asked else None
+
+
 def num_processes(host: Host | None) -> int:
     """Return how many calls of a host the cores allow at once."""
-    if host is None or not host.can_fork or jax.default_backend() != "cpu":
+    if host is None or not (host.can_fork or host.start_process) or jax.default_backend() != "cpu":
         return 1
-    asked = os.environ.get(PROCESSES_VARIABLE, "")
-    if not asked:
-        return max(1, num_cores() // host.num_threads)
-    if not asked.isdecimal() or int(asked) == 0:
-        raise PsgdsimError(f"{PROCESSES_VARIABLE}: expected a number of processes, at least 1; got {asked!r}")
-    return int(asked)
+    return asked_processes() or max(1, num_cores() // host.num_threads)
 
 
 def has_own_settings() -> bool:
@@ -69,7 +72,7 @@ def forking(host: Host | None) -> Iterator[Callable[[Callable[[], T]], T]]:
     if host is None:
         yield operator.call
         return
-    with contextlib.closing(Forks(host.compute, num_processes(host))) as forks:
+    with contextlib.closing(Forks(host.compute, num_processes(host), host.start_process)) as forks:
         host.elsewhere = forks
         try:
             yield operator.call if has_own_settings() else serving
@@ -80,11 +83,13 @@ def forking(host: Host | None) -> Iterator[Callable[[Callable[[], T]], T]]:
 class Forks:
     """Forks that are started as calls need them: one at first, then as many as its peak memory allows, up to `most`.
 
-    With `most` of 1, or once a fork has failed where this process does not, all calls are made in this process.
+    With `most` of 1, or once a fork has failed where this process does not, all calls are made in this process. With
+    `start_process`, new processes take the place of forks.
     """
 
-    def __init__(self, compute: Callable[[Call], None], most: int) -> None:
+    def __init__(self, compute: Callable[[Call], None], most: int, start_process: StartProcess | None = None) -> None:
         self._compute = compute
+        self._start_process = start_process
         self._most = most
         self._seconds = 0.0  # of the calls in this process
         self._longest = 0.0
@@ -183,7 +188,7 @@ class Forks:
                 return self._idle.pop()
             # A new thread has none of PyTorch's settings, nor a team of OpenMP threads, which a fork would wait for.
             with ThreadPoolExecutor(1) as fresh:
-                fork = fresh.submit(Fork, self._compute, self._all).result()
+                fork = fresh.submit(Fork, self._compute, self._all, self._start_process).result()
                 self._all.append(fork)
             return fork
 

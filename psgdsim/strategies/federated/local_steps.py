@@ -174,7 +174,8 @@ def _in_pytorch(task: Task, kernel: Kernel) -> Kernel:
         loss, share = np.float32(carry.loss), float(np.float32(batches.share))
         for each in losses.tolist():
             loss = np.float32(float(loss) + share * each)
-        return Carry(TrainState(params, structure.unflatten(momenta), np.int32(step), state.learning_rate), loss, None)
+        opt_state = jax.tree.unflatten(structure, momenta)
+        return Carry(TrainState(params, opt_state, np.int32(step), state.learning_rate), loss, None)
 
     return replace(kernel, function=steps)
 

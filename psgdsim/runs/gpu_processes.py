@@ -1,0 +1,60 @@
+"""Spread the workers of a simulated PyTorch model over several GPUs, with a process for each.
+
+A fork cannot use the GPUs of its parent, and threads would share the random generators. So each process builds the
+scenario again, as a rank of a real run does, and sees one GPU. Run as a module, this is such a process.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Sequence
+from functools import partial
+
+from psgdsim import scenario
+from psgdsim.base.log import logger
+from psgdsim.base.processes import start_module
+from psgdsim.models.host import PROCESSES_VARIABLE
+from psgdsim.real.launchers.devices import visible_gpus
+from psgdsim.runs.importing import why_not_importable
+from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.reading.objects import objects_of
+from psgdsim.scenario.reading.own_parts import with_all_plugins
+from psgdsim.sim.values.fork import serve
+from psgdsim.sim.values.forks import asked_processes
+
+
+def offer_gpus(experiment: Experiment) -> None:
+    """Let a simulation start processes for a model on a GPU, if `PSGDSIM_TORCH_PROCESSES` asks for several."""
+    host = experiment.task.model.host
+    if host is None or not host.device.startswith("cuda") or not (gpus := visible_gpus()):
+        return
+    asked = asked_processes()
+    if asked is None and len(gpus) > 1:
+        logger.info(f"model: one of {len(gpus)} GPUs computes; {PROCESSES_VARIABLE}={len(gpus)} uses all")
+    if asked is None or asked == 1:
+        return
+    if (reason := why_not_importable(objects_of(experiment.scenario), [experiment.scenario])) is not None:
+        logger.warning(f"model: {PROCESSES_VARIABLE} needs other processes, but {reason}; one GPU computes")
+        return
+    logger.info(f"model: up to {asked} processes compute, on the GPUs {', '.join(gpus[:asked])}")
+    host.start_process = partial(_start, scenario.dump(with_all_plugins(experiment.scenario)), gpus)
+
+
+def _start(text: str, gpus: Sequence[str], number: int, files: Sequence[int]) -> subprocess.Popen[str]:
+    variables = {"CUDA_VISIBLE_DEVICES": gpus[number % len(gpus)], "JAX_PLATFORMS": "cpu"}
+    process = start_module(__name__, *files, variables=variables, pass_fds=files, stdout=None, process_group=0)
+    assert process.stdin is not None
+    with process.stdin:
+        process.stdin.write(text)
+    return process
+
+
+def _main() -> None:
+    host = build(scenario.loads(sys.stdin.read()), is_timed=False).task.model.host
+    assert host is not None
+    serve(host.compute, [int(file) for file in sys.argv[1:]])
+
+
+if __name__ == "__main__":
+    _main()
