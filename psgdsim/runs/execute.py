@@ -202,6 +202,19 @@ def _drive(
     return outcome
 
 
+def _simulate(experiment: Experiment, progress: Progress | None, live: Live) -> Outcome:
+    from psgdsim.runs.gpu_processes import offer_gpus
+    from psgdsim.runs.shared_variables import SharedVariables
+    from psgdsim.sim.run import run_sim
+
+    offer_gpus(experiment)
+    live.enter("compiling and simulating")
+    shared = SharedVariables(experiment)
+    outcome = run_sim(experiment, progress, live)
+    outcome.warnings += shared.warnings()
+    return outcome
+
+
 def _run_in(
     mode: Mode,
     experiment: Experiment,
@@ -218,12 +231,7 @@ def _run_in(
             logger.info("max_steps is 0: the model is evaluated in this process, and no worker is needed")
         return evaluate_only(experiment, live)
     if mode == "sim":
-        from psgdsim.runs.gpu_processes import offer_gpus
-        from psgdsim.sim.run import run_sim
-
-        offer_gpus(experiment)
-        live.enter("compiling and simulating")
-        return run_sim(experiment, progress, live)
+        return _simulate(experiment, progress, live)
 
     from psgdsim.real.coordinator.run import run_real
     from psgdsim.runs.emulation import group_factory

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 
 import jax
+import numpy as np
 import pytest
 
 import psgdsim
@@ -117,3 +118,27 @@ def test_a_crash_that_resets_a_program_is_reported(tiny, tmp_path):
     summary = psgdsim.run(tiny, out=tmp_path / "run").summary
     assert any("the program of rank 2 started again" in line and "was reset" in line for line in summary["remarks"])
     assert summary["scored_rank"] == 3
+
+
+@register_strategy("with_shared_state")
+def with_shared_state(where: str) -> Strategy:
+    seen = []
+
+    async def worker(node, task):
+        own, params = [], (await node.compute(task.init, 0, None)).params
+        for step in task.steps():
+            (seen if where == "factory" else own).append(np.random.rand() if where == "generator" else step)
+            if not await node.checkpoint(step, [params]):
+                return
+
+    return Strategy(worker)
+
+
+@pytest.mark.parametrize(
+    ("where", "named"), [("factory", "the variable 'seen'"), ("generator", "numpy's global generator"), ("rank", None)]
+)
+def test_state_that_only_simulated_ranks_share_is_reported(where, named, tiny, tmp_path):
+    tiny["strategy"] = {"kind": "with_shared_state", "where": where}
+    remarks = psgdsim.run(tiny, out=tmp_path / "run").summary.get("remarks", [])
+    said = [line.partition(", which")[0] for line in remarks if "which all ranks share" in line]
+    assert said == ([f"strategy: its programs change {named}"] if named else [])
