@@ -117,7 +117,6 @@ FINE_TUNINGS: list[Settings] = [
 _OF_REAL_MODE = ("processes", "host", "port", "replicas", "adopt_every", "restarts", "emulate", "record")
 NOT_DRAWN = {
     "execution": "the laws run each scenario with both values",
-    "plugins": "only built-in parts are drawn",
     "script": "a law of its own times a record on each drawn clock",
     "sweep": "a run ignores it",
     "include": "the reader resolves it, before there is a scenario",
@@ -323,6 +322,19 @@ class Draw:
         if self._grow([{"faults": self._crashes(ranks, "50 ms")}]):
             self._add_checkpoint()
 
+    def _add_own_code(self) -> None:
+        """Use a codec in numpy, or a PyTorch model that brings its rounds or its optimizer."""
+        plugins = {"plugins": ["drawn_own_code", "host_codecs"]}
+        codec = {"kind": "numpy_sparse"}
+        train, optimizer = (
+            {"model": {"kind": "own_code", "brings": each}, "data": {"kind": "digits"}}
+            for each in ("train", "optimizer")
+        )
+        if self._happens(0.7) and self._grow([plugins | train]):  # few strategies take it
+            self._grow_half_of({"codec": [codec]})
+        elif self._happens(0.2):
+            self._grow(plugins | each for each in self._shuffled([{"codec": codec}, optimizer]))
+
     def whole(self) -> dict[str, Any]:
         """Take each step with its probability, and return the scenario."""
         self._add_basics()
@@ -353,6 +365,8 @@ class Draw:
                 self._grow_half_of(choices)
         if self._happens(0.4):
             self._add_group_churn()
+        if self._world_size < MANY_WORKERS:
+            self._add_own_code()
         return self.scenario
 
 
