@@ -132,6 +132,8 @@ class Turn(NamedTuple):
         round: the round's number, from 1.
         serial: a number that differs in each of this worker's rounds; it selects the random numbers.
         is_fresh: whether each round has a new optimizer, whose schedule counts rounds.
+        num_samples: the size of the worker's data; 0 for a stream without a length.
+        total_samples: that of all workers' data, or 0.
         step: the steps that the schedule has counted before.
         learning_rate: the scenario's learning rate at the next step.
     """
@@ -141,6 +143,8 @@ class Turn(NamedTuple):
     round: int
     serial: int
     is_fresh: bool = False
+    num_samples: int = 0
+    total_samples: int = 0
     step: int = 0
     learning_rate: float = 0.0
 

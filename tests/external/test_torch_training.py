@@ -156,6 +156,45 @@ def test_the_learning_rate_follows_the_schedule_and_other_keys_of_the_optimizer_
     assert "has no effect" not in run({"train": descend}, optimizer=None).said
 
 
+@pytest.mark.parametrize("work", [{"local_epochs": 2}, {"local_steps": 1}])
+@pytest.mark.parametrize("load", [lambda each: each, lambda each: torch.utils.data.DataLoader(each, 4)])
+def test_a_worker_knows_the_size_of_its_data_whatever_a_round_takes(work, load, run):
+    def train(net, batches, worker):
+        worker.state["sizes"] = [len(batches.dataset), worker.num_samples, worker.total_samples]
+
+    samples = data.from_torch([*map(load, CLIENTS)], load(own.PAIRS))
+    result = run({"train": train}, samples, strategy={"kind": "fedavg", "client_fraction": 1.0} | work, max_steps=1)
+    assert [result.client_state(rank)["sizes"] for rank in range(2)] == [[size, size, sum(SIZES)] for size in SIZES]
+    assert ("contain 2 epochs" in result.said) == ("local_epochs" in work)
+
+
+@pytest.mark.parametrize(
+    ("train", "doubts"),
+    [
+        (descend, []),
+        (lambda net, batches, worker: descend(copy.deepcopy(net), batches, worker), ["changed no parameter"]),
+        (lambda net, batches, worker: descend(net, [whole(CLIENTS[0])], worker), ["took nothing from"]),
+    ],
+)
+def test_a_round_that_ignores_its_module_or_its_batches_is_reported(train, doubts, run):
+    said = run({"train": train}, max_steps=1).said
+    assert [" ".join(line.split()[:3]) for line in said.split("in a trial round, train ")[1:]] == doubts
+
+
+def test_a_personal_submodule_is_scored_on_its_clients_samples(run):
+    def make():
+        return nn.ModuleDict({"shared": copy.deepcopy(START), "personal": copy.deepcopy(START)})
+
+    def train(net, batches, worker):
+        descend(net["shared"], batches, worker)
+        nn.init.constant_(net["personal"][2].bias, worker.rank + 1)
+
+    model = models.from_torch(make, train=train, evaluate=lambda net, _: {"mark": net["personal"][2].bias[0]})
+    changes = {"strategy": FEDAVG | {"local_parameters": ["personal.*"]}, "evaluate": {"per_worker": True}}
+    result = run(model, data.from_torch(CLIENTS, CLIENTS), **changes, max_steps=1)
+    assert result.worker_evals["test_mark"].tolist() == [1, 2]
+
+
 def test_flags_gradients_and_modes_do_not_reach_the_next_worker(run):
     def train(net, batches, worker):
         assert all(layer.training for layer in net.modules())

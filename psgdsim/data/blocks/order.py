@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Sequence
 from typing import Any
 
@@ -52,6 +53,16 @@ class SampleOrder:
         self._last: dict[int, tuple[int, np.ndarray]] = {}
         # Per block: the index of the draw cached in each slot, and the draws, padded to one length.
         self._joint_draws: dict[tuple[int, ...], tuple[np.ndarray, np.ndarray]] = {}
+
+    @property
+    def num_shards(self) -> int:
+        """The number of blocks, with those of workers that an elastic run has lost."""
+        return len(self._rows)
+
+    @functools.cached_property
+    def num_samples(self) -> int | None:
+        """The number of samples in one pass over all blocks, if it is known."""
+        return sum(map(len, self._shards))
 
     @property
     def rows(self) -> tuple[int, ...]:

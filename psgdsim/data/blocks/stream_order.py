@@ -6,6 +6,7 @@ and whichever process gets them can find the batch.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
@@ -49,7 +50,7 @@ class StreamOrder(SampleOrder):
         self.lengths, self.batch_size, self._accumulation = tuple(lengths), batch_size, accumulation
         self._rows = (batch_size * accumulation,) * len(lengths)
 
-    @property
+    @functools.cached_property
     def num_samples(self) -> int | None:
         """The number of samples in one pass over all streams, if it is known."""
         return None if None in self.lengths else sum(each.samples for each in self.lengths if each)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.base import rng
-from psgdsim.base.errors import nearest, shown
+from psgdsim.base.errors import nearest
 from psgdsim.base.lazy import np
 from psgdsim.models.base import OwnLoss, Problem
 from psgdsim.models.host import Call, Host, read_only
@@ -169,7 +169,8 @@ class WithOwnLoss(Network):
         with lent(self, is_training=False):
             found = self.evaluate(self.module, batches)
         if not isinstance(found, Mapping):
-            raise ValueError(f"evaluate: expected it to return a dict, such as {{'accuracy': 0.9}}; got {shown(found)}")
+            got = "None" if found is None else f"a {type(found).__name__}"
+            raise ValueError(f"evaluate: expected it to return a dict, such as {{'accuracy': 0.9}}; got {got}")
         return {name: number_of("evaluate", name, value).item() for name, value in found.items()}
 
     @property

@@ -19,6 +19,15 @@ PROBE: Final = Turn(rank=0, world_size=1, round=1, serial=0, learning_rate=0.01)
 NUM_PROBED: Final = 2
 """The batches of that round."""
 
+NO_BATCH: Final = (
+    "in a trial round, train took nothing from `batches`, so a round has the time of one batch. Give your own "
+    "DataLoaders to data.from_torch, one per worker, and iterate over `batches`"
+)
+NO_CHANGE: Final = (
+    "in a trial round, train changed no parameter of the module that it was given, and only that module is sent. "
+    "If it trains a copy, end with net.load_state_dict(copy.state_dict())"
+)
+
 
 class WithOwnTraining(WithOwnLoss):
     """A network that only `train` trains; see `from_torch` for the arguments.
@@ -65,10 +74,14 @@ class WithOwnTraining(WithOwnLoss):
     def _tried(self, read: Callable[[], Any], num_batches: int) -> Tensor:
         """Make a round whose changes to the trained parameters are dropped."""
         batches = Batches([np.arange(self.rows)] * num_batches, lambda _: read())
+        turn = PROBE._replace(num_samples=self.rows, total_samples=self.rows)
         trained = [each for each in self.module.parameters() if each.requires_grad]
         before = {id(each): each.data for each in trained}
         with swapped(trained, torch.clone), lent(self):
-            self._train(self.module, batches, Worker(PROBE, {}, lambda: frozen_copy(self.module, before)))
+            self._train(self.module, batches, Worker(turn, {}, lambda: frozen_copy(self.module, before)))
+            is_same = all(torch.equal(each, before[id(each)]) for each in trained)
+            doubts = [NO_BATCH] * (not batches.taken) + [NO_CHANGE] * is_same
+            self.warnings += [doubt for doubt in doubts if doubt not in self.warnings]
             return torch.cat([each.detach().flatten()[:1024].float() for each in trained])
 
     def check_gradient(self) -> None:

@@ -7,12 +7,11 @@ import copy
 import functools
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import msgspec
 
 from psgdsim.base import rng
-from psgdsim.base.errors import shown
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Params
 from psgdsim.models.base import OwnRound, Report, Turn
@@ -27,20 +26,34 @@ ROUND: Final = "round"
 """The function of the `Call`."""
 
 
+class Samples:
+    """Stands for a `Dataset` of which only the length is known."""
+
+    def __init__(self, num: int) -> None:
+        self._num = num
+
+    def __len__(self) -> int:
+        return self._num
+
+    def __getitem__(self, index: Any) -> NoReturn:
+        raise TypeError("batches.dataset has only a length: iterate over batches, which is the loader")
+
+
 class Batches:
     """The batches of a round or of a split. Like a `DataLoader`, it has a length, and may be iterated several times.
 
     Each pass has the same samples in the same order, and draws their random transforms anew.
 
     Attributes:
-        dataset: a `range` with the number of distinct samples, for code that asks for `len(loader.dataset)`.
+        dataset: has the length of the worker's data or of the split, for code that asks for `len(loader.dataset)`.
+            For a stream without a length, it counts the samples of these batches.
         batch_size: the size of the first batch.
         taken: the size of each batch that has been taken so far.
     """
 
     def __init__(self, ids: Sequence[np.ndarray], read: Callable[[np.ndarray], Any], num_samples: int = 0) -> None:
         self._ids, self._read = ids, read
-        self.dataset = range(num_samples or len(np.unique(np.concatenate(ids))))
+        self.dataset = Samples(num_samples or len(np.unique(np.concatenate(ids))))
         self.batch_size = len(ids[0])
         self.taken: list[int] = []
 
@@ -58,19 +71,22 @@ class Worker:
 
     Attributes:
         rank: its rank, from 0.
-        world_size: the number of workers.
+        world_size: the number of workers, with those that are lost.
         round: the round, from 1. With an asynchronous server, it is the server's step.
         learning_rate: the scenario's, with the factor of its schedule at the start of the round.
+        num_samples: the size of its data; None for a stream without a length.
+        total_samples: the size of all workers' data, or None.
         state: a dict that is kept between this worker's rounds, and saved with the run. It takes tensors, numpy
             arrays, numbers and texts, also in dicts, lists and tuples; for a module or an optimizer, keep its
             `state_dict()`.
     """
 
-    __slots__ = ("_received", "learning_rate", "rank", "round", "state", "world_size")
+    __slots__ = ("_received", "learning_rate", "num_samples", "rank", "round", "state", "total_samples", "world_size")
 
     def __init__(self, turn: Turn, state: dict[Any, Any], received: Callable[[], Any]) -> None:
         self.rank, self.world_size, self.round = turn.rank, turn.world_size, turn.round
         self.learning_rate = turn.learning_rate
+        self.num_samples, self.total_samples = turn.num_samples or None, turn.total_samples or None
         self.state = state
         self._received = functools.cache(received)
 
@@ -93,7 +109,8 @@ Round = Callable[[Batches, Worker, Turn], Any]
 def make_round(network: Network, given: Tensors) -> dict[str, Any]:
     """Train the network's module in place, and return the outputs of the call."""
     turn = msgspec.msgpack.decode(to_numpy(given[".turn"]).tobytes(), type=Turn)
-    batches = Batches(np.split(to_numpy(given[".ids"]), to_numpy(given[".ends"])[:-1]), network.batch_of)
+    ids = np.split(to_numpy(given[".ids"]), to_numpy(given[".ends"])[:-1])
+    batches = Batches(ids, network.batch_of, turn.num_samples)
     state = worker_state.unpacked(to_numpy(given[".state"]), network.device)
     worker = Worker(turn, state, functools.partial(_received, network, given, network.held_back))
     assert network.round is not None
@@ -152,8 +169,8 @@ def _values(found: Any) -> dict[str, float]:
         return {}
     if isinstance(found, tuple | list | torch.nn.Module):
         raise ValueError(
-            f"train: expected it to return a dict of numbers, the loss, or None; got {shown(found)}. psgdsim takes "
-            "the new parameters from the module that it was given"
+            f"train: expected it to return a dict of numbers, the loss, or None; got a {type(found).__name__}. "
+            "psgdsim takes the new parameters from the module that it was given"
         )
     named = found if isinstance(found, Mapping) else {"loss": found}
     return {name: float(number_of("train", name, value).detach()) for name, value in named.items()}

@@ -20,7 +20,10 @@ def between_steps(scenario: Scenario, dataset: Dataset) -> str | None:
     """Return why a worker's round cannot be one call of the model's own code; None if it can."""
     strategy = scenario.strategy.build()
     if (action := strategy.steps.between_steps) is not None:
-        return f"strategy {scenario.strategy.kind!r} {action}; give loss= instead, or use plain fedavg or diloco"
+        other = "use plain fedavg or diloco"
+        if not scenario.strategy.part.is_built_in:
+            other = "let it call strategies.OwnRounds, and declare Steps(between_steps=None)"
+        return f"strategy {scenario.strategy.kind!r} {action}; give loss= instead, or {other}"
     reasons = {
         "strategy.accumulation divides single gradients; accumulate in train": strategy.steps.accumulation > 1,
         "strategy.shard sums each gradient over an island; remove it": strategy.models.shard is not None,
@@ -79,3 +82,6 @@ def own_training_lines(scenario: Scenario, model: Model) -> Iterator[str]:
     else:
         rate = scenario.optimizer.build().learning_rate
         yield f"model: its train function makes each round; worker.learning_rate is optimizer.learning_rate, {rate:g}"
+        settings = scenario.strategy.parameters
+        if settings.get("local_epochs", 1) > 1 and not settings.get("local_steps"):
+            yield f"model: a round's batches contain {settings['local_epochs']} epochs (strategy.local_epochs)"

@@ -71,8 +71,10 @@ class OwnRounds:
             is_fresh: whether the round has a new optimizer, whose schedule counts rounds.
         """
         node = self._node
-        turn = Turn(self._rank, node.world_size, number, number if serial is None else serial, is_fresh)
-        arguments = state, list(batches), np.array(turn[:5])
+        blocks = self._task.blocks(node.world_size)
+        sizes = (0, 0) if blocks.num_samples is None else (len(blocks.shard(node.rank)), blocks.num_samples)
+        turn = self._rank, blocks.num_shards, number, number if serial is None else serial, is_fresh, *sizes
+        arguments = state, list(batches), np.array(turn)
         # The more time passes before the result is needed, the more workers compute side by side in a simulation.
         await node.compute(self._begin, *arguments)
         certain = _runs(batches[1:]) if self.is_optimizer else []

@@ -144,6 +144,7 @@ class _ViewOrder:
     def __init__(self, order: SampleOrder, members: Sequence[int]) -> None:
         self._order, self._members, rows = order, members, order.rows
         self.rows = tuple(rows[rank] for rank in members)
+        self.num_shards, self.num_samples = order.num_shards, order.num_samples
 
     def shard(self, block: int) -> np.ndarray:
         return self._order.shard(self._members[block])
