@@ -8,16 +8,19 @@ from typing import Any
 from psgdsim import data, models
 
 
-def through_pytorch(scenario: dict[str, Any]) -> dict[str, Any]:
+def through_pytorch(scenario: dict[str, Any], *, has_train: bool = False) -> dict[str, Any]:
     """Return a scenario in which PyTorch's version of the built-in model trains on random samples."""
     written = json.dumps({key: scenario[key] for key in ("model", "data")})
     parts = {"model": {"kind": "peer", "scenario": written}, "data": {"kind": "peer", "scenario": written}}
+    if has_train:
+        parts["model"]["optimizer"] = scenario["optimizer"]["kind"]
+        parts["optimizer"] = scenario["optimizer"] | {"kind": "sgd"}
     return scenario | parts | {"plugins": [__name__]}
 
 
 @models.register_model("peer")
-def module(scenario: str) -> models.Model:
-    """Train the module of a scenario, which is given as JSON."""
+def module(scenario: str, optimizer: str | None = None) -> models.Model:
+    """Train the module of a scenario, which is given as JSON; with an optimizer's kind, by `train=`."""
 
     def make() -> Any:
         from peers.torch_models import model_of
@@ -29,7 +32,19 @@ def module(scenario: str) -> models.Model:
 
         return cross_entropy(net(batch[0]).flatten(0, -2), batch[1].flatten())
 
-    return models.from_torch(make, loss=loss)
+    def train(net: Any, batches: models.Batches, worker: models.Worker) -> None:
+        from torch import optim
+
+        stepper = {"sgd": optim.SGD, "adamw": optim.AdamW}[optimizer](net.parameters(), worker.learning_rate)
+        if worker.state:
+            stepper.load_state_dict(worker.state)
+        for batch in batches:
+            stepper.zero_grad()
+            loss(net, batch).backward()
+            stepper.step()
+        worker.state.update(stepper.state_dict() if stepper.state else {})
+
+    return models.from_torch(make, loss=loss, train=train if optimizer else None)
 
 
 @data.register_dataset("peer")

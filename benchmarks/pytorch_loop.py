@@ -7,8 +7,9 @@ random samples, in a process of its own. Neither reads data or evaluates more th
 
     python benchmarks/pytorch_loop.py [--turns 3] [--set model.width=256] [WORKLOAD ...]
 
-A workload `own_NAME` trains the loop's own module and samples through `from_torch`, with `loss=`. Its time includes
-compiling and forking, which every such run repeats, and it needs PyTorch in this environment.
+A workload `own_NAME` trains the loop's own module and samples through `from_torch`, with `loss=`, or with `--train`
+as a function for each round. Its time includes forking, which every such run repeats, and it needs PyTorch in this
+environment. `main_share` is the part of psgdsim's CPU time that is not spent in forks.
 
 The others but the transformer need MNIST (docs/data.md). Unless PyTorch is installed, pip installs it once into the
 user's cache folder. Prints JSON; times in seconds.
@@ -89,9 +90,9 @@ def scenario_of(workload: str, changes: list[str]) -> dict[str, Any]:
     return scenario
 
 
-def compare(scenario: dict[str, Any], num_turns: int, *, is_own: bool) -> dict[str, Any]:
+def compare(scenario: dict[str, Any], num_turns: int, *, is_own: bool, has_train: bool) -> dict[str, Any]:
     """Measure both in turn."""
-    ours = through_pytorch(scenario) if is_own else scenario
+    ours = through_pytorch(scenario, has_train=has_train) if is_own else scenario
     simulate(ours)
     command = [interpreter_of("ddp", TORCH), LOOP]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as peer:
@@ -103,7 +104,8 @@ def compare(scenario: dict[str, Any], num_turns: int, *, is_own: bool) -> dict[s
 
         loop()
         turns = [(simulate(ours)._asdict(), loop()) for _ in range(num_turns)]
-    return {
+    main_share = statistics.median(own["main_cpu"] / own["cpu"] for own, _ in turns)
+    return {"main_share": main_share} | {
         clock: {
             "ratio": statistics.median(theirs[clock] / own[clock] for own, theirs in turns),
             "psgdsim": statistics.median(own[clock] for own, _ in turns),
@@ -119,11 +121,15 @@ def main() -> None:
     parser.add_argument("workloads", metavar="WORKLOAD", nargs="*", help=f"of {', '.join(WORKLOADS)}; all by default")
     parser.add_argument("--turns", type=int, default=3, help="how often each is measured")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=JSON", help="change a size")
+    parser.add_argument("--train", action="store_true", help="give the own modules train= instead of loss=")
     arguments = parser.parse_args()
     if unknown := set(arguments.workloads) - set(WORKLOADS):
         parser.error(f"expected workloads of {', '.join(WORKLOADS)}; got {', '.join(sorted(unknown))}")
     scenarios = {name: scenario_of(name, arguments.set) for name in arguments.workloads or WORKLOADS}
-    found = {name: compare(each, arguments.turns, is_own=name.startswith("own_")) for name, each in scenarios.items()}
+    found = {
+        name: compare(each, arguments.turns, is_own=name.startswith("own_"), has_train=arguments.train)
+        for name, each in scenarios.items()
+    }
     print_results(found, peer=TORCH)
 
 

@@ -15,24 +15,25 @@ import psgdsim
 
 
 class Timed(NamedTuple):
-    """A simulation's wall time and CPU time [s], and its `summary.json`."""
+    """A simulation's wall time and CPU time [s], its `summary.json`, and the CPU time without its forks [s]."""
 
     wall: float
     cpu: float
     summary: dict[str, Any]
+    main_cpu: float
 
 
 def simulate(scenario: dict[str, Any], overrides: Sequence[str] = ()) -> Timed:
     """Time a simulation, without reading its data and without saving its results."""
-    at: dict[str, tuple[float, float]] = {}
+    at: dict[str, tuple[float, float, float]] = {}
 
     def note(stage: str) -> None:
-        at[stage] = time.perf_counter(), time.process_time() + sum(os.times()[2:4])  # with that of forks
+        at[stage] = time.perf_counter(), time.process_time() + sum(os.times()[2:4]), time.process_time()
 
     with tempfile.TemporaryDirectory() as folder:
         summary = psgdsim.run(scenario, out=folder, overrides=overrides, stage=note).summary
-    wall, cpu = (end - start for start, end in zip(at["compiling and simulating"], at["saving"], strict=True))
-    return Timed(wall, cpu, summary)
+    wall, cpu, main_cpu = (end - start for start, end in zip(at["compiling and simulating"], at["saving"], strict=True))
+    return Timed(wall, cpu, summary, main_cpu)
 
 
 def print_results(results: Any, **about: Any) -> None:

@@ -136,6 +136,7 @@ class Turn(NamedTuple):
         total_samples: that of all workers' data, or 0.
         step: the steps that the schedule has counted before.
         learning_rate: the scenario's learning rate at the next step.
+        clip_norm: the scenario's, for a model's own optimizer.
     """
 
     rank: int
@@ -147,6 +148,7 @@ class Turn(NamedTuple):
     total_samples: int = 0
     step: int = 0
     learning_rate: float = 0.0
+    clip_norm: float | None = None
 
 
 class Report(NamedTuple):

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from types import FunctionType, ModuleType
-from typing import Any
-
-from psgdsim.base.content import code_names, content_digest, factory_digest
+from psgdsim.base.content import content_digest
 from psgdsim.base.errors import listed
+from psgdsim.base.variables import Variables
 from psgdsim.codecs.snapshots import global_generators
 from psgdsim.scenario.experiment import Experiment
 
@@ -18,12 +15,16 @@ class SharedVariables:
     def __init__(self, experiment: Experiment) -> None:
         strategy = experiment.strategy
         is_own = not experiment.scenario.strategy.part.is_built_in and experiment.num_ranks > 1
-        self._functions = factory_digest((strategy.worker, strategy.server))[1] if is_own else []
-        self._before = self._digests()
+        self._variables = Variables((strategy.worker, strategy.server)) if is_own else None
+        self._generators = _generator_digests() if is_own else {}
 
     def warnings(self) -> list[str]:
         """Return a warning if any of them has changed since."""
-        changed = [name for name, digest in self._digests().items() if self._before.get(name, digest) != digest]
+        if self._variables is None:
+            return []
+        drawn = [name for name, digest in _generator_digests().items() if self._generators.get(name, digest) != digest]
+        changed = [f"the variable {name!r}" for name in self._variables.changed()]
+        changed += [f"{library}'s global generator" for library in drawn]
         warning = (
             f"strategy: its programs change {listed(changed, 3)}, which all ranks share in a simulation, but not in a "
             "real run. If the result depends on that, keep state in the program's local variables, and draw from "
@@ -31,33 +32,10 @@ class SharedVariables:
         )
         return [warning] if changed else []
 
-    def _digests(self) -> dict[str, str]:
-        if not self._functions:
-            return {}
-        found: dict[str, list[Any]] = {}
-        for function in self._functions:
-            for name, value in _variables(function):
-                found.setdefault(f"the variable {name!r}", []).append(value)
-        for library, generator in global_generators().items():
-            if generator is not None:
-                found[f"{library}'s global generator"] = [_state(generator)]
-        return {name: content_digest(values) for name, values in found.items()}
 
-
-def _variables(function: FunctionType) -> Iterator[tuple[str, Any]]:
-    """Yield the data that a function can reach by name."""
-    cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
-    values = {name: function.__globals__.get(name) for name in code_names(function.__code__) if name[:2] != "__"}
-    for name, cell in cells:
-        try:
-            values[name] = cell.cell_contents
-        except ValueError:  # not assigned yet
-            continue
-    for name, value in values.items():
-        is_code = callable(value) or isinstance(value, ModuleType) or type(value).__module__.startswith("psgdsim.")
-        if value is not None and not is_code:
-            yield name, value
-
-
-def _state(generator: Any) -> Any:
-    return generator.getstate() if hasattr(generator, "getstate") else generator.get_state()
+def _generator_digests() -> dict[str, str]:
+    return {
+        library: content_digest(each.getstate() if hasattr(each, "getstate") else each.get_state())
+        for library, each in global_generators().items()
+        if each is not None
+    }

@@ -226,6 +226,24 @@ def remembering():
     return train
 
 
+def remembering_from_the_second_round():
+    heads = {}
+
+    def train(net, batches, worker):
+        if worker.round > 1:
+            net[2].load_state_dict(heads[worker.rank])
+        descend(net, batches, worker)
+        heads[worker.rank] = copy.deepcopy(net[2].state_dict())
+
+    return train
+
+
+def test_a_function_that_fills_a_list_is_told_that_processes_do_not_share_it(run):
+    losses = []
+    said = run({"train": lambda *given: losses.append(descend(*given).item())}, max_steps=1).said
+    assert "train changes the variable 'losses', of which each process has its own copy" in said
+
+
 @pytest.mark.parametrize(
     ("train", "changes", "message"),
     [
@@ -234,12 +252,20 @@ def remembering():
         (descend, {"strategy": {"kind": "des_loc"}}, "averages between the steps of a round"),
         (descend, {"strategy": FEDAVG | {"accumulation": 2}}, "strategy.accumulation divides single gradients"),
         (remembering(), {}, "Keep what a worker remembers in worker.state"),
+        (remembering_from_the_second_round(), {}, "Keep what a worker remembers in worker.state"),
+        (lambda net, _, __: net.state_dict(), {}, "got a state_dict. psgdsim takes the new parameters from"),
+        (lambda _, __, worker: setattr(worker, "n", 1), {}, r"keep it in worker.state\['n'\]"),
+        (lambda _, batches, __: batches.dataset[0], {}, "batches.dataset has only a length"),
         (lambda net, _, worker: worker.state.update(old=net), {}, r"worker.state\['old'\]: .* Keep its state_dict"),
         (lambda net, _, __: net, {}, "train: expected it to return a dict of numbers, the loss, or None"),
-        (lambda _, __, worker: worker.rank > 0 and 1 / 0, {}, r"ZeroDivisionError: .*test_torch_training.py:\d+"),
+        (
+            lambda _, __, worker: worker.rank > 0 and 1 / 0,
+            {},
+            r"ZeroDivisionError: .*test_torch_training.py:\d+\); in round 1 of rank 1",
+        ),
         (lambda net, _, worker: worker.rank and net.append(nn.Linear(2, 2)) and None, {}, "new parameter '3.weight'"),
     ],
-    ids=["all_reduce", "proximal", "des_loc", "accumulation", "closure", "module", "result", "error", "new layer"],
+    ids=lambda value: value[:24] if isinstance(value, str) else "",
 )
 def test_a_function_that_cannot_be_right_is_refused(train, changes, message, run):
     with pytest.raises(PsgdsimError, match=message):
@@ -330,6 +356,24 @@ def test_with_local_steps_an_optimizer_and_its_scheduler_run_as_they_are(loss, r
     assert "optimizer.learning_rate has no effect" in result.said
 
 
+@pytest.mark.parametrize("needs_closure", [False, True])
+def test_an_optimizer_with_a_scheduler_gets_a_closure_only_if_it_needs_one(needs_closure, run):
+    class Plain(torch.optim.SGD):
+        def step(self):
+            super().step()
+
+    class WithClosure(torch.optim.SGD):
+        def step(self, closure):
+            return super().step(closure)
+
+    def optimizer(net):
+        made = (WithClosure if needs_closure else Plain)(net.parameters(), 0.1)
+        return made, torch.optim.lr_scheduler.LambdaLR(made, lambda _: 1.0)
+
+    given, usual = (run(model, max_steps=1) for model in ({"optimizer": optimizer}, {"train": descend}))
+    assert given.summary["params_sha256"] == usual.summary["params_sha256"]
+
+
 @pytest.mark.parametrize("strategy", [FEDAVG, {"kind": "all_reduce"}], ids=["as it is", "translated"])
 def test_an_optimizer_makes_the_steps_of_the_scenarios_own(strategy, run):
     def optimizer(net, learning_rate):
@@ -337,8 +381,9 @@ def test_an_optimizer_makes_the_steps_of_the_scenarios_own(strategy, run):
         return made, torch.optim.lr_scheduler.ExponentialLR(made, 0.5)
 
     schedule = {"kind": "step_decay", "every_steps": 1, "factor": 0.5}
-    written = {"kind": "momentum", "learning_rate": 0.1, "weight_decay": 0.1, "schedule": schedule}
-    given = run({"loss": own.entropy, "optimizer": optimizer}, strategy=strategy)
+    clipping = {"kind": "sgd", "learning_rate": 0.1, "clip_norm": 0.5}
+    written = clipping | {"kind": "momentum", "weight_decay": 0.1, "schedule": schedule}
+    given = run({"loss": own.entropy, "optimizer": optimizer}, strategy=strategy, optimizer=clipping)
     usual = run({"loss": own.entropy}, strategy=strategy, optimizer=written)
     assert max(np.abs(usual.params[name] - each).max() for name, each in given.params.items()) < 1e-6
     assert given.summary["time_s"] == pytest.approx(usual.summary["time_s"])

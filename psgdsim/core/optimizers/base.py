@@ -52,6 +52,7 @@ class Optimizer:
         groups: set by psgdsim, from the key that every optimizer has.
         is_plain_sgd: whether it steps against the gradient and keeps no moments, as `Needs.sgd` requires.
         is_like_adam: whether its learning rate also suits Adam; `plan` then keeps it for methods that step by signs.
+        clip_norm: set by psgdsim if a model's own optimizer makes the steps; else `transform` clips.
     """
 
     learning_rate: float
@@ -62,6 +63,7 @@ class Optimizer:
     groups: tuple[Group, ...] = ()
     is_plain_sgd: bool = False
     is_like_adam: bool = False
+    clip_norm: float | None = None
 
     @property
     def descent(self) -> Descent | None:

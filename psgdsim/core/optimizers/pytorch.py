@@ -13,7 +13,7 @@ from psgdsim.base.log import logger
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.optimizers.adaptive import adadelta, adagrad, adam, adamw, rmsprop
 from psgdsim.core.optimizers.arrays import Arrays, PerArray
-from psgdsim.core.optimizers.base import LearningRateSchedule, Optimizer
+from psgdsim.core.optimizers.base import LearningRateSchedule, Optimizer, chained
 from psgdsim.core.optimizers.plain import momentum, sgd
 
 ParamGroup = Mapping[str, Any]
@@ -25,7 +25,7 @@ STAYS: Final = -1
 """The group of parameters that the optimizer does not hold."""
 
 
-def translated(optimizer: Any, scheduler: Any, names: Mapping[int, str]) -> Optimizer:
+def translated(optimizer: Any, scheduler: Any, names: Mapping[int, str], clip_norm: float | None = None) -> Optimizer:
     """Return the optimizer that makes the steps of one of PyTorch's.
 
     Note:
@@ -36,10 +36,19 @@ def translated(optimizer: Any, scheduler: Any, names: Mapping[int, str]) -> Opti
         scheduler: its `LRScheduler`, which steps after each step of the optimizer, or None. The result keeps it, and
             advances it as far as a run gets; the caller must not use either object again.
         names: the key of each of the model's parameters, by its `id`. Those that the optimizer lacks do not change.
+        clip_norm: gradients with a larger norm are first scaled down to it.
 
     Raises:
         ValueError: the class, an option or the scheduler has no exact translation.
     """
+    found = _without_clipping(optimizer, scheduler, names)
+    if clip_norm is None:
+        return found
+    assert isinstance(found.transform, PerArray)
+    return replace(found, transform=chained(found.transform.make, clip_norm))
+
+
+def _without_clipping(optimizer: Any, scheduler: Any, names: Mapping[int, str]) -> Optimizer:
     groups = optimizer.param_groups
     rules = [_rule(optimizer, group) for group in groups]
     places = _places(groups, names)

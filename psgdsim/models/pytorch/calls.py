@@ -10,12 +10,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from psgdsim.base.errors import DatasetError, PsgdsimError, told
+from psgdsim.base.lazy import np
 from psgdsim.models.host import Call
 from psgdsim.models.pytorch import direct
 from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.masks import token_scores
 from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.rounds import ROUND, make_round
+from psgdsim.models.pytorch.rounds import ROUND, make_round, turn_of
 from psgdsim.models.pytorch.tensors import Tensors, input_of, torch, view_of
 
 ROWS: Final = 64
@@ -34,7 +35,14 @@ def compute(network: Network, call: Call) -> None:
             with network.holding(given, is_changed=may_train), network.unchanged(may_train=may_train):
                 _put(_FUNCTIONS[call.function](network, given), call.outputs)
     except Exception as error:  # jax passes on only its text
-        raise PsgdsimError(message_of(error)) from None
+        raise PsgdsimError(message_of(error) + _when(call)) from None
+
+
+def _when(call: Call) -> str:
+    if call.function != ROUND:
+        return ""
+    turn = turn_of(np.asarray(call.inputs[".turn"]))
+    return f"; in round {turn.round} of rank {turn.rank}"
 
 
 def message_of(error: Exception) -> str:

@@ -59,7 +59,7 @@ def from_torch(
             batch that it takes. See `Batches` and `Worker`.
         evaluate: `(module, batches) -> dict`, the scores of a whole split, in place of the means of `loss`.
         optimizer: `(module) -> optimizer` or `-> (optimizer, scheduler)`, PyTorch's objects in place of the scenario's
-            `optimizer`. A function with a second argument gets the scenario's learning rate.
+            `optimizer`. A function with a second argument gets the scenario's learning rate. Its `clip_norm` applies.
         goals: `min` or `max` for such names, if the guess from a name is wrong.
         device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best that it has.
     """
@@ -104,7 +104,7 @@ def _of_optimizer(train: Train | None, optimizer: MakeOptimizer | None) -> tuple
     if train is not None:
         return "learning_rate", "schedule"
     if optimizer is not None:
-        return ("learning_rate",) if num_required(optimizer) == 2 else ()
+        return ("learning_rate", "clip_norm") if num_required(optimizer) == 2 else ("clip_norm",)
     return None
 
 

@@ -47,9 +47,10 @@ def round_with(make: MakeOptimizer, network: Network) -> Round:
             _load(worker.state, optimizer, scheduler)
         elif scheduler is not None:
             _advance(scheduler, turn.step)
-        needs_closure, total = num_required(optimizer.step) > 0, 0.0
+        needs_closure = num_required(type(optimizer).step) > 1  # a scheduler wraps the object's own `step`
+        total = 0.0
         for ids in batches:
-            backward = functools.partial(_backward, network, ids)
+            backward = functools.partial(_backward, network, ids, turn.clip_norm)
             loss = optimizer.step(backward) if needs_closure else backward()
             if not needs_closure:
                 optimizer.step()
@@ -63,10 +64,12 @@ def round_with(make: MakeOptimizer, network: Network) -> Round:
     return train
 
 
-def _backward(network: Network, ids: Any) -> Tensor:
+def _backward(network: Network, ids: Any, clip_norm: float | None) -> Tensor:
     network.module.zero_grad()
     loss = network.loss_at(ids)
     loss.backward()
+    if clip_norm is not None:
+        torch.nn.utils.clip_grad_norm_(network.module.parameters(), clip_norm)
     return loss
 
 

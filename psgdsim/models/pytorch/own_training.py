@@ -7,14 +7,17 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
+from psgdsim.base.variables import Variables
 from psgdsim.models.base import Turn
+from psgdsim.models.pytorch import worker_state
 from psgdsim.models.pytorch.changes import swapped
+from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.own_loss import WithOwnLoss
 from psgdsim.models.pytorch.rounds import Batches, Train, Worker, frozen_copy, lent
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 PROBE: Final = Turn(rank=0, world_size=1, round=1, serial=0, learning_rate=0.01)
-"""The round with which the function is tried before a run."""
+"""The first round with which the function is tried before a run."""
 
 NUM_PROBED: Final = 2
 """The batches of that round."""
@@ -45,6 +48,7 @@ class WithOwnTraining(WithOwnLoss):
 
     def __init__(self, *arguments: Any, train: Train, has_loss: bool, **keywords: Any) -> None:
         self._train, self._has_loss = train, has_loss
+        self._trial, self._state = PROBE, worker_state.packed({})
         super().__init__(*arguments, **keywords)
         self.round = lambda batches, worker, _turn: train(self.module, batches, worker)
 
@@ -68,24 +72,36 @@ class WithOwnTraining(WithOwnLoss):
         if not is_training:
             return super().probe(is_training=False)
         with contextlib.suppress(Exception):  # the function may need more batches, or a real worker
-            return self._tried(lambda: self.batch(*self.samples), NUM_PROBED)
+            return self._tried(lambda: self.batch(*self.samples), NUM_PROBED)[0]
         return torch.zeros(0)
 
-    def _tried(self, read: Callable[[], Any], num_batches: int) -> Tensor:
-        """Make a round whose changes to the trained parameters are dropped."""
+    def _tried(self, read: Callable[[], Any], num_batches: int) -> tuple[Tensor, np.ndarray]:
+        """Make a round whose changes to the trained parameters are dropped; return their starts, and its state."""
         batches = Batches([np.arange(self.rows)] * num_batches, lambda _: read())
-        turn = PROBE._replace(num_samples=self.rows, total_samples=self.rows)
         trained = [each for each in self.module.parameters() if each.requires_grad]
         before = {id(each): each.data for each in trained}
+        turn = self._trial._replace(num_samples=self.rows, total_samples=self.rows)
+        state = worker_state.unpacked(self._state, self.device)
+        worker = Worker(turn, state, lambda: frozen_copy(self.module, before))
         with swapped(trained, torch.clone), lent(self):
-            self._train(self.module, batches, Worker(turn, {}, lambda: frozen_copy(self.module, before)))
+            self._train(self.module, batches, worker)
             is_same = all(torch.equal(each, before[id(each)]) for each in trained)
             doubts = [NO_BATCH] * (not batches.taken) + [NO_CHANGE] * is_same
             self.warnings += [doubt for doubt in doubts if doubt not in self.warnings]
-            return torch.cat([each.detach().flatten()[:1024].float() for each in trained])
+            starts = torch.cat([each.detach().flatten()[:1024].float() for each in trained])
+            return starts, worker_state.packed(worker.state)
 
     def check_gradient(self) -> None:
-        """Accept any loss, because it need not have a gradient."""
+        """Make the first trial round, so that later ones are second rounds: those read what a first one has kept."""
+        variables = Variables(self._train)
+        with contextlib.suppress(Exception), computing(0), self.holding({}):
+            _, self._state = self._tried(lambda: self.batch(*self.samples), NUM_PROBED)
+            self._trial = PROBE._replace(round=2)
+        if changed := variables.changed():
+            self.warnings.append(
+                f"train changes the variable {changed[0]!r}, of which each process has its own copy. Keep what a "
+                "worker remembers in worker.state, and return the numbers that you want to record"
+            )
 
     def loss(self, inputs: Tensor | None, targets: Tensor | None, ids: Tensor | None) -> Tensor:
         """Return the training loss; without one, let `train` update the running means with the batch."""

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 ROUND: Final = "round"
 """The function of the `Call`."""
 
+_ONLY_A_LENGTH: Final = "batches.dataset has only a length: iterate over batches, or index your own list by worker.rank"
+
 
 class Samples:
     """Stands for a `Dataset` of which only the length is known."""
@@ -36,7 +38,10 @@ class Samples:
         return self._num
 
     def __getitem__(self, index: Any) -> NoReturn:
-        raise TypeError("batches.dataset has only a length: iterate over batches, which is the loader")
+        raise TypeError(_ONLY_A_LENGTH)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(_ONLY_A_LENGTH)
 
 
 class Batches:
@@ -90,6 +95,11 @@ class Worker:
         self.state = state
         self._received = functools.cache(received)
 
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name not in self.__slots__:
+            raise AttributeError(f"worker.{name} cannot be set: keep it in worker.state[{name!r}]")
+        object.__setattr__(self, name, value)
+
     @property
     def start(self) -> Any:
         """The model that the round began with: a copy of the module, frozen and in eval mode."""
@@ -106,9 +116,14 @@ Round = Callable[[Batches, Worker, Turn], Any]
 # --- where PyTorch computes ---------------------------------------------------------------------------------------
 
 
+def turn_of(encoded: np.ndarray) -> Turn:
+    """Return the turn in the input `.turn` of a call."""
+    return msgspec.msgpack.decode(encoded.tobytes(), type=Turn)
+
+
 def make_round(network: Network, given: Tensors) -> dict[str, Any]:
     """Train the network's module in place, and return the outputs of the call."""
-    turn = msgspec.msgpack.decode(to_numpy(given[".turn"]).tobytes(), type=Turn)
+    turn = turn_of(to_numpy(given[".turn"]))
     ids = np.split(to_numpy(given[".ids"]), to_numpy(given[".ends"])[:-1])
     batches = Batches(ids, network.batch_of, turn.num_samples)
     state = worker_state.unpacked(to_numpy(given[".state"]), network.device)
@@ -167,9 +182,11 @@ def _values(found: Any) -> dict[str, float]:
     """Return the result of a `Train` as named numbers."""
     if found is None:
         return {}
-    if isinstance(found, tuple | list | torch.nn.Module):
+    is_state_dict = isinstance(found, Mapping) and any("." in str(name) for name in found)
+    if is_state_dict or isinstance(found, tuple | list | torch.nn.Module):
+        got = "state_dict" if is_state_dict else type(found).__name__
         raise ValueError(
-            f"train: expected it to return a dict of numbers, the loss, or None; got a {type(found).__name__}. "
+            f"train: expected it to return a dict of numbers, the loss, or None; got a {got}. "
             "psgdsim takes the new parameters from the module that it was given"
         )
     named = found if isinstance(found, Mapping) else {"loss": found}

@@ -126,6 +126,8 @@ class Ranking:
         for group in chosen:
             rest = without(group.settings, [key, STATUS])
             same = [other for other in tried if without(other.settings, [key, STATUS]) == rest]
+            if all(other in self.ranked and self._merit(other) == self._merit(group) for other in same):
+                continue  # the key has no effect
             values = [magnitude(other.settings.get(key, "")) for other in same]
             own, name = magnitude(group.settings.get(key, "")), Group(rest, ()).name
             if len({*values}) > 1 and not any(map(math.isnan, values)) and own and own in (min(values), max(values)):

@@ -94,9 +94,16 @@ def _alone(job: Job) -> dict[str, str]:
     if compute.part.is_built_in and compute.parameters.get("ranks"):  # the one worker is no straggler
         kept["compute.ranks"] = "[]"
     if job.resolved.script is None:
-        return kept | _ALONE
+        return kept | _ALONE | _of_own_rounds(job.resolved)
     of_script = {key: value for key, value in _ALONE.items() if key.partition(".")[0] not in STAND_INS}
     return kept | of_script | {"script.nproc_per_node": "null"}
+
+
+def _of_own_rounds(scenario: Scenario) -> dict[str, str]:
+    """Return a strategy with rounds if the model's own training code makes them; all-reduce may refuse that code."""
+    has_code = scenario.model.build().facts.of_optimizer is not None
+    has_rounds = scenario.strategy.build().steps.between_steps is None
+    return {"strategy": "{kind: local_sgd, period: 1}"} if has_code and has_rounds else {}
 
 
 def _warn_of_failure(folders: Iterable[Path]) -> None:

@@ -36,13 +36,15 @@ def between_steps(scenario: Scenario, dataset: Dataset) -> str | None:
 def optimizer_of(scenario: Scenario, model: Model) -> Optimizer:
     """Return the optimizer of a task: the scenario's, the translation of the model's, or a holder of its own state."""
     written: Optimizer = scenario.optimizer.build()
-    prepared = model.setup.prepared
+    prepared, clip_norm = model.setup.prepared, scenario.optimizer.parameters.get("clip_norm")
+    if model.own_round is not None and model.own_round.is_optimizer:
+        return Optimizer(written.learning_rate, _holder, clip_norm=clip_norm)
     if model.own_round is not None:
-        return Optimizer(written.learning_rate, _holder, None if model.own_round.is_optimizer else written.schedule)
+        return Optimizer(written.learning_rate, _holder, written.schedule)
     if prepared is None or prepared.optimizer is None:
         return written
     try:
-        optimizer = translated(*prepared.optimizer(written.learning_rate))
+        optimizer = translated(*prepared.optimizer(written.learning_rate), clip_norm)
         for _, message in misfits_of_optimizer(scenario, optimizer, "the model's"):
             raise ValueError(message)
     except ValueError as error:
@@ -67,8 +69,12 @@ def idle_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
     written = {"kind": spec.kind, **spec.parameters}
     idle = [key for key, value in written.items() if key not in used and value != (defaults | DEFAULT_OPTIMIZER)[key]]
     if idle:
-        rest = f"; it gets only {' and '.join(used)}" if used else "; lambda net, learning_rate: ... gets that one"
-        yield f"optimizer.{idle[0]} has no effect, because the model brings its own optimizer{rest}"
+        keys = " and ".join(f"optimizer.{key}" for key in idle)
+        advice = "" if "learning_rate" in used else "; lambda net, learning_rate: ... gets that too"
+        yield (
+            f"{keys} {'has' if len(idle) == 1 else 'have'} no effect, because the model brings its own optimizer; "
+            f"it gets only {' and '.join(used)}{advice}"
+        )
 
 
 def own_training_lines(scenario: Scenario, model: Model) -> Iterator[str]:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from psgdsim.base import trees
+from psgdsim.base.content import code_names, factory_digest
 from psgdsim.base.errors import CodecError, ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.base.units import TIME, horizon
@@ -55,6 +56,19 @@ def _is_one_of_many(experiment: Experiment) -> str | None:
     except ScenarioError:  # a file that only the sweep needs
         num = "other settings"
     return f"this is the scenario alone; {for_caller('`psgdsim sweep`', 'psgdsim.sweep')} runs it with {num}"
+
+
+def _steps_by_hand(experiment: Experiment) -> str | None:
+    """Warn if a user's strategy takes only the learning rate of an optimizer that has more to it."""
+    scenario, optimizer = experiment.scenario, experiment.task.optimizer
+    if scenario.strategy.part.is_built_in or (optimizer.is_plain_sgd and optimizer.schedule is None):
+        return None
+    _, functions = factory_digest((experiment.strategy.worker, experiment.strategy.server))
+    names = {name for function in functions for name in code_names(function.__code__)}
+    if "learning_rate" not in names or names & {"apply", "apply_sum", "OwnRounds", "factor", "transform"}:
+        return None
+    key = "schedule" if optimizer.is_plain_sgd else "kind"
+    return f"optimizer.{key} has no effect: strategy {scenario.strategy.kind!r} never calls task.apply"
 
 
 def _names_almost_alike(experiment: Experiment) -> str | None:
@@ -292,6 +306,7 @@ def _divided_island(experiment: Experiment) -> str | None:
 
 CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
     _names_almost_alike,
+    _steps_by_hand,
     _is_one_of_many,
     _momentum_twice,
     _feedback_twice,

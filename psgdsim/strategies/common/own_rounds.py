@@ -126,6 +126,7 @@ class OwnRounds:
         if (schedule := self._task.optimizer.schedule) is not None:
             rate *= float(factor_kernel(schedule).function(step + 1))
         turn = turn._replace(is_fresh=bool(turn.is_fresh), step=step, learning_rate=rate)
+        turn = turn._replace(clip_norm=self._task.optimizer.clip_norm)
         return state.params, state.opt_state, batches, turn
 
     def _announce(self, *arguments: Any) -> tuple[()]:

@@ -142,3 +142,24 @@ def test_state_that_only_simulated_ranks_share_is_reported(where, named, tiny, t
     remarks = psgdsim.run(tiny, out=tmp_path / "run").summary.get("remarks", [])
     said = [line.partition(", which")[0] for line in remarks if "which all ranks share" in line]
     assert said == ([f"strategy: its programs change {named}"] if named else [])
+
+
+@register_strategy("by_hand")
+def by_hand() -> Strategy:
+    async def worker(node, task):
+        params = (await node.compute(task.init, 0, None)).params
+        for step in task.steps():
+            params = await node.compute(task.weighted_sum, [1 - task.optimizer.learning_rate], [params])
+            await node.checkpoint(step, [params])
+
+    return Strategy(worker)
+
+
+@pytest.mark.parametrize(
+    ("strategy", "kind", "is_idle"),
+    [("by_hand", "adam", True), ("by_hand", "sgd", False), ("mean_without_a_state", "adam", False)],
+)
+def test_an_optimizer_of_which_only_the_rate_is_used_is_reported(strategy, kind, is_idle, tiny, tmp_path):
+    tiny |= {"strategy": {"kind": strategy}, "optimizer": {"kind": kind, "learning_rate": 0.1}}
+    remarks = psgdsim.run(tiny, out=tmp_path / "run").summary.get("remarks", [])
+    assert any("optimizer.kind has no effect" in line for line in remarks) == is_idle
