@@ -7,8 +7,8 @@ random samples, in a process of its own. Neither reads data or evaluates more th
 
     python benchmarks/pytorch_loop.py [--turns 3] [--set model.width=256] [WORKLOAD ...]
 
-A workload `own_NAME` trains the loop's own module and samples through `from_torch`, with `loss=`, or with `--train`
-as a function for each round. Its time includes forking, which every such run repeats, and it needs PyTorch in this
+A workload `own_NAME` trains the loop's own module and samples through `from_torch`, with `loss=`, and with
+`train=`. Its time includes forking, which every such run repeats, and it needs PyTorch in this
 environment. `main_share` is the part of psgdsim's CPU time that is not spent in forks.
 
 The others but the transformer need MNIST (docs/data.md). Unless PyTorch is installed, pip installs it once into the
@@ -90,20 +90,29 @@ def scenario_of(workload: str, changes: list[str]) -> dict[str, Any]:
     return scenario
 
 
-def compare(scenario: dict[str, Any], num_turns: int, *, is_own: bool, has_train: bool) -> dict[str, Any]:
-    """Measure both in turn."""
-    ours = through_pytorch(scenario, has_train=has_train) if is_own else scenario
-    simulate(ours)
+def compare(scenario: dict[str, Any], num_turns: int, *, is_own: bool) -> dict[str, Any]:
+    """Measure psgdsim and the loop in turn; an own module is measured with `loss=`, and with `train=`."""
+    ways = {"built in": scenario}
+    if is_own:
+        ways = {"loss": through_pytorch(scenario), "train": through_pytorch(scenario, has_train=True)}
+    warm_up = {"max_steps": scenario["strategy"].get("period", 1)} if is_own else {}
+    for ours in ways.values():
+        simulate(ours | warm_up)
     command = [interpreter_of("ddp", TORCH), LOOP]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as peer:
 
-        def loop() -> Any:
+        def loop(written: dict[str, Any]) -> Any:
             assert peer.stdout is not None
-            print(json.dumps(scenario), file=peer.stdin, flush=True)
+            print(json.dumps(written), file=peer.stdin, flush=True)
             return json.loads(peer.stdout.readline())
 
-        loop()
-        turns = [(simulate(ours)._asdict(), loop()) for _ in range(num_turns)]
+        loop(scenario | warm_up)
+        turns = [({name: simulate(ours) for name, ours in ways.items()}, loop(scenario)) for _ in range(num_turns)]
+    found = {name: _medians([(own[name]._asdict(), theirs) for own, theirs in turns]) for name in ways}
+    return found if is_own else found["built in"]
+
+
+def _medians(turns: list[tuple[dict[str, Any], dict[str, float]]]) -> dict[str, Any]:
     main_share = statistics.median(own["main_cpu"] / own["cpu"] for own, _ in turns)
     return {"main_share": main_share} | {
         clock: {
@@ -121,15 +130,11 @@ def main() -> None:
     parser.add_argument("workloads", metavar="WORKLOAD", nargs="*", help=f"of {', '.join(WORKLOADS)}; all by default")
     parser.add_argument("--turns", type=int, default=3, help="how often each is measured")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=JSON", help="change a size")
-    parser.add_argument("--train", action="store_true", help="give the own modules train= instead of loss=")
     arguments = parser.parse_args()
     if unknown := set(arguments.workloads) - set(WORKLOADS):
         parser.error(f"expected workloads of {', '.join(WORKLOADS)}; got {', '.join(sorted(unknown))}")
     scenarios = {name: scenario_of(name, arguments.set) for name in arguments.workloads or WORKLOADS}
-    found = {
-        name: compare(each, arguments.turns, is_own=name.startswith("own_"), has_train=arguments.train)
-        for name, each in scenarios.items()
-    }
+    found = {name: compare(each, arguments.turns, is_own=name.startswith("own_")) for name, each in scenarios.items()}
     print_results(found, peer=TORCH)
 
 

@@ -21,7 +21,7 @@ from timing import print_results, simulate
 
 def measure(num_workers: int, rounds: int) -> dict[str, float]:
     """Run the scenario; return its times [s] and the peak memory of this process [MB]."""
-    wall, _, summary = simulate(scenario_of(num_workers, STRATEGIES["parameter_server"], rounds))
+    wall, _, summary, _ = simulate(scenario_of(num_workers, STRATEGIES["parameter_server"], rounds))
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
     return {"samples": summary["samples"], "run_s": wall, "compile_s": summary["compile_s"], "peak_mb": peak / 1e6}
 

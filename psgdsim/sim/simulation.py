@@ -58,6 +58,8 @@ def _values_for(experiment: Experiment, *, is_vectorized: bool) -> Values:
         return VectorizedValues(experiment.world_size, smallest_chunk(task))
     if not ways.SIDE_BY_SIDE.applies(experiment):
         return OneByOne()
+    if task.model.own_round is not None:  # an announced round already runs in the background
+        return OneByOne()
     num = min(num_processes(task.model.host), experiment.world_size)
     return Ahead(num) if num > 1 else SideBySide()
 

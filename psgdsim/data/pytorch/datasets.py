@@ -95,6 +95,8 @@ def _collated(samples: Samples, collate_fn: Callable[[list[Any]], Any] | None) -
     from torch.utils.data import default_collate
 
     def read(places: np.ndarray) -> Any:
+        if collate_fn is None and (batch := samples.stacked(places.tolist())) is not None:
+            return batch
         found = samples.read(places.tolist())
         with blamed("collate_fn" if collate_fn else "samples that cannot be stacked need collate_fn="):
             return (collate_fn or default_collate)(found)

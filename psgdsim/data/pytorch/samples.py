@@ -119,6 +119,23 @@ class Samples:
                     raise
         return found
 
+    def stacked(self, places: Sequence[int]) -> list[Any] | None:
+        """Return the batch of `default_collate` in one step, if the samples are rows of one `TensorDataset`."""
+        from torch import tensor
+        from torch.utils.data import Subset, TensorDataset
+
+        owner = self._owner(min(places, default=0))
+        if owner != self._owner(max(places, default=-1)):
+            return None
+        dataset, indices = self._listed[owner][1], [each - self._starts[owner] for each in places]
+        with blamed(self._listed[owner][0]):
+            while type(dataset) is Subset:
+                dataset, indices = dataset.dataset, [dataset.indices[each] for each in indices]
+            if type(dataset) is not TensorDataset or not all(map(_is_plain, dataset.tensors)):
+                return None
+            rows = tensor(indices)
+            return [each[rows] for each in dataset.tensors]
+
     def fixed(self, places: Sequence[int], keep: Callable[[Any], Any]) -> list[Any]:
         """Return a function of each sample, whose transforms draw the same numbers every time."""
         found = []
@@ -224,3 +241,9 @@ def _held_out(given: Split, share: float) -> tuple[Split, Split]:
         train.append(shuffled[:num])
         test.append(shuffled[num:])
     return given.of(np.concatenate(train)), given.of(np.concatenate(test))
+
+
+def _is_plain(tensor: Any) -> bool:
+    from torch import Tensor, strided
+
+    return type(tensor) is Tensor and tensor.layout == strided and tensor.is_contiguous()

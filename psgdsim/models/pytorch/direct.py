@@ -6,6 +6,7 @@ disk, copies each array twice more, and has to make a call for every step.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -46,7 +47,8 @@ def steps(network: Network, given: Tensors) -> Tensors:
     state, losses = split_state(given)[1], []
     for ids, seed in zip(to_numpy(given[".ids"]), given[".seeds"].tolist(), strict=True):
         reseed(seed, network.device)
-        with network.unchanged(), torch.enable_grad():
+        # Here a later change by `forward` is kept, as in a plain loop; watching each step would cost a seventh.
+        with contextlib.nullcontext() if losses else network.unchanged(), torch.enable_grad():
             losses.append(network.loss_at(ids))
             slopes = network.gradient(losses[-1])
         _descend(network.trained, slopes, momenta, rate, Descent(*settings))
