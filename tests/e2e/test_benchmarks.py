@@ -82,8 +82,9 @@ def plan_quality(results):
 
 
 def pytorch_loop(results):
-    for workload in ("diloco_transformer", "own_diloco_transformer"):
-        assert results[workload]["wall"].keys() == {"ratio", "psgdsim", "pytorch"}
+    own = results["own_diloco_transformer"]
+    for found in (results["diloco_transformer"], own["loss"], own["train"]):
+        assert found["wall"].keys() == {"ratio", "psgdsim", "pytorch"}
 
 
 def real(results):

@@ -123,3 +123,12 @@ def test_each_worker_holds_out_a_share_of_its_own_dataset(torch):
 def test_batches_of_other_data_sets_are_refused(torch, make, message):
     with pytest.raises(DatasetError, match=message):
         make(torch.utils.data).load_batches(0, needs_labels=True)
+
+
+def test_rows_of_tensors_are_the_batch_of_a_data_loader(torch):
+    whole = torch.utils.data.TensorDataset(torch.randn(9, 2, 3), torch.arange(9))
+    part = torch.utils.data.Subset(torch.utils.data.Subset(whole, torch.randperm(9)), [7, 1, 4, 2])
+    batch = from_torch(part, part).load_batches(0).reader.read(np.array([3, 0, 0]))
+    expected = torch.utils.data.default_collate([part[3], part[0], part[0]])
+    assert type(batch) is type(expected)
+    torch.testing.assert_close(batch, expected, rtol=0, atol=0)
