@@ -37,7 +37,7 @@ from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.blocks.order import SampleOrder, share_rows, split_rows
 from psgdsim.data.blocks.stream_order import StreamDataset
 from psgdsim.data.streams import Drawn, for_kernels
-from psgdsim.models.base import Model, split_state
+from psgdsim.models.base import Direct, Model, split_state
 
 
 class TrainState(NamedTuple):
@@ -136,6 +136,11 @@ class Task:
     def step_after(self, step: int) -> int:
         """Return the step that follows one that has ended."""
         return self.schedule.step_after(step)
+
+    @property
+    def direct(self) -> Direct | None:
+        """The model's calls without jax. They read the run's own data, so a task with wrong labels has none."""
+        return self.model.direct if self.origin is None or self.dataset is self.origin.dataset else None
 
     def blocks(self, num_blocks: int) -> SampleOrder:
         """Partition the training samples into blocks; `ids(step, block)` gives a block's samples in one step.
@@ -510,7 +515,7 @@ class Task:
 
         if self.accumulation == 1 or not self.model.facts.has_values:
             compiled = jit_of(self.model, gradient)
-            return compiled if self.model.direct is None else direct_gradient(self.model.direct, compiled)
+            return compiled if self.direct is None else direct_gradient(self.direct, compiled)
         return accumulating(self.model, gradient, self.accumulation, is_loop=not self.has_convolutions)
 
 

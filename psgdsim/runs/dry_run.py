@@ -39,6 +39,8 @@ def dry_run(scenario: Scenario) -> Experiment:
     from psgdsim.sim.refusals import check_simulated
 
     experiment = build(scenario, is_timed=False)
+    if experiment.task.model.is_opaque and scenario.compute.build().flop_rate is not None:
+        build(scenario)  # it refuses unless the operations follow from the model's size
     check_simulated(experiment)
     try:
         _trace_gradient(experiment)

@@ -250,7 +250,8 @@ def test_an_input_and_its_target_come_from_one_draw_unless_a_worker_lies(model, 
     assert run(model, samples, **changes).summary["final"]["test_accuracy"] == 1
     labelled = data.from_torch(*[TensorDataset(torch.eye(4).repeat(8, 1), torch.arange(32) % 4)] * 2)
     faults = [{"kind": "byzantine", "ranks": [0, 1], "attack": {"kind": "label_flip"}}]
-    assert run(model, labelled, faults=faults, **changes).summary["final"]["test_accuracy"] == 0
+    for strategy in ({"kind": "all_reduce"}, {"kind": "fedavg", "client_fraction": 1.0}):
+        assert run(model, labelled, faults=faults, strategy=strategy, **changes).summary["final"]["test_accuracy"] == 0
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.int64])

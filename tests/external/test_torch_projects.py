@@ -86,14 +86,18 @@ class Project:
 @pytest.fixture
 def batches(monkeypatch):
     """The samples and the seed of each gradient that is computed from now on."""
-    found, read, grad, last = [], Samples.read, Network.gradient, []
+    found, grad, last = [], Network.gradient, []
 
-    def reading(samples, places):
-        last[:] = list(places), torch.initial_seed()
-        return read(samples, places)
+    def reading(read):
+        def noted(samples, places):
+            last[:] = list(places), torch.initial_seed()
+            return read(samples, places)
+
+        return noted
 
     monkeypatch.setenv(PROCESSES_VARIABLE, "1")
-    monkeypatch.setattr(Samples, "read", reading)
+    monkeypatch.setattr(Samples, "read", reading(Samples.read))
+    monkeypatch.setattr(Samples, "stacked", reading(Samples.stacked))
     monkeypatch.setattr(Network, "gradient", lambda *given: found.append(last[:]) or grad(*given))
     return found
 

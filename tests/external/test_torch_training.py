@@ -17,6 +17,8 @@ from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.models.pytorch import devices
 from psgdsim.models.pytorch.worker_state import packed, unpacked
+from psgdsim.runs.dry_run import dry_run
+from psgdsim.scenario import from_dict
 from psgdsim.sim.values import forks
 
 torch = pytest.importorskip("torch")
@@ -390,6 +392,18 @@ def test_an_optimizer_makes_the_steps_of_the_scenarios_own(strategy, run):
     assert ("translated" in given.said, "no effect" in given.said) == (strategy is not FEDAVG, False)
 
 
+def test_check_refuses_to_count_operations_as_a_run_does(tiny):
+    tiny |= {"plugins": ["drawn_own_code"], "model": {"kind": "own_code", "brings": "optimizer"}}
+    with pytest.raises(ScenarioError, match="cannot count the operations of a PyTorch model"):
+        dry_run(from_dict(tiny | {"compute": {"kind": "flops", "rate": "1 GFLOP/s"}}))
+
+
+def test_wrong_labels_are_refused_with_an_optimizer(run):
+    faults = [{"kind": "byzantine", "ranks": [0], "attack": {"kind": "label_flip"}}]
+    with pytest.raises(ScenarioError, match="expected a model without optimizer="):
+        run({"optimizer": own.adam_with_decay}, faults=faults)
+
+
 def test_an_optimizer_without_a_translation_is_refused_by_name(run):
     keys = {"loss": own.entropy, "optimizer": lambda net: torch.optim.LBFGS(net.parameters(), max_iter=2)}
     with pytest.raises(ScenarioError, match=r"got torch\.optim\.lbfgs\.LBFGS; it is translated, because strategy"):
@@ -419,7 +433,7 @@ def test_forks_and_a_resume_change_no_bit(name, run, monkeypatch):
 
 def test_workers_make_their_rounds_at_the_same_time(run, monkeypatch, tmp_path):
     def train(net, batches, worker):
-        if worker.round == 2:  # the first call of all runs alone
+        if (worker.round, worker.world_size) == (2, 2):  # no trial; the first call of all runs alone
             (tmp_path / f"in {os.getpid()}").touch()
             for _ in range(200):
                 time.sleep(0.01 * (len([*tmp_path.glob("in *")]) < 2))
@@ -465,10 +479,16 @@ def test_workers_are_spread_over_gpus_with_a_process_for_each(run, monkeypatch):
 @pytest.mark.parametrize("name", ["fedavg", "diloco"])
 def test_real_mode_has_the_same_bits_and_states_after_a_resume(name, run):
     model, changes = STATEFUL[name]
-    changes = changes | PATIENT | {"checkpoint": {"every": "2 steps"}, "evaluate": {"every": "2 steps", "max_rows": 8}}
+    changes = (
+        changes
+        | {"world_size": 2}
+        | PATIENT
+        | {"checkpoint": {"every": "2 steps"}, "evaluate": {"every": "2 steps", "max_rows": 8}}
+    )
     simulated = run(model, **changes, max_steps=4)
     real = psgdsim.resume(run(model, mode="real", **changes, max_steps=2).folder, overrides="max_steps=4")
     assert real.summary["params_sha256"] == simulated.summary["params_sha256"]
     assert real.evals["test_loss"].tolist() == simulated.evals["test_loss"].tolist()
     if name == "fedavg":
-        assert real.client_state(1)["rounds"] == simulated.client_state(1)["rounds"] != []
+        got, expected = ([each.client_state(rank).get("rounds") for rank in range(2)] for each in (real, simulated))
+        assert got == expected != [None, None]

@@ -44,7 +44,8 @@ def steps(network: Network, given: Tensors) -> Tensors:
     """Make one step for each row of sample ids, in place."""
     rate, *settings = given[".descent"].tolist()
     momenta = {name: given[_MOMENTUM + name].to(network.device, copy=True) for name in network.trained if settings[0]}
-    state, losses = split_state(given)[1], []
+    state = split_state(given)[1]
+    losses: list[Tensor] = []
     for ids, seed in zip(to_numpy(given[".ids"]), given[".seeds"].tolist(), strict=True):
         reseed(seed, network.device)
         # Here a later change by `forward` is kept, as in a plain loop; watching each step would cost a seventh.

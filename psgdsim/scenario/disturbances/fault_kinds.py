@@ -449,5 +449,7 @@ def _check_attack(attack: Attack, scenario: Scenario) -> None:
         )
     if attack.relabel is not None and (model.is_correct is None or model.facts.is_language):
         raise ValueError(f"attack: wrong labels need a model that classifies; got {scenario.model.kind!r}")
+    if attack.relabel is not None and model.facts.of_optimizer is not None:
+        raise ValueError("attack: expected a model without optimizer=, whose steps would read the true labels")
     if attack.relabel is not None and strategy.models.is_bitwise:
         raise ValueError(f"attack: with wrong labels, the workers of {scenario.strategy.kind!r} could not decode")
