@@ -162,6 +162,7 @@ def build(text):
         num_ranks=int(world_size),
         counting_ranks=range(int(world_size)),
         is_server_driven=False,
+        keeps_local=False,
         resumed=None,
         start_log=RankLog,
         end_time=lambda reports: max((each.rows[-1]["time"] for each in reports if each.rows), default=0.0),
