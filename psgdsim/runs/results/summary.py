@@ -168,7 +168,8 @@ def _recovery(experiment: Experiment, outcome: Outcome, steps: int, samples: int
         found |= {"committed_samples": history.samples(rows), "efficiency": membership["efficiency"]}
     elif calm is not None and outcome.time:
         usual = count_samples(experiment, calm, steps, max(1, len(outcome.models)))
-        found |= {"committed_samples": samples, "efficiency": samples / outcome.time * calm.time / usual}
+        if usual:  # private rounds may all draw no client
+            found |= {"committed_samples": samples, "efficiency": samples / outcome.time * calm.time / usual}
     if lines := [line for fault in experiment.faults for line in fault.lines()]:
         found["availability"] = [line.removeprefix("availability: ") for line in lines]
     if outcome.restarts is not None:

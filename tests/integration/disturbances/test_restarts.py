@@ -256,3 +256,11 @@ def test_the_table_of_a_sweep_has_the_costs_and_a_timeline_shows_who_trains(tmp_
     bars = plot_timeline(result, ax=Figure().subplots()).collections
     spans = [[tuple(path.get_extents().intervalx) for path in bars[i].get_paths()] for i in (0, 4)]
     assert spans == [[(0, 6.5), (8, 20)], [(4, 6.5)]]
+
+
+def test_a_run_without_samples_has_no_efficiency(tiny, tmp_path):
+    tiny["strategy"] = {"kind": "fedavg", "client_fraction": 0.001, "privacy": {"clip": 1.0, "noise": 2}}
+    tiny["checkpoint"] = {"every": "2 steps", "write_rate": "1 MB/s"}
+    tiny["faults"] = [{"kind": "crash", "rank": 1, "at": "1 ms", "restart_after": "50 ms"}]
+    summary = psgdsim.run(tiny, out=tmp_path / "run").summary
+    assert (summary["status"], summary["samples"], "efficiency" in summary) == ("completed", 0, False)
