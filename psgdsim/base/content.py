@@ -15,6 +15,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, Modul
 from typing import Any, Final
 
 from psgdsim.base.edits import is_users
+from psgdsim.base.generators import is_global_generator
 from psgdsim.base.lazy import np
 from psgdsim.base.sources import top_of
 
@@ -180,15 +181,10 @@ def _details(value: Any) -> list[Any]:
         return [value.co_varnames, value.co_freevars, value.co_exceptiontable]
     if type(value).__name__ in ("custom_jvp", "custom_vjp"):  # jax keeps the rules beside the wrapped function
         return [getattr(value, name, None) for name in ("jvp", "fwd", "bwd")]
-    if type(value).__name__ in ("Random", "RandomState") and not _is_global_generator(value):
+    if type(value).__name__ in ("Random", "RandomState") and not is_global_generator(value):
         with suppress(Exception):
             return _state(value)
     return []
-
-
-def _is_global_generator(value: object) -> bool:
-    homes = {"random": "_inst", "numpy.random.mtrand": "_rand"}
-    return any(getattr(sys.modules.get(module), name, None) is value for module, name in homes.items())
 
 
 def code_names(code: CodeType) -> Iterator[str]:

@@ -7,13 +7,12 @@ are such arrays already, and pass through all functions here. PyTorch is importe
 from __future__ import annotations
 
 import functools
-import sys
 from collections import OrderedDict
 from collections.abc import Callable
-from importlib import import_module
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.tensors import is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.base.xla import host_arrays
 
@@ -96,18 +95,13 @@ def map_leaves(function: Callable[[Any], Any], tree: PyTree) -> PyTree:
     return jax.tree.unflatten(structure, [map_leaves(function, child) for child in children])
 
 
-def is_tensor(leaf: object) -> bool:
-    """Return whether a leaf is one of PyTorch's tensors."""
-    return isinstance(leaf, getattr(sys.modules.get("torch"), "Tensor", ()))
-
-
 def _rebuilt(sequence: Any, children: list[Any]) -> Any:
     return sequence._make(children) if hasattr(sequence, "_make") else type(sequence)(children)
 
 
 def _frozen(leaf: Array) -> Array:
     if is_tensor(leaf):
-        leaf = _as_numpy(leaf)
+        leaf = to_numpy(leaf)
     elif not (isinstance(leaf, np.ndarray) and _may_change(leaf)):
         return leaf
     copy = _copy(leaf)
@@ -143,7 +137,7 @@ def _received(leaf: Array) -> Array:
     if not isinstance(leaf, np.ndarray):
         return leaf
     if type(leaf) is sent_tensor():
-        return _as_tensor(leaf)
+        return tensor_copy(leaf)
     if not leaf.shape:  # frames do not tell numpy's scalars from arrays without axes
         return leaf[()]
     return leaf if leaf.flags.writeable else _copy(leaf)
@@ -157,24 +151,6 @@ def _of_kind(leaf: Array, example: object) -> Array:
     elif not isinstance(leaf, np.ndarray):
         return leaf
     if is_tensor(example):
-        return _as_tensor(leaf)
+        return tensor_copy(leaf)
     copy = np.array(leaf)
     return copy if copy.shape or isinstance(example, np.ndarray) else copy[()]
-
-
-def _as_numpy(tensor: Any) -> Array:
-    import ml_dtypes
-
-    torch = sys.modules["torch"]
-    if tensor.dtype == torch.bfloat16:
-        return tensor.detach().view(torch.int16).numpy(force=True).view(ml_dtypes.bfloat16)
-    return tensor.numpy(force=True)
-
-
-def _as_tensor(array: Array) -> Any:
-    """Return a copy in PyTorch's own memory, whose alignment decides the order in which its kernels add."""
-    torch = import_module("torch")
-    array = np.asarray(array)
-    if array.dtype.name == "bfloat16":
-        return torch.tensor(array.view(np.int16)).view(torch.bfloat16)
-    return torch.tensor(array)

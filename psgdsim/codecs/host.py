@@ -16,9 +16,10 @@ from typing import Any, Final, Literal
 from psgdsim.base import trees
 from psgdsim.base.errors import CodecError, place
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.tensors import is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array, Key, Payload, PyTree
 from psgdsim.codecs.base import Codec
-from psgdsim.codecs.snapshots import Snapshots, is_of, to_numpy, to_tensor
+from psgdsim.codecs.snapshots import Snapshots
 
 METHODS: Final = "encode(self, update) and decode(self, payload, like)"
 
@@ -114,8 +115,8 @@ class HostFunctions:
 
     def _copied(self, tree: PyTree) -> Any:
         def copied(leaf: Any) -> Any:
-            array = np.array(_concrete(leaf), order="C")
-            return to_tensor(array) if self._is_torch else array
+            array = _concrete(leaf)
+            return tensor_copy(array) if self._is_torch else np.array(array, order="C")
 
         return jax.tree.map(lambda leaf: copied(leaf) if hasattr(leaf, "dtype") else leaf, tree)
 
@@ -166,7 +167,7 @@ def _sendable(value: Any) -> Payload:
         return {key: _sendable(value[key]) for key in sorted(value)}
     if isinstance(value, list | tuple):
         return (list if isinstance(value, list) else tuple)(map(_sendable, value))
-    if is_of(value, "torch", "Tensor"):
+    if is_tensor(value):
         value = to_numpy(value)
     if isinstance(value, np.ndarray | np.generic | jax.Array) and value.dtype.kind not in "OSU":
         return np.array(value, order="C")
@@ -179,7 +180,7 @@ def _sendable(value: Any) -> Payload:
 
 def _shaped(update: Any, like: PyTree) -> Any:
     """Return a copy of a decoded update in the dtypes of `like`; numpy often computes in float64."""
-    got = jax.tree.map(lambda leaf: np.asarray(to_numpy(leaf) if is_of(leaf, "torch", "Tensor") else leaf), update)
+    got = jax.tree.map(lambda leaf: np.asarray(to_numpy(leaf) if is_tensor(leaf) else leaf), update)
     found, wanted = ({name: list(leaf.shape) for name, leaf in trees.named_leaves(tree)} for tree in (got, like))
     if found != wanted:
         raise CodecError(f"expected an update with the shapes {wanted}; got {found}")

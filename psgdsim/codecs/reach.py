@@ -10,10 +10,9 @@ from types import CellType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.content import code_names, content_digest, is_library
-from psgdsim.base.lazy import np
+from psgdsim.base.generators import generator_state, global_generators
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.host import HostFunctions
-from psgdsim.codecs.snapshots import global_generators, is_of
 
 MAX_ITEMS: Final = 10_000
 """Larger containers hold data, and are not searched."""
@@ -87,7 +86,7 @@ class Reach:
         if isinstance(value, HostFunctions):  # its object's attributes are the codec's state
             self.has_own_code = True
             return [("", value.make)]
-        if _state(value) is not None:
+        if generator_state(value) is not None:
             self._generators[f"the generator {name!r}"] = value
             return []
         return self._of_object(name, value)
@@ -127,7 +126,7 @@ class Reach:
     def draws(self) -> dict[str, str]:
         """Return a hash of each generator's present state, by its name."""
         shared = {f"{library}'s global generator": each for library, each in global_generators().items()}
-        return {name: content_digest(_state(each)) for name, each in (shared | self._generators).items()}
+        return {name: content_digest(generator_state(each)) for name, each in (shared | self._generators).items()}
 
     def changes(self) -> Iterator[Variable]:
         """Yield the variables that have changed."""
@@ -173,15 +172,3 @@ def _put(holder: Any, key: Any, value: Any) -> None:
         setattr(holder, key, value)
     else:
         holder[key] = value
-
-
-def _state(value: Any) -> Any:
-    """Return the state of a random generator; None for any other value."""
-    if isinstance(value, np.random.Generator):
-        return value.bit_generator.state
-    if is_of(value, "random", "Random"):
-        with suppress(NotImplementedError):  # the system's generator has none
-            return value.getstate()
-    if isinstance(value, np.random.RandomState):
-        return value.get_state(legacy=False)
-    return value.get_state() if is_of(value, "torch", "Generator") else None

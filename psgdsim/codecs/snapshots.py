@@ -17,12 +17,15 @@ from typing import Any, Final
 import msgspec
 
 from psgdsim.base.errors import CodecError
+from psgdsim.base.generators import generator_state, is_global_generator
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.tensors import is_of, is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array
 
 _ATOMS: Final = (type(None), bool, float, str, bytes)
 _MAPPINGS: Final[dict[str, Any]] = {kind.__name__: kind for kind in (dict, OrderedDict, Counter, defaultdict)}
 _COLLECTIONS: Final[dict[str, Any]] = {kind.__name__: kind for kind in (tuple, set, frozenset)}
+_GENERATORS: Final = (("numpy.random", "Generator"), ("numpy.random", "RandomState"), ("random", "Random"))
 _BIT_GENERATORS: Final = ("MT19937", "PCG64", "PCG64DXSM", "Philox", "SFC64")
 
 
@@ -47,41 +50,6 @@ class Snapshots:
         attributes = _Reader(self._constants).read(msgspec.msgpack.decode(snapshot.data))
         vars(self._root).clear()
         vars(self._root).update(attributes)
-
-
-def to_numpy(tensor: Any) -> Any:
-    """Return a tensor as a numpy array, which may share its memory."""
-    import torch
-
-    dense, name = tensor.detach().cpu(), str(tensor.dtype).removeprefix("torch.")
-    if not name.startswith(("bfloat", "float8")):
-        return dense.numpy()
-    return dense.contiguous().reshape(-1).view(torch.uint8).numpy().view(name).reshape(tensor.shape)
-
-
-def to_tensor(array: Any) -> Any:
-    """Return a tensor that shares the memory of a contiguous, writable numpy array."""
-    import torch
-
-    if not array.dtype.name.startswith(("bfloat", "float8")):
-        return torch.from_numpy(array)
-    return torch.from_numpy(array.reshape(-1).view(np.uint8)).view(getattr(torch, array.dtype.name)).view(array.shape)
-
-
-def is_of(value: object, module: str, *kinds: str) -> bool:
-    """Whether a value is of a class of a module, which this does not import."""
-    found = sys.modules.get(module)
-    return found is not None and isinstance(value, tuple(getattr(found, kind) for kind in kinds))
-
-
-def global_generators() -> dict[str, Any]:
-    """Return the generators behind the libraries' random functions, by library; None for one that is not imported."""
-    homes = {
-        "Python": ("random", "_inst"),
-        "numpy": ("numpy.random.mtrand", "_rand"),
-        "PyTorch": ("torch", "default_generator"),
-    }
-    return {library: getattr(sys.modules.get(module), name, None) for library, (module, name) in homes.items()}
 
 
 class _Writer:
@@ -152,14 +120,13 @@ class _Writer:
     def _array(self, value: Any, path: str) -> list[Any] | None:
         if isinstance(value, jax.Array) and not jax.numpy.issubdtype(value.dtype, jax.dtypes.prng_key):
             return ["jax", _written(np.asarray(value))]
-        is_tensor = is_of(value, "torch", "Tensor")
-        if not is_tensor and type(value) is not np.ndarray:
+        if not (is_tensor(value) or type(value) is np.ndarray):
             return None
-        array = to_numpy(value) if is_tensor else value
+        array = to_numpy(value) if is_tensor(value) else value
         if array.dtype.hasobject or array.dtype.names:
             raise CodecError(f"{path}: expected an array of numbers; got the dtype {array.dtype}")
         self._arrays.append((array.ctypes.data, path, array))
-        if not is_tensor:
+        if array is value:
             return ["array", _written(array)]
         is_trained = value.is_leaf and value.requires_grad
         gradient = self._write(value.grad if is_trained else None, f"{path}.grad")
@@ -167,17 +134,13 @@ class _Writer:
         return ["tensor", _written(array), str(value.device), is_parameter, is_trained, gradient]
 
     def _generator(self, value: Any, path: str) -> list[Any] | None:
-        if any(value is each for each in global_generators().values()):
+        state = generator_state(value)
+        if state is None or is_global_generator(value):
             return None
-        if isinstance(value, np.random.Generator):
-            return ["Generator", self._write(value.bit_generator.state, path)]
-        if isinstance(value, np.random.RandomState):
-            return ["RandomState", self._write(value.get_state(legacy=False), path)]
-        if is_of(value, "random", "Random"):
-            return ["Random", self._write(value.getstate(), path)]
-        if is_of(value, "torch", "Generator"):
-            return ["torch.Generator", _written(value.get_state().numpy()), str(value.device)]
-        return None
+        if is_tensor(state):
+            return ["torch.Generator", _written(to_numpy(state)), str(value.device)]
+        kind = next(kind for module, kind in _GENERATORS if is_of(value, module, kind))
+        return [kind, self._write(state, path)]
 
     def _object(self, value: Any, path: str) -> list[Any] | None:
         kind: Any = type(value)
@@ -265,10 +228,10 @@ class _Reader:
             case ["array" | "jax" as kind, array]:
                 return _read_array(array) if kind == "array" else jax.numpy.asarray(_read_array(array))
             case ["tensor", array, device, is_parameter, is_trained, _]:
-                tensor = to_tensor(_read_array(array)).to(device).requires_grad_(is_trained)
+                tensor = tensor_copy(_read_array(array)).to(device).requires_grad_(is_trained)
                 return sys.modules["torch.nn"].Parameter(tensor, is_trained) if is_parameter else tensor
             case ["torch.Generator", state, device]:
-                return sys.modules["torch"].Generator(device).set_state(to_tensor(_read_array(state)))
+                return sys.modules["torch"].Generator(device).set_state(tensor_copy(_read_array(state)))
             case ["Generator" | "RandomState" | "Random" as kind, state]:
                 return _generator(kind, self.read(state))
         return _MAPPINGS[written[0]]()

@@ -11,10 +11,11 @@ import operator
 from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
-from psgdsim.base.copies import frozen, frozen_payload, is_tensor, of_kinds, received, writable
+from psgdsim.base.copies import frozen, frozen_payload, of_kinds, received, writable
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.log import logger
 from psgdsim.base.sources import is_built_in
+from psgdsim.base.tensors import is_tensor
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core.fast_paths import Exchange
 from psgdsim.core.node import ANY, Collective, Kernel, Message, Node, Take

@@ -74,7 +74,9 @@ class BatchSlots:
     """
 
     def __init__(self, sizes: Sequence[int], width: int, offset: int = 0) -> None:
-        self.sizes, self.width, self._offset = np.array(sizes, int), width, offset
+        self.sizes = np.array(sizes, int)
+        self.width = width
+        self._offset = offset
         self.shape, self.dtype = (len(sizes) * width,), np.dtype(np.int32)
 
     def __len__(self) -> int:

@@ -20,8 +20,8 @@ from psgdsim.models.modules import from_nnx as from_nnx
 from psgdsim.models.precision import in_precision as in_precision
 from psgdsim.models.pytorch.hugging_face.model import hugging_face as hugging_face
 from psgdsim.models.pytorch.modules import from_torch as from_torch
-from psgdsim.models.pytorch.rounds import Batches as Batches
-from psgdsim.models.pytorch.rounds import Worker as Worker
+from psgdsim.models.pytorch.worker import Batches as Batches
+from psgdsim.models.pytorch.worker import Worker as Worker
 from psgdsim.models.quadratic import quadratic as quadratic
 from psgdsim.models.resnet import resnet as resnet
 from psgdsim.models.sized import sized as sized

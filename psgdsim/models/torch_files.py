@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from psgdsim.base.errors import listed
 from psgdsim.base.lazy import np
-from psgdsim.models.pytorch.tensors import to_numpy, torch
+from psgdsim.base.tensors import to_numpy
+from psgdsim.models.pytorch.tensors import torch
 
 SUFFIXES: Final = (".pt", ".pth", ".bin", ".ckpt", ".tar")
 """`.tar` is for `checkpoint.pth.tar`, the name in PyTorch's ImageNet example."""

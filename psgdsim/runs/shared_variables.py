@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from psgdsim.base.content import content_digest
 from psgdsim.base.errors import listed
+from psgdsim.base.generators import generator_state, global_generators
 from psgdsim.base.variables import Variables
-from psgdsim.codecs.snapshots import global_generators
 from psgdsim.scenario.experiment import Experiment
 
 
@@ -35,7 +35,7 @@ class SharedVariables:
 
 def _generator_digests() -> dict[str, str]:
     return {
-        library: content_digest(each.getstate() if hasattr(each, "getstate") else each.get_state())
+        library: content_digest(generator_state(each))
         for library, each in global_generators().items()
         if each is not None
     }

@@ -47,7 +47,9 @@ class StreamOrder(SampleOrder):
     """
 
     def __init__(self, lengths: Sequence[Length | None], batch_size: int, accumulation: int = 1) -> None:
-        self.lengths, self.batch_size, self._accumulation = tuple(lengths), batch_size, accumulation
+        self.lengths = tuple(lengths)
+        self.batch_size = batch_size
+        self._accumulation = accumulation
         self._rows = (batch_size * accumulation,) * len(lengths)
 
     @functools.cached_property

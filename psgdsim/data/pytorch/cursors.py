@@ -75,7 +75,9 @@ class Stream:
     """
 
     def __init__(self, name: str, feed: Feed, num_items: int | None, seed: int, recent: Recent) -> None:
-        self.name, self.feed, self.num_items = name, feed, num_items
+        self.name = name
+        self.feed = feed
+        self.num_items = num_items
         self._seed, self._recent = seed, recent
         # By process and `is_evaluation`. A fork must neither use nor free the cursors of its parent, which may have
         # threads, connections or the processes of a DataLoader.

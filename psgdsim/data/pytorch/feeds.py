@@ -137,7 +137,8 @@ class Dealt(Feed):
     """An iterable of samples, of which share i gets those at i, i + `num_shares`, ...; an item has a batch for each."""
 
     def __init__(self, samples: Any, num_shares: int, batch_size: int, collate: Collate, *, drop_last: bool) -> None:
-        self._samples, self._collate, self.num_shares = samples, collate, num_shares
+        self._samples, self._collate = samples, collate
+        self.num_shares = num_shares
         self._full = num_shares * batch_size
         self._least = self._full if drop_last else num_shares
 

@@ -78,7 +78,9 @@ class _Opening:
     """Builds the data set of some streams for one scenario."""
 
     def __init__(self, given: Streams, seed: int, demand: Demand) -> None:
-        self._given, self._seed, self._demand = given, seed, demand
+        self._given = given
+        self._seed = seed
+        self._demand = demand
         self._source, self._recent = Source(), Recent()
         self._batch_size = _batch_size(demand)
         self._most = demand.evaluated_rows or MAX_STREAMED

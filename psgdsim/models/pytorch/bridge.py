@@ -9,12 +9,13 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.tensors import to_numpy
 from psgdsim.base.types import Array, Key, Params
 from psgdsim.models.base import seed_of, split_state
 from psgdsim.models.host import Call, Host
 from psgdsim.models.pytorch.calls import ROWS
 from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.tensors import to_numpy, torch
+from psgdsim.models.pytorch.tensors import torch
 
 Arrays = dict[str, Any]
 

@@ -72,7 +72,7 @@ def prepared(
             network.tune(model.setup.tuning)
             _check_parameters(network)
             if isinstance(network, WithOwnLoss):
-                network.check_gradient()
+                network.try_training()
             else:
                 model = fit(model, network)
                 _check_outputs(model, network)

@@ -11,12 +11,13 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
+from psgdsim.base.tensors import to_numpy
 from psgdsim.base.types import Descent, Params
 from psgdsim.models.base import Direct, split_state
 from psgdsim.models.host import Call, Host, read_only
 from psgdsim.models.pytorch.devices import reseed
 from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.tensors import Tensor, Tensors, like, to_numpy, torch
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, like, torch
 
 GRADIENT: Final = "gradient of samples"
 STEPS: Final = "steps"

@@ -21,8 +21,8 @@ from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.own_loss import Evaluate, Loss, WithOwnLoss
 from psgdsim.models.pytorch.own_optimizer import MakeOptimizer
 from psgdsim.models.pytorch.own_training import WithOwnTraining
-from psgdsim.models.pytorch.rounds import Train
 from psgdsim.models.pytorch.tensors import to_tensor, torch
+from psgdsim.models.pytorch.worker import Train
 from psgdsim.models.tuning import listed
 
 

@@ -11,12 +11,13 @@ from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
+from psgdsim.base.tensors import to_numpy
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Problem
 from psgdsim.models.pytorch import devices, masks
 from psgdsim.models.pytorch.changes import Watch, changed_in_training
-from psgdsim.models.pytorch.rounds import Round
-from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, like, to_numpy, to_tensor, torch
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, like, to_tensor, torch
+from psgdsim.models.pytorch.worker import Round
 from psgdsim.models.tuning import Lora, Tuning, dotted, listed, matching
 
 _RANDOM_FACTORS: Final = (".lora_a", ".lora_A.weight", ".lora_embedding_B")

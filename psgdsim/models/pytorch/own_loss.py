@@ -10,6 +10,7 @@ from typing import Any, Final
 from psgdsim.base import rng
 from psgdsim.base.errors import nearest
 from psgdsim.base.lazy import np
+from psgdsim.base.tensors import to_numpy
 from psgdsim.models.base import OwnLoss, Problem
 from psgdsim.models.host import Call, Host, read_only
 from psgdsim.models.pytorch import devices
@@ -17,8 +18,8 @@ from psgdsim.models.pytorch.calls import ROWS, SPLIT_SCORES
 from psgdsim.models.pytorch.changes import swapped
 from psgdsim.models.pytorch.losses import IGNORED
 from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.rounds import Batches, lent
-from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, number_of, to_numpy, to_tensor, torch
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, number_of, to_tensor, torch
+from psgdsim.models.pytorch.worker import Batches, lent
 
 Loss = Callable[[Any, Any], Any]
 """`(module, batch) -> loss`, or a mapping with `loss` and further numbers."""
@@ -58,7 +59,9 @@ class WithOwnLoss(Network):
         evaluate: Evaluate | None = None,
         changing: Sequence[str] = (),
     ) -> None:
-        self._loss, self.evaluate, self.goals, self.rows = loss, evaluate, dict(goals), len(problem.inputs)
+        self._loss, self.evaluate = loss, evaluate
+        self.goals = dict(goals)
+        self.rows = len(problem.inputs)
         self.samples = to_tensor(problem.inputs), to_tensor(problem.targets)
         self._needs_gradients = self._needs_training = self.needs_full_batches = False
         self.reports_loss = True
@@ -122,7 +125,7 @@ class WithOwnLoss(Network):
         with torch.set_grad_enabled(self._needs_gradients or torch.is_grad_enabled()):
             return self._values(*self.samples, is_training=is_training or self._needs_training)["loss"]
 
-    def check_gradient(self) -> None:
+    def try_training(self) -> None:
         """Raise `ValueError` unless the loss depends on a trained parameter."""
         self._evaluated(*self.samples)  # `weights` may have undone an initialisation from data, as in ActNorm
         with torch.enable_grad(), self.holding({}):
@@ -166,7 +169,7 @@ class WithOwnLoss(Network):
         assert self.evaluate is not None
         parts = np.split(np.arange(len(inputs)), range(self.rows, len(inputs), self.rows))
         batches = Batches(parts, lambda ids: self.batch(inputs[ids], targets[ids]), num_samples)
-        with lent(self, is_training=False):
+        with lent(self.module, is_training=False):
             found = self.evaluate(self.module, batches)
         if not isinstance(found, Mapping):
             got = "None" if found is None else f"a {type(found).__name__}"

@@ -11,8 +11,8 @@ from psgdsim.base.errors import shown
 from psgdsim.base.signatures import num_required
 from psgdsim.models.base import Turn
 from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.rounds import Batches, Round, Worker
 from psgdsim.models.pytorch.tensors import Tensor, torch
+from psgdsim.models.pytorch.worker import Batches, Round, Worker
 
 MakeOptimizer = Callable[..., Any]
 """`(module)` or `(module, learning_rate)` -> an optimizer, or a pair of it and its scheduler."""

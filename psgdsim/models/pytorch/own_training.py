@@ -13,8 +13,8 @@ from psgdsim.models.pytorch import worker_state
 from psgdsim.models.pytorch.changes import swapped
 from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.own_loss import WithOwnLoss
-from psgdsim.models.pytorch.rounds import Batches, Train, Worker, frozen_copy, lent
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
+from psgdsim.models.pytorch.worker import Batches, Train, Worker, frozen_copy, lent
 
 PROBE: Final = Turn(rank=0, world_size=1, round=1, serial=0, learning_rate=0.01)
 """The first round with which the function is tried before a run."""
@@ -83,7 +83,7 @@ class WithOwnTraining(WithOwnLoss):
         turn = self._trial._replace(num_samples=self.rows, total_samples=self.rows)
         state = worker_state.unpacked(self._state, self.device)
         worker = Worker(turn, state, lambda: frozen_copy(self.module, before))
-        with swapped(trained, torch.clone), lent(self):
+        with swapped(trained, torch.clone), lent(self.module):
             self._train(self.module, batches, worker)
             is_same = all(torch.equal(each, before[id(each)]) for each in trained)
             doubts = [NO_BATCH] * (not batches.taken) + [NO_CHANGE] * is_same
@@ -91,7 +91,7 @@ class WithOwnTraining(WithOwnLoss):
             starts = torch.cat([each.detach().flatten()[:1024].float() for each in trained])
             return starts, worker_state.packed(worker.state)
 
-    def check_gradient(self) -> None:
+    def try_training(self) -> None:
         """Make the first trial round, so that later ones are second rounds: those read what a first one has kept."""
         variables = Variables(self._train)
         with contextlib.suppress(Exception), computing(0), self.holding({}):

@@ -21,16 +21,6 @@ ALIGNMENT: Final = 64
 """That of PyTorch's own tensors [byte]; its kernels may add in another order at other addresses."""
 
 
-def to_numpy(tensor: Tensor) -> Any:
-    """Return a tensor as a numpy array, without a copy if it is on the CPU."""
-    import ml_dtypes
-
-    tensor = tensor.detach().cpu()
-    return (
-        tensor.view(torch.int16).numpy().view(ml_dtypes.bfloat16) if tensor.dtype == torch.bfloat16 else tensor.numpy()
-    )
-
-
 def to_tensor(array: Any) -> Tensor:
     """Return a copy of an array as a tensor; floats that numpy lacks become float32."""
     array = np.asarray(array)

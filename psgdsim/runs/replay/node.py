@@ -119,8 +119,12 @@ class ReplayNode(Node):
     def __init__(
         self, experiment: Experiment, rank: int, incarnation: int, entries: Iterator[Entry], post: Post
     ) -> None:
-        self.rank, self.world_size, self.num_servers = rank, experiment.world_size, experiment.strategy.num_servers
-        self.incarnation, self._entries, self._post = incarnation, entries, post
+        self.rank = rank
+        self.world_size = experiment.world_size
+        self.num_servers = experiment.strategy.num_servers
+        self.incarnation = incarnation
+        self._entries = entries
+        self._post = post
         self.upcoming = next(entries, None)
         self.waiting: dict[int, Strand] = {}
         self.step = experiment.task.first_step - 1 if rank in experiment.counting_ranks else 0
@@ -303,7 +307,8 @@ class ReplayNode(Node):
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         """End a step; return whether the run continued."""
-        self.step, self.models, self.state = step, models, state
+        self.step = step
+        self.models, self.state = models, state
         return bool(await _answered("checkpoint"))
 
     async def is_last(self, step: int) -> bool:  # noqa: ARG002 - in the record

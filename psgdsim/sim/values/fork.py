@@ -190,7 +190,8 @@ def _aligned(nbytes: int) -> int:
 
 def serve(compute: Callable[[Call], None], files: Sequence[int]) -> NoReturn:
     """Make calls until the pipe is closed; the files are the pipe and the two shared memories."""
-    pipe, shared, sized = Connection(files[0]), _Shared(files[1]), _Shared(files[2])
+    pipe = Connection(files[0])
+    shared, sized = map(_Shared, files[1:])
     code = 1
     try:
         gc.freeze()  # jax's objects must not be freed here

@@ -155,7 +155,9 @@ class Trainer:
     async def _own_round(self, state: TrainState, steps: int, staleness: int) -> TrainState:
         """Make the steps with the model's own code; they have one row in `steps.csv`."""
         assert self._own is not None
-        node, blocks, number = self._node, self._task.blocks(self._node.world_size), next(self._counts)
+        node = self._node
+        blocks = self._task.blocks(node.world_size)
+        number = next(self._counts)
         batches = [blocks.ids(self.step + i, node.rank) for i in range(1, steps + 1)]
         self.step += steps
         values, state = await self._own.train(state, batches, number, serial=self.step)

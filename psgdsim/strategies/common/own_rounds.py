@@ -45,7 +45,8 @@ class OwnRounds:
         own = task.model.own_round
         if own is None:
             raise StrategyError("OwnRounds: expected a model with train=, and a strategy with between_steps=None")
-        self._node, self._task, self._own = node, task, own
+        self._node, self._task = node, task
+        self._own = own
         self.is_optimizer = own.is_optimizer
         self._rank = node.view.members[node.rank]
         self._trained: int | None = None  # in lock step, the last step whose batch has been used

@@ -138,10 +138,7 @@ class Clients:
             position: as in `Call`; None for a client that has done a complete call for every earlier serial.
         """
         if isinstance(streams := task.blocks(world_size), StreamOrder):
-            length = streams.lengths[client]
-            first = (serial - 1) * self._in_batches(streams, client, self.full_work) if position is None else position
-            positions = range(first, first + self.num_batches(task.seed, streams, client, serial))
-            return [(each // length.batches if length else 0, streams.batch(client, each)) for each in positions]
+            return self._of_stream(task.seed, streams, client, serial, position)
         shard = task.blocks(world_size).shard(client)
         batch, samples = self.epoch(task, world_size, client)
         work = self.work_done(task.seed, client, serial)
@@ -154,6 +151,14 @@ class Clients:
                     yield epoch, order[start : start + batch]
 
         return list(itertools.islice(endless(), num_steps))
+
+    def _of_stream(
+        self, seed: int, streams: StreamOrder, client: int, serial: int, position: int | None
+    ) -> list[tuple[int, np.ndarray]]:
+        length = streams.lengths[client]
+        first = (serial - 1) * self._in_batches(streams, client, self.full_work) if position is None else position
+        positions = range(first, first + self.num_batches(seed, streams, client, serial))
+        return [(each // length.batches if length else 0, streams.batch(client, each)) for each in positions]
 
     def num_batches(self, seed: int, streams: StreamOrder, client: int, serial: int) -> int:
         """Return the number of batches that a call takes from a client's stream."""

@@ -156,7 +156,8 @@ def _steps(
 
 def _in_pytorch(task: Task, kernel: Kernel) -> Kernel:
     """Return the kernel of `_steps`; where PyTorch can make the same steps, they are one call of it."""
-    direct, descent, schedule = task.direct, task.optimizer.descent, task.optimizer.schedule
+    direct = task.direct
+    descent, schedule = task.optimizer.descent, task.optimizer.schedule
     if direct is None or descent is None or task.accumulation > 1:
         return kernel
     if any(leaf.dtype != np.float32 for leaf in jax.tree.leaves(task.backward.shapes)):

@@ -161,7 +161,9 @@ class DelayedNesterov(Stateful):
     async def start(self, node: Node, params: Params) -> None:
         """Start from these parameters."""
         zeros = await node.compute(ZEROS, params)
-        self.params, self.version, self._buffers = params, 0, (zeros, zeros)
+        self.params = params
+        self.version = 0
+        self._buffers = zeros, zeros
 
     async def apply(self, node: Node, change: PyTree) -> None:
         """Apply a worker's update."""
@@ -180,8 +182,11 @@ class AsyncServer(Stateful):
     def __init__(
         self, node: Node, task: Task, workers: Workers, model: DelayedNesterov, pace: Pace, grace: float | None
     ) -> None:
-        self._node, self._task, self._workers = node, task, workers
-        self._model, self._pace, self._grace = model, pace, grace
+        self._node, self._task = node, task
+        self._workers = workers
+        self._model = model
+        self._pace = pace
+        self._grace = grace
         self._counts = StepCounts(node, task, workers.ranks)
         self._versions: dict[int, int] = {}  # the model version last sent to each member
 

@@ -126,7 +126,10 @@ class _Region:
     """The program of a region's first rank: its server, and one of its workers."""
 
     def __init__(self, node: Node, task: Task, ranks: range, plan: _Plan, model: DelayedNesterov) -> None:
-        self._node, self._task, self._ranks, self._plan, self._model = node, task, ranks, plan, model
+        self._node, self._task = node, task
+        self._ranks = ranks
+        self._plan = plan
+        self._model = model
         self._member, self._trainer = Member(node), Trainer(node, task, task.first_step - 1)
         self._changes = 0  # since the last merge
         self._progress = 0  # the run's step count in the global server's last reply
@@ -147,7 +150,9 @@ class _Region:
 
     async def _serve(self, rank: int) -> None:
         """Assign rounds to one worker until the run ends."""
-        node, model, plan, staleness = self._node, self._model, self._plan, 0
+        node, model = self._node, self._model
+        plan = self._plan
+        staleness = 0
         while not self._is_over:
             steps, version = self._pace.steps(rank), model.version
             order = model.params, steps, self._step, staleness
@@ -209,4 +214,6 @@ class _Region:
         _, params, _, _, progress, _ = answer
         self._merged = await self._node.compute(MERGE, params, self._model.params, self._plan.merge_weight)
         self._model.params, self._progress = self._merged, progress
-        self._changes, self._steps, self._exchange = 0, self._steps - steps, None
+        self._changes = 0
+        self._steps -= steps
+        self._exchange = None

@@ -210,13 +210,16 @@ class _Worker(Stateful):
     )
 
     def __init__(self, node: Node, task: Task, rounds: Rounds, outer: OuterStep) -> None:
-        self._node, self._task, self._rounds, self._outer = node, task, rounds, outer
+        self._node, self._task = node, task
+        self._rounds = rounds
+        self._outer = outer
         self._blocks = task.blocks(node.world_size)
         self._own = None if task.model.own_round is None else OwnRounds(node, task)
 
     async def run(self) -> None:
         """Train until the run ends."""
-        node, task, rounds = self._node, self._task, self._rounds
+        node, task = self._node, self._task
+        rounds = self._rounds
         self._state = await node.compute(task.init, 0, None)
         self._fresh = self._state.opt_state
         self._average_gradients = await rounds.reducer.start(node, task, self._state.params)
@@ -228,7 +231,8 @@ class _Worker(Stateful):
                 return
 
     async def _step(self, step: int) -> None:
-        node, task, rounds = self._node, self._task, self._rounds
+        node, task = self._node, self._task
+        rounds = self._rounds
         ids = self._blocks.ids(step, node.rank)
         if step <= rounds.post_local:
             loss, gradient = await own_gradient(node, task, self._state.params, ids, step)
@@ -275,7 +279,8 @@ class _Worker(Stateful):
 
     async def _outer_step(self, change: PyTree) -> Synced:
         """Run the outer step. Model state is only averaged, because momentum could make variances negative."""
-        node, task, before = self._node, self._task, self._synced
+        node, task = self._node, self._task
+        before = self._synced
         if not task.model.has_shared_state:
             return await self._outer(node, task, self._state, before, change)
         start, model, moved = await node.compute(WITHOUT_STATE, before.start, before.model, change)

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
+from psgdsim.base.tensors import to_numpy
 from psgdsim.models import hub, weights
 from psgdsim.models.pytorch.hugging_face.adapters import name_in_file
 from psgdsim.models.pytorch.hugging_face.loading import collecting, peft, transformers
 from psgdsim.models.pytorch.hugging_face.tokenizer import check_tokenizer, ends_of_answers, save_tokenizer
-from psgdsim.models.pytorch.tensors import Tensor, to_numpy, to_tensor, torch
+from psgdsim.models.pytorch.tensors import Tensor, to_tensor, torch
 
 if TYPE_CHECKING:
     from psgdsim.models.pytorch.hugging_face.network import Pretrained

@@ -1,0 +1,136 @@
+"""What a user's `train` function gets: the batches, the worker, and the module on loan."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import functools
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final, NoReturn
+
+from psgdsim.base.lazy import np
+from psgdsim.models.base import Turn
+from psgdsim.models.pytorch.tensors import Tensor, torch
+
+_ONLY_A_LENGTH: Final = "batches.dataset has only a length: iterate over batches, or index your own list by worker.rank"
+
+
+class Samples:
+    """Stands for a `Dataset` of which only the length is known."""
+
+    def __init__(self, num: int) -> None:
+        self._num = num
+
+    def __len__(self) -> int:
+        return self._num
+
+    def __getitem__(self, index: Any) -> NoReturn:
+        raise TypeError(_ONLY_A_LENGTH)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(_ONLY_A_LENGTH)
+
+
+class Batches:
+    """The batches of a round or of a split. Like a `DataLoader`, it has a length, and may be iterated several times.
+
+    Each pass has the same samples in the same order, and draws their random transforms anew.
+
+    Attributes:
+        dataset: has the length of the worker's data or of the split, for code that asks for `len(loader.dataset)`.
+            For a stream without a length, it counts the samples of these batches.
+        batch_size: the size of the first batch.
+        taken: the size of each batch that has been taken so far.
+    """
+
+    def __init__(self, ids: Sequence[np.ndarray], read: Callable[[np.ndarray], Any], num_samples: int = 0) -> None:
+        self._ids, self._read = ids, read
+        self.dataset = Samples(num_samples or len(np.unique(np.concatenate(ids))))
+        self.batch_size = len(ids[0])
+        self.taken: list[int] = []
+
+    def __len__(self) -> int:
+        return len(self._ids)
+
+    def __iter__(self) -> Iterator[Any]:
+        for ids in self._ids:
+            self.taken.append(len(ids))
+            yield self._read(ids)
+
+
+class Worker:
+    """The worker that a `train` function runs on.
+
+    Attributes:
+        rank: its rank, from 0.
+        world_size: the number of workers, with those that are lost.
+        round: the round, from 1. With an asynchronous server, it is the server's step.
+        learning_rate: the scenario's, with the factor of its schedule at the start of the round.
+        num_samples: the size of its data; None for a stream without a length.
+        total_samples: the size of all workers' data, or None.
+        state: a dict that is kept between this worker's rounds, and saved with the run. It takes tensors, numpy
+            arrays, numbers and texts, also in dicts, lists and tuples; for a module or an optimizer, keep its
+            `state_dict()`.
+    """
+
+    __slots__ = ("_received", "learning_rate", "num_samples", "rank", "round", "state", "total_samples", "world_size")
+
+    def __init__(self, turn: Turn, state: dict[Any, Any], received: Callable[[], Any]) -> None:
+        self.rank, self.world_size = turn.rank, turn.world_size
+        self.round = turn.round
+        self.learning_rate = turn.learning_rate
+        self.num_samples, self.total_samples = turn.num_samples or None, turn.total_samples or None
+        self.state = state
+        self._received = functools.cache(received)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name not in self.__slots__:
+            raise AttributeError(f"worker.{name} cannot be set: keep it in worker.state[{name!r}]")
+        object.__setattr__(self, name, value)
+
+    @property
+    def start(self) -> Any:
+        """The model that the round began with: a copy of the module, frozen and in eval mode."""
+        return self._received()
+
+
+Train = Callable[[Any, Batches, Worker], Any]
+"""`(module, batches, worker)` -> a dict of numbers, the loss, or None."""
+
+Round = Callable[[Batches, Worker, Turn], Any]
+"""A `Train` for the module of a network."""
+
+
+def frozen_copy(module: Any, contents: Mapping[int, Tensor]) -> Any:
+    """Return a frozen copy of a module in eval mode, with other contents for some tensors, by their `id`."""
+    copies = {key: data.clone() for key, data in contents.items()}
+    for each in module.parameters():
+        copies[id(each)] = torch.nn.Parameter(copies.get(id(each), each.data), requires_grad=False)
+    results = (each for layer in module.modules() for each in vars(layer).values() if torch.is_tensor(each))
+    copies |= {id(each): each.detach() for each in results if not each.is_leaf}
+    return copy.deepcopy(module, copies).eval()
+
+
+@contextlib.contextmanager
+def lent(module: Any, *, is_training: bool = True) -> Iterator[None]:
+    """Lend a module to a user's function; its flags and gradients must not reach the next worker.
+
+    Raises:
+        ValueError: the function has replaced a parameter.
+    """
+    parameters = dict(module.named_parameters())
+    flags = [each.requires_grad for each in parameters.values()]
+    module.train(is_training)
+    try:
+        with torch.enable_grad():
+            yield
+    finally:
+        module.train(is_training)
+        for parameter, flag in zip(parameters.values(), flags, strict=True):
+            parameter.requires_grad, parameter.grad = flag, None
+    for name, parameter in module.named_parameters():
+        if parameters.get(name) is not parameter:
+            raise ValueError(
+                f"the function has put a new parameter {name!r} into the module, which all workers share: change the "
+                "values with load_state_dict or copy_, and keep a worker's own tensors in worker.state"
+            )
