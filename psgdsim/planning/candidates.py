@@ -10,7 +10,7 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.planning.large_models import compressed_alike
 from psgdsim.planning.methods import Variant, merged, of_sweep
-from psgdsim.planning.shortlist import Entry, entries, is_federated
+from psgdsim.planning.shortlist import ONE_STEP, Entry, entries, is_federated
 from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.scenario import Scenario
@@ -58,7 +58,7 @@ class Candidates:
         self.left_out: dict[str, str] = {}
         self.notes: list[str] = []
         self._inherited = self._own_keys()
-        first, *others = entries(base, int(experiment.task.schedule.last_step))
+        first, *others = self._entries()
         overlap = {key: value for key, value in self._overlap(first).items() if key not in self._inherited}
         self._inherited = overlap | self._inherited
         found = [self._variant(first)]
@@ -82,6 +82,31 @@ class Candidates:
         except PsgdsimError:
             return None
 
+    def _entries(self) -> list[Entry]:
+        """Return the shortlist; if the model's own code refuses the baseline, only the methods with whole rounds."""
+        task = self._experiment.task
+        found = entries(self._base, int(task.schedule.last_step))
+        if task.model.own_round is None or is_federated(self._base) or self._can_run(found[0]):
+            return found
+        refused = [each for each in found if self._acts_between_steps(each)]
+        self.left_out |= {each.method: "the model's own code needs whole rounds of local steps" for each in refused}
+        return [ONE_STEP, *(each for each in found if each not in refused)]
+
+    def _acts_between_steps(self, entry: Entry) -> bool:
+        found = self._read(_setting(entry))
+        return found is not None and found.strategy.build().steps.between_steps is not None
+
+    def _can_run(self, entry: Entry) -> bool:
+        from psgdsim.sim.refusals import check_simulated
+
+        if (found := self._read(_setting(entry))) is None:
+            return False
+        try:
+            check_simulated(build(found, is_timed=False))
+        except PsgdsimError:
+            return False
+        return True
+
     def _own_keys(self) -> dict[str, Any]:
         """Return the keys of the scenario's strategy that another one may inherit."""
         spec = self._base.strategy
@@ -94,17 +119,11 @@ class Candidates:
 
     def _overlap(self, baseline: Entry) -> dict[str, Any]:
         """Return the keys with which a large model's gradients are sent during the backward pass."""
-        from psgdsim.sim.refusals import check_simulated
-
         if sum(self._experiment.clock_task.backward.leaf_nbytes) <= BUCKET:
             return {}
         for keys in _OVERLAP:
-            try:
-                if found := self._read(_setting(baseline._replace(strategy={**baseline.strategy, **keys}))):
-                    check_simulated(build(found, is_timed=False))
-                    return keys
-            except PsgdsimError:
-                continue
+            if self._can_run(baseline._replace(strategy={**baseline.strategy, **keys})):
+                return keys
         return {}
 
     def _has_required_keys(self, entry: Entry) -> bool:

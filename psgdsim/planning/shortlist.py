@@ -30,6 +30,10 @@ class Entry(NamedTuple):
     more: Mapping[str, Any] = {}
 
 
+ONE_STEP: Final = Entry("one-step local SGD", {"kind": "local_sgd", "period": 1})
+"""The baseline for a model whose own training code rules out all-reduce."""
+
+
 def entries(base: Scenario, steps: int) -> list[Entry]:
     """Return the shortlist for a scenario and its number of steps; the first entry is the baseline."""
     return list(_federated(base) if is_federated(base) else _usual(base, steps))
