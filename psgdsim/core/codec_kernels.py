@@ -221,11 +221,12 @@ class Coding:
                 )
             return update, after
 
-        decode = uncompiled(decode) if self.codec.is_on_host else jit_of(self.codec, decode)
+        decode = _on_zeros(uncompiled(decode)) if self.codec.is_on_host else jit_of(self.codec, decode)
         unpack = self.codec.unpack
         if unpack is None:
             if not self.codec.is_identity:
-                return Kernel("decode", decode, "codec", timed=DECODED, has_template=True)
+                template: Any = "unread" if self.codec.is_on_host else True
+                return Kernel("decode", decode, "codec", timed=DECODED, has_template=template)
 
             def forward(payload: Payload, state: Any, like: PyTree) -> Any:
                 return (payload, state) if _look_alike(payload, like) else NotImplemented
@@ -264,6 +265,15 @@ def _has_nonfinite(payload: Payload) -> Any:
     """Return whether a payload contains a non-finite float."""
     floats = [leaf for leaf in jax.tree.leaves(payload) if jnp.issubdtype(leaf.dtype, jnp.floating)]
     return jnp.any(jnp.stack([~jnp.isfinite(leaf).all() for leaf in floats])) if floats else jnp.bool_(False)
+
+
+def _on_zeros(decode: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a decoder that cannot read its template, so that all receivers of a message get the same result."""
+
+    def zeros(leaf: Any) -> Any:
+        return np.zeros(leaf.shape, leaf.dtype)
+
+    return lambda payload, state, like: decode(payload, state, jax.tree.map(zeros, like))
 
 
 def _is_finite(payload: Payload) -> bool:

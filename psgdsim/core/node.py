@@ -64,7 +64,7 @@ class Kernel:
         timed: for a codec: the indices of the arguments whose bytes take time, none for a kernel that codes nothing;
             None for the larger of all arguments and the result.
         has_template: whether its last argument is meant to give only shapes and dtypes, so that a simulation may share
-            one result among ranks that differ only in that argument.
+            one result among ranks that differ only in that argument. A trace must confirm that, unless it is `unread`.
         chained: for a `gradient` kernel `(state, *inputs) -> (number, state)`: `(state, [inputs, ...]) -> (numbers,
             state)`, several consecutive calls with the same bits. A simulation then defers calls to compute them at
             once.
@@ -93,7 +93,7 @@ class Kernel:
     forwards: tuple[int, ...] | None = None
     on_host: Callable[..., Any] | None = None
     timed: tuple[int, ...] | None = None
-    has_template: bool = False
+    has_template: bool | Literal["unread"] = False
     chained: Callable[..., Any] | None = None
     donating: Callable[..., Any] | None = None
     is_reduction: bool = False

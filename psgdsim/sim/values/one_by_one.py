@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import operator
 import weakref
 from collections import deque
@@ -23,9 +24,12 @@ MAX_MISSES: Final = 256
 NUM_KEPT: Final = 2
 """The number of a kernel's latest results that are kept alive, in case another rank is about to repeat the call."""
 
-MOST_KEPT: Final = 64
+MOST_KEPT: Final = MAX_MISSES
 KEPT_NBYTES: Final = 2 << 20
 """The maximum number and total size [byte] of kept results of a decoder, which each rank calls once per sender."""
+
+UNCOMPILED_NBYTES: Final = 256 << 20
+"""That size for a decoder on the host, whose calls take longer."""
 
 MOST_KNOWN: Final = 1024
 """At this many cached calls, or twice as many as after the last purge, those that cannot recur are purged."""
@@ -98,6 +102,8 @@ class Known:
         objects: list[Leaf] = []
         if self._has_hit or self._num_missed < MAX_MISSES:
             key, objects = self._key(leaves, tree)
+        else:
+            self._kept.clear()
         call = self._calls.get(key)
         if call is not None:
             known = call.result_of(objects)
@@ -134,14 +140,23 @@ class Known:
         if tree in self._num_unused:
             return self._num_unused[tree]
         num: int = tree.children()[-1].num_leaves
-        traced = trace(self._kernel, tree, leaves)
-        if traced is None or any(place >= len(leaves) - num for place in traced.dynamic):
+        num_fitting = self._num_fitting(leaves, tree, len(leaves) - num)
+        if num_fitting is None:
             num = 0
         elif self._kernel.kind == "codec":
-            num_fitting = KEPT_NBYTES // max(1, traced.nbytes)
             self._kept = deque(maxlen=min(MOST_KEPT, max(NUM_KEPT, num_fitting)))
         self._num_unused[tree] = num
         return num
+
+    def _num_fitting(self, leaves: list[Leaf], tree: TreeDef, first: int) -> int | None:
+        """Return how many results memory allows; None if they may depend on the template, from leaf `first` on."""
+        if self._kernel.has_template == "unread":
+            nbytes: int = sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in leaves[first:])
+            return UNCOMPILED_NBYTES // max(1, nbytes)
+        traced = trace(self._kernel, tree, leaves)
+        if traced is None or any(place >= first for place in traced.dynamic):
+            return None
+        return KEPT_NBYTES // max(1, traced.nbytes)
 
     def _run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
         """Run the kernel; return the leaves of its result, with handles for arrays, and its structure."""

@@ -7,6 +7,7 @@ import pytest
 
 import psgdsim
 from psgdsim.codecs import Codec, flat, on_host, register_codec, stateless
+from psgdsim.codecs.host import HostFunctions
 from psgdsim.errors import ScenarioError
 
 SPARSE = {"kind": "numpy_sparse"}
@@ -65,6 +66,14 @@ def test_top_k_in_numpy_has_the_values_and_bytes_of_the_built_in_one(base, chang
     )
     if "algorithm" not in changes["strategy"]:  # there, parts in lists have longer headers than stacked ones
         assert own.summary["bytes"] == ours.summary["bytes"]
+
+
+@pytest.mark.parametrize("num", [3, 66])
+def test_a_simulation_decodes_a_broadcast_message_once_for_all_receivers(num, base, monkeypatch):
+    calls, call = [], HostFunctions._call
+    monkeypatch.setattr(HostFunctions, "_call", lambda self, name, *more: calls.append(name) or call(self, name, *more))
+    psgdsim.run(base | {"world_size": num, "batch_size": 1, "max_steps": 1, "trace": "off"})
+    assert num <= calls.count("decode") < num + 5  # a few are checks before the run
 
 
 @pytest.mark.parametrize(
