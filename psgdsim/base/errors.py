@@ -259,7 +259,7 @@ def of_program(error: BaseException, where: str) -> Exception:
         return type(error)(told(error)).with_traceback(error.__traceback__)
     if isinstance(error, PsgdsimError):
         return error
-    wrapped = StrategyError(f"{where}: {told(error)}")
+    wrapped = StrategyError(f"{where}: {told(error)}" if where else told(error))
     wrapped.__cause__ = error
     return wrapped
 

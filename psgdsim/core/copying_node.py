@@ -12,6 +12,7 @@ from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
 from psgdsim.base.copies import frozen, frozen_payload, of_kinds, received, writable
+from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.log import logger
 from psgdsim.base.sources import is_built_in
@@ -48,6 +49,8 @@ class CopyingNode(WrappedNode):
     # --- values -----------------------------------------------------------------------------------------------
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
+        if kernel.is_mapped and arguments:
+            _check_list(f"task.{kernel.name}", arguments[0])
         if kernel.as_impure is not None:
             return await self._node.compute(kernel.as_impure, *arguments)
         return await self._node.compute(kernel, *frozen(arguments))
@@ -114,6 +117,7 @@ class CopyingNode(WrappedNode):
         return state if saved is state else of_kinds(saved, state)
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
+        _check_list("node.checkpoint", models)
         if self._must_restore:
             self._warn_of_unused(step, state)
         return await self._node.checkpoint(integer(step), frozen(models), frozen(state))
@@ -146,6 +150,11 @@ def integer(number: Any) -> Any:
 def integers(numbers: Any) -> Any:
     """Return a collection of ranks as a list of Python's integers; a range stays, because groups search it faster."""
     return numbers if isinstance(numbers, range) else [integer(number) for number in numbers]
+
+
+def _check_list(where: str, models: Any) -> None:
+    if isinstance(models, Mapping):
+        raise ProgramError(f"{where}: expected a list of models; got a dict: write [params]")
 
 
 def _is_immutable(tree: PyTree) -> bool:

@@ -16,6 +16,7 @@ from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import jit_of
 from psgdsim.core.metrics.base import PROBLEM, WORKERS, ModelView, Row
 from psgdsim.core.metrics.measures import Measures, MetricFailed, Predictions, blamed
+from psgdsim.core.wrong_models import blaming_params
 from psgdsim.data.base import Dataset
 from psgdsim.data.streams import MAX_STREAMED, BatchSlots, Streamed
 from psgdsim.models.base import Model, key_of, split_state
@@ -68,8 +69,9 @@ class Evaluator:
             replicas: those of each worker, by rank, if the measures need them; empty if all workers have `params`, and
                 None if they are not known.
         """
-        whole = self.with_state(params)
-        row = self._means(whole)
+        with blaming_params("the model to evaluate", params, self.model, self.dataset):
+            whole = self.with_state(params)
+            row = self._means(whole)
         row |= {name: row.get(name) for name in self.measures.goals}
         try:
             with np.errstate(all="ignore"):  # a model that has diverged

@@ -33,6 +33,7 @@ from psgdsim.core.own_loss import OwnLossEvaluator
 from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.stream_evaluation import StreamEvaluator
+from psgdsim.core.wrong_models import blaming_params
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.blocks.order import SampleOrder, share_rows, split_rows
 from psgdsim.data.blocks.stream_order import StreamDataset
@@ -233,11 +234,14 @@ class Task:
         get the same bits whatever else they compute. Append `*task.draws(step, len(blocks))` for fresh dropout masks.
         """
 
+        def gradient(params: Params, *batch: Any) -> Any:
+            with blaming_params("task.gradients", params, self.model, self.dataset):
+                return self._gradient(params, *self._train_rows, *batch)
+
         def gradients(
             models: Sequence[Params], blocks: Sequence[np.ndarray], *draws: Any
         ) -> tuple[list[Array], list[Params]]:
-            each = zip(models, blocks, *draws, strict=True)
-            pairs = [self._gradient(params, *self._train_rows, *batch) for params, *batch in each]
+            pairs = [gradient(*each) for each in zip(models, blocks, *draws, strict=True)]
             return [loss for loss, _ in pairs], [gradient for _, gradient in pairs]
 
         def rows(_models: Sequence[Params], blocks: Sequence[np.ndarray], *_draws: Any) -> int:

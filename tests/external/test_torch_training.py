@@ -17,8 +17,10 @@ from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.models.pytorch import devices
 from psgdsim.models.pytorch.worker_state import packed, unpacked
+from psgdsim.planning.candidates import Candidates
 from psgdsim.runs.dry_run import dry_run
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
 from psgdsim.sim.values import forks
 
 torch = pytest.importorskip("torch")
@@ -398,6 +400,18 @@ def test_check_refuses_to_count_operations_as_a_run_does(tiny):
         dry_run(from_dict(tiny | {"compute": {"kind": "flops", "rate": "1 GFLOP/s"}}))
 
 
+@pytest.mark.parametrize(("brings", "baseline"), [("train", "one-step local SGD"), ("optimizer", "all-reduce")])
+def test_a_plan_has_the_methods_that_the_code_allows(brings, baseline, tiny):
+    settings = tiny | {"plugins": ["drawn_own_code"], "model": {"kind": "own_code", "brings": brings}}
+    settings |= {"strategy": {"kind": "diloco", "period": 2}}
+    base = from_dict(settings)
+    found = Candidates(settings, {}, base, build(base, is_timed=False), "")
+    methods = [each.method for each in found.variants]
+    assert methods[0] == baseline
+    assert "DiLoCo" in methods
+    assert ("PowerSGD" in found.left_out) == ("PowerSGD" not in methods) == (brings == "train")
+
+
 def test_wrong_labels_are_refused_with_an_optimizer(run):
     faults = [{"kind": "byzantine", "ranks": [0], "attack": {"kind": "label_flip"}}]
     with pytest.raises(ScenarioError, match="expected a model without optimizer="):
@@ -492,3 +506,11 @@ def test_real_mode_has_the_same_bits_and_states_after_a_resume(name, run):
     if name == "fedavg":
         got, expected = ([each.client_state(rank).get("rounds") for rank in range(2)] for each in (real, simulated))
         assert got == expected != [None, None]
+
+
+@pytest.mark.real
+def test_a_translated_optimizer_and_its_scheduler_have_the_same_bits_in_real_mode(tiny, tmp_path):
+    settings = tiny | {"plugins": ["drawn_own_code"], "model": {"kind": "own_code", "brings": "optimizer"}} | PATIENT
+    settings |= {"strategy": {"kind": "all_reduce"}, "world_size": 2, "max_steps": 5, "execution": "exact"}
+    simulated, real = (psgdsim.run(settings, mode=mode, out=tmp_path / mode) for mode in ("sim", "real"))
+    assert real.summary["params_sha256"] == simulated.summary["params_sha256"]

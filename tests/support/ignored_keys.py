@@ -37,6 +37,7 @@ PROBLEM: dict[str, Any] = {
     "execution": "exact",
 }
 CRASH = {"faults": [{"kind": "crash", "rank": 1, "at": "15 ms", "restart_after": "100 ms"}]}
+FAST = {"kind": "constant", "time": "10 us"}
 SITUATIONS: list[dict[str, Any]] = [
     {},
     CRASH,
@@ -47,6 +48,7 @@ SITUATIONS: list[dict[str, Any]] = [
     {"timed_as": LARGE, "world_size": 12},
     {"timed_as": LARGE, "network": {"tcp": "nccl"}, "topology": PROBLEM["topology"] | {"latency": "100 ms"}},
     {"batch_size": 30, "max_steps": 25},
+    {"topology": {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "1 us"}, "compute": FAST},  # within any timeout
     {"world_size": 8, "compute": {"kind": "fixed_slow_set", "time": "1 ms", "delay": "50 ms", "ranks": [1]}},
     *({"timed_as": LARGE, "world_size": size, **CRASH} for size in (4, 6, 12)),  # the loss of a group
 ]

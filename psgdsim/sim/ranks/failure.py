@@ -8,6 +8,7 @@ from psgdsim.base.errors import Interrupted, of_program
 from psgdsim.base.per_rank import Parted, PerRank
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.values import processes
+from psgdsim.sim.values.handles import explained
 
 
 class Failure:
@@ -54,4 +55,4 @@ class Failure:
         """Return the error with its rank and time, for the run's outcome."""
         if self.error is None:
             return None
-        return of_program(self.error, self._where)
+        return of_program(explained(self.error), self._where)

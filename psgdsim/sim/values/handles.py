@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any, Final, NoReturn, TypeAlias
 
@@ -83,6 +84,14 @@ class Value:
     __floordiv__ = __rfloordiv__ = __mod__ = __rmod__ = __pow__ = __rpow__ = __rmatmul__ = _refuse
     __neg__ = __pos__ = __abs__ = __round__ = __float__ = __int__ = __index__ = __bool__ = _refuse
     __lt__ = __le__ = __gt__ = __ge__ = __iter__ = __array__ = __getitem__ = __len__ = _refuse
+
+
+def explained(error: BaseException) -> BaseException:
+    """Return a program's error, or advice if a library such as PyTorch has refused a value by its class."""
+    names = "|".join(kind.__name__ for kind in Value.__subclasses__())
+    if not (isinstance(error, TypeError) and re.search(rf"\b({names})\b", str(error))):
+        return error
+    return ProgramError(f"a program used a value as an array; {ADVICE}").with_traceback(error.__traceback__)
 
 
 class Computed(Value):

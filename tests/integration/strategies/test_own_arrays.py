@@ -11,6 +11,7 @@ from naive_methods import READS, curve, gradient, initial, scenario
 
 import psgdsim
 from psgdsim import collectives
+from psgdsim.errors import ProgramError
 from psgdsim.node import Kernel
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -243,3 +244,35 @@ def test_a_program_that_ignores_its_saved_state_is_named(tmp_path):
     settings, said = in_place(strategy={"kind": "sgd_in_place", "restores": False}, faults=[CRASH], **SAVED), []
     psgdsim.run(settings, out=tmp_path / "run", announce=said.append)
     assert sum("rank 0 continues at step 7 with its initial state" in line for line in said) == 1
+
+
+# --- mistakes -----------------------------------------------------------------------------------------------------
+
+MISTAKES = {
+    "gradients of a dict": (lambda x: x, lambda x, _: [x], r"task\.gradients: expected a list of models; got a dict"),
+    "gradients of a list": (lambda x: [[*x.values()]], lambda x, _: [x], r"task\.gradients: .*; got a list with 0"),
+    "checkpoint of a dict": (lambda x: [x], lambda x, _: x, r"node\.checkpoint: expected a list of models"),
+    "checkpoint of a list": (lambda x: [x], lambda x, _: [[*x.values()]], "the model to evaluate: expected parameters"),
+    "unread value": (lambda x: [x], lambda _, loss: memoryview(loss), r"await node\.read\(value\) \(.*test_own_arrays"),
+}
+
+
+@register_strategy("mistaken")
+def mistaken(how: str) -> Strategy:
+    """Give the wrong thing to a kernel or to a checkpoint."""
+    differentiated, evaluated, _ = MISTAKES[how]
+
+    async def worker(node, task):
+        x = await node.read((await node.compute(task.init, 0, None)).params)
+        for step in task.steps():
+            ids = task.blocks(node.world_size).ids(step, node.rank)
+            losses, _ = await node.compute(task.gradients, differentiated(x), [ids])
+            await node.checkpoint(step, evaluated(x, losses[0]))
+
+    return Strategy(worker)
+
+
+@pytest.mark.parametrize("how", MISTAKES)
+def test_a_usual_mistake_is_told_what_to_write(how, tiny, tmp_path):
+    with pytest.raises(ProgramError, match=MISTAKES[how][2]):
+        psgdsim.run(tiny | {"strategy": {"kind": "mistaken", "how": how}}, out=tmp_path / "run")

@@ -65,6 +65,11 @@ def test_settings_are_ranked_within_each_network_and_an_edge_is_named(grid):
     assert ("largest one tried" in remark, "b&c" in remark, "a_1" in remark) == (True, True, False)
 
 
+def test_no_edge_is_named_if_all_values_give_the_same_result(tmp_path):
+    folders = [made(tmp_path, "a", 0, 1, settings={RATE: rate}) for rate in ("0.1", "0.3", "1.0")]
+    assert not any("one tried" in remark for remark in psgdsim.compare(*folders, target=0.9, best_of=RATE).remarks)
+
+
 def test_runs_are_paired_by_seed(tmp_path):
     from scipy.stats import ttest_rel
 
