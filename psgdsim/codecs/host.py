@@ -16,10 +16,10 @@ from typing import Any, Final, Literal
 from psgdsim.base import trees
 from psgdsim.base.errors import CodecError, place
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.snapshots import NotSaved, Snapshots
 from psgdsim.base.tensors import is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array, Key, Payload, PyTree
 from psgdsim.codecs.base import Codec
-from psgdsim.codecs.snapshots import Snapshots
 
 METHODS: Final = "encode(self, update) and decode(self, payload, like)"
 
@@ -135,7 +135,7 @@ def _calling(name: str, seed: int) -> Iterator[None]:
             torch.set_num_threads(1)
         try:
             yield
-        except CodecError as error:
+        except (CodecError, NotSaved) as error:
             raise CodecError(f"{name}: {error}") from None
         except Exception as error:  # user code may raise anything
             message = f"{type(error).__name__}: {error}".splitlines()[0]

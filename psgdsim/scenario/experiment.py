@@ -284,7 +284,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         model=model,
         dataset=dataset,
         partition=partition,
-        optimizer=optimizer_of(scenario, model),
+        optimizer=optimizer_of(scenario, model, dataset),
         codec=scenario.codec.build(),
         seed=scenario.seed,
         global_rows=scenario.global_rows,

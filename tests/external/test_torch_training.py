@@ -360,6 +360,81 @@ def test_with_local_steps_an_optimizer_and_its_scheduler_run_as_they_are(loss, r
     assert "optimizer.learning_rate has no effect" in result.said
 
 
+class Trailing:
+    """Pulls the parameters back to a copy in every third step, and has no `state_dict`."""
+
+    def __init__(self, inner):
+        self.inner, self.param_groups = inner, inner.param_groups
+        self.fast = [each.data for each in inner.param_groups[0]["params"]]
+        self.slow, self.count = [], 0
+
+    def step(self):
+        self.slow = self.slow or [each.clone() for each in self.fast]
+        self.inner.step()
+        self.count += 1
+        for fast, slow in zip(self.fast, self.slow, strict=True) if self.count % 3 == 0 else ():
+            fast.copy_(slow.lerp_(fast, 0.5))
+
+
+def two_optimizers(net):
+    first, second = torch.optim.Adam(net[0].parameters(), 0.1), torch.optim.SGD(net[2].parameters(), 0.1, momentum=0.9)
+    return [first, second]
+
+
+def nested_objects(net):
+    inner, schedulers = torch.optim.Adam(net.parameters(), 0.1), torch.optim.lr_scheduler
+    chained = schedulers.SequentialLR(inner, [schedulers.LinearLR(inner), schedulers.StepLR(inner, 1, 0.8)], [3])
+    return Trailing(inner), chained
+
+
+@pytest.mark.parametrize(
+    ("make", "strategy", "steps"),
+    [
+        (two_optimizers, FEDAVG, 1),
+        (two_optimizers, {"kind": "local_sgd", "period": 2}, 8),
+        (nested_objects, {"kind": "local_sgd", "period": 2}, 8),
+    ],
+)
+def test_several_optimizers_and_all_their_attributes_equal_a_plain_loop(make, strategy, steps, run):
+    client = Subset(own.PAIRS, [0] * 4)
+    keys = {"loss": own.entropy, "optimizer": make}
+    result = run(keys, data.from_torch([client], own.PAIRS), world_size=1, strategy=strategy, max_steps=steps)
+    net = copy.deepcopy(START)
+    steppers = make(net)
+    for _ in range(steps):
+        net.zero_grad()
+        own.entropy(net, whole(client)).backward()
+        for each in steppers:
+            each.step()
+    assert_close(result.params, net)
+
+
+@pytest.mark.parametrize(
+    ("make", "strategy", "message"),
+    [
+        (
+            lambda net: (two_optimizers(net), []),
+            FEDAVG,
+            "one flat tuple of optimizers and schedulers.* got a list in it",
+        ),
+        (two_optimizers, {"kind": "local_sgd", "accumulation": 2}, "got Adam, SGD; .* because strategy.accumulation"),
+    ],
+)
+def test_optimizers_that_cannot_run_as_they_are_meant_are_refused(make, strategy, message, run):
+    with pytest.raises(ScenarioError, match=message):
+        run({"loss": own.entropy, "optimizer": make}, strategy=strategy)
+
+
+def test_a_function_that_prefetches_is_told_that_the_batches_have_ended(run):
+    def train(net, batches, worker):
+        remaining = iter(batches)
+        for _ in range(len(batches) + 1):
+            next(remaining)
+
+    with pytest.raises(PsgdsimError, match=r"only len\(batches\) of them \(.*test_torch_training"):
+        run({"train": train})
+
+
 @pytest.mark.parametrize("needs_closure", [False, True])
 def test_an_optimizer_with_a_scheduler_gets_a_closure_only_if_it_needs_one(needs_closure, run):
     class Plain(torch.optim.SGD):

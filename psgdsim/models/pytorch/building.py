@@ -95,7 +95,8 @@ def _with_training(model: Model, network: Network, host: Host, optimizer: MakeOp
 
     def objects(learning_rate: float) -> tuple[Any, Any, dict[int, str]]:
         assert optimizer is not None
-        return *made(optimizer, network.module, learning_rate), {id(each): n for n, each in network.trained.items()}
+        names = {id(each): name for name, each in network.trained.items()}
+        return *made(optimizer, network.module, learning_rate).pair(), names
 
     facts = model.setup.prepared
     assert facts is not None

@@ -58,8 +58,8 @@ def from_torch(
             It trains the module in place, and may return a dict of numbers for `steps.csv`. Time is charged for each
             batch that it takes. See `Batches` and `Worker`.
         evaluate: `(module, batches) -> dict`, the scores of a whole split, in place of the means of `loss`.
-        optimizer: `(module) -> optimizer` or `-> (optimizer, scheduler)`, PyTorch's objects in place of the scenario's
-            `optimizer`. A function with a second argument gets the scenario's learning rate. Its `clip_norm` applies.
+        optimizer: `(module) -> optimizer`, or a tuple of optimizers and schedulers, in place of the scenario's
+            `optimizer`. A second argument without a default gets that one's learning rate. Its `clip_norm` applies.
         goals: `min` or `max` for such names, if the guess from a name is wrong.
         device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best that it has.
     """

@@ -1,64 +1,101 @@
-"""The user's PyTorch optimizer and scheduler, which make a worker's local steps as they are."""
+"""The user's PyTorch optimizers and schedulers, which make a worker's local steps as they are."""
 
 from __future__ import annotations
 
 import functools
 import warnings
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
+from typing import Any, NamedTuple
 
 from psgdsim.base.errors import shown
 from psgdsim.base.signatures import num_required
+from psgdsim.base.snapshots import NotSaved, Snapshots
+from psgdsim.base.types import Array
 from psgdsim.models.base import Turn
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.tensors import Tensor, torch
 from psgdsim.models.pytorch.worker import Batches, Round, Worker
 
 MakeOptimizer = Callable[..., Any]
-"""`(module)` or `(module, learning_rate)` -> an optimizer, or a pair of it and its scheduler."""
+"""`(module)` or `(module, learning_rate)` -> an optimizer, or a tuple of optimizers and their schedulers."""
 
 
-def made(make: MakeOptimizer, module: Any, learning_rate: float) -> tuple[Any, Any]:
-    """Return a new optimizer for a module, and its scheduler or None.
+class Steppers(NamedTuple):
+    """The result of a `MakeOptimizer`."""
+
+    optimizers: list[Any]
+    schedulers: list[Any]
+
+    def pair(self) -> tuple[Any, Any]:
+        """Return the only optimizer, and its scheduler or None; raise `ValueError` if there are more."""
+        if len(self.optimizers) > 1 or len(self.schedulers) > 1:
+            got = ", ".join(type(each).__name__ for each in (*self.optimizers, *self.schedulers))
+            raise ValueError(f"expected one optimizer and at most one scheduler; got {got}")
+        return self.optimizers[0], next(iter(self.schedulers), None)
+
+    def step(self, backward: Callable[[], Tensor]) -> Tensor:
+        """Step all optimizers, given a function that computes the gradient; return its loss."""
+        first, *others = self.optimizers
+        needs_closure = num_required(type(first).step) > 1  # a scheduler wraps the object's own `step`
+        loss = first.step(backward) if needs_closure else backward()
+        for optimizer in others if needs_closure else self.optimizers:
+            optimizer.step()
+        return loss
+
+    def advance(self, num_steps: int) -> None:
+        """Step the schedulers."""
+        for _ in range(num_steps if self.schedulers else 0):
+            for scheduler in self.schedulers:
+                scheduler.step()
+
+
+def made(make: MakeOptimizer, module: Any, learning_rate: float) -> Steppers:
+    """Return new optimizers for a module, and their schedulers.
 
     Raises:
         ValueError: the function returns something else.
     """
     found = make(module, learning_rate) if num_required(make) == 2 else make(module)
-    optimizer, scheduler = found if isinstance(found, tuple | list) and len(found) == 2 else (found, None)
-    if not isinstance(optimizer, torch.optim.Optimizer):
+    given = [each for each in (found if isinstance(found, tuple | list) else [found]) if each is not None]
+    optimizers = [each for each in given if hasattr(each, "param_groups")]
+    if not optimizers or not all(map(_can_step, given)):
+        odd = next((each for each in given if not _can_step(each)), found)
         raise ValueError(
-            f"optimizer: expected it to return an optimizer, or (optimizer, scheduler); got {shown(found)}"
+            "optimizer: expected it to return an optimizer, or one flat tuple of optimizers and schedulers, all of "
+            f"which step after each batch; got {shown(odd)}{'' if odd is found else ' in it'}"
         )
     own = {id(each) for each in module.parameters()}
-    if any(id(each) not in own and each.requires_grad for group in optimizer.param_groups for each in group["params"]):
+    held = (each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"])
+    if any(id(each) not in own and each.requires_grad for each in held):
         raise ValueError("optimizer: expected only parameters of the module that the function is given; got others")
-    if isinstance(scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
+    if any(isinstance(each, torch.optim.lr_scheduler.ReduceLROnPlateau) for each in given):
         raise ValueError("optimizer: expected a scheduler that follows the step; got ReduceLROnPlateau. Use train=")
-    return optimizer, scheduler
+    return Steppers(optimizers, [each for each in given if not hasattr(each, "param_groups")])
+
+
+def _can_step(value: Any) -> bool:
+    return callable(getattr(value, "step", None)) and hasattr(value, "__dict__") and not isinstance(value, type)
 
 
 def round_with(make: MakeOptimizer, network: Network) -> Round:
     """Return the round that takes one step per batch; the network's batches must be sample ids."""
 
     def train(batches: Batches, worker: Worker, turn: Turn) -> dict[str, Any]:
-        optimizer, scheduler = made(make, network.module, worker.learning_rate)
-        if worker.state:
-            _load(worker.state, optimizer, scheduler)
-        elif scheduler is not None:
-            _advance(scheduler, turn.step)
-        needs_closure = num_required(type(optimizer).step) > 1  # a scheduler wraps the object's own `step`
+        steppers = made(make, network.module, worker.learning_rate)
+        attributes = None if turn.is_fresh else _Attributes(steppers, network.module)
+        if attributes is not None and worker.state:
+            attributes.restore(worker.state["attributes"])
+        else:
+            with warnings.catch_warnings(action="ignore"):  # PyTorch warns that the optimizer has not stepped yet
+                steppers.advance(turn.step)
         total = 0.0
         for ids in batches:
-            backward = functools.partial(_backward, network, ids, turn.clip_norm)
-            loss = optimizer.step(backward) if needs_closure else backward()
-            if not needs_closure:
-                optimizer.step()
-            if scheduler is not None and not turn.is_fresh:
-                scheduler.step()
+            loss = steppers.step(functools.partial(_backward, network, ids, turn.clip_norm))
+            steppers.advance(0 if turn.is_fresh else 1)
             total += loss.detach() * len(ids)
-        if not turn.is_fresh:
-            worker.state = {"optimizer": optimizer.state_dict(), "scheduler": scheduler and scheduler.state_dict()}
+        if attributes is not None:
+            worker.state = {"attributes": attributes.take()}
         return {"loss": total / sum(batches.taken)}
 
     return train
@@ -73,13 +110,45 @@ def _backward(network: Network, ids: Any, clip_norm: float | None) -> Tensor:
     return loss
 
 
-def _load(state: dict[str, Any], optimizer: Any, scheduler: Any) -> None:
-    optimizer.load_state_dict(state["optimizer"])
-    if scheduler is not None:
-        scheduler.load_state_dict(state["scheduler"])
+class _Attributes:
+    """All attributes of new optimizers and schedulers; a `state_dict` often lacks some, such as Lookahead's weights.
+
+    The objects themselves stay, because hooks and wrappers refer to them.
+    """
+
+    def __init__(self, steppers: Steppers, module: Any) -> None:
+        owners = [*_owners([*steppers.optimizers, *steppers.schedulers], set())]
+        self._live = {f"{type(each).__name__}[{place}]": vars(each) for place, each in enumerate(owners)}
+        self._root = SimpleNamespace(**self._live)
+        shared = [*owners, *module.modules(), *module.parameters(), *module.buffers()]
+        self._snapshots = _explained(Snapshots, self._root, shared)
+
+    def take(self) -> Array:
+        """Return the attributes as bytes."""
+        return _explained(self._snapshots.take)
+
+    def restore(self, snapshot: Array) -> None:
+        """Set the attributes to a result of `take`."""
+        self._snapshots.restore(snapshot)
+        for name, live in self._live.items():
+            live.clear()
+            live.update(getattr(self._root, name))
+        vars(self._root).update(self._live)
 
 
-def _advance(scheduler: Any, num_steps: int) -> None:
-    with warnings.catch_warnings(action="ignore"):  # PyTorch warns that the optimizer has not stepped yet
-        for _ in range(num_steps):
-            scheduler.step()
+def _owners(values: list[Any], seen: set[int]) -> Iterator[Any]:
+    """Yield the objects with a method `step` among some values, and those that they wrap."""
+    for value in values:
+        if isinstance(value, list | tuple):
+            yield from _owners([*value], seen)
+        elif _can_step(value) and id(value) not in seen and not isinstance(value, torch.nn.Module):
+            seen.add(id(value))
+            yield value
+            yield from _owners([*vars(value).values()], seen)
+
+
+def _explained(function: Callable[..., Any], *arguments: Any) -> Any:
+    try:
+        return function(*arguments)
+    except NotSaved as error:
+        raise ValueError(f"optimizer: its state must be kept between rounds, but {error}") from None

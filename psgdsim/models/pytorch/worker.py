@@ -14,6 +14,8 @@ from psgdsim.models.pytorch.tensors import Tensor, torch
 
 _ONLY_A_LENGTH: Final = "batches.dataset has only a length: iterate over batches, or index your own list by worker.rank"
 
+_EXHAUSTED: Final = "next() has found no further batch: a pass over `batches` has only len(batches) of them"
+
 
 class Samples:
     """Stands for a `Dataset` of which only the length is known."""
@@ -116,7 +118,7 @@ def lent(module: Any, *, is_training: bool = True) -> Iterator[None]:
     """Lend a module to a user's function; its flags and gradients must not reach the next worker.
 
     Raises:
-        ValueError: the function has replaced a parameter.
+        ValueError: the function has replaced a parameter, or asked for too many batches.
     """
     parameters = dict(module.named_parameters())
     flags = [each.requires_grad for each in parameters.values()]
@@ -124,6 +126,10 @@ def lent(module: Any, *, is_training: bool = True) -> Iterator[None]:
     try:
         with torch.enable_grad():
             yield
+    except (StopIteration, RuntimeError) as error:
+        if not isinstance(error.__cause__ or error, StopIteration):
+            raise
+        raise ValueError(_EXHAUSTED).with_traceback(error.__traceback__) from None
     finally:
         module.train(is_training)
         for parameter, flag in zip(parameters.values(), flags, strict=True):

@@ -33,7 +33,7 @@ def between_steps(scenario: Scenario, dataset: Dataset) -> str | None:
     return next((reason for reason, holds in reasons.items() if holds), None)
 
 
-def optimizer_of(scenario: Scenario, model: Model) -> Optimizer:
+def optimizer_of(scenario: Scenario, model: Model, dataset: Dataset) -> Optimizer:
     """Return the optimizer of a task: the scenario's, the translation of the model's, or a holder of its own state."""
     written: Optimizer = scenario.optimizer.build()
     prepared, clip_norm = model.setup.prepared, scenario.optimizer.parameters.get("clip_norm")
@@ -48,7 +48,8 @@ def optimizer_of(scenario: Scenario, model: Model) -> Optimizer:
         for _, message in misfits_of_optimizer(scenario, optimizer, "the model's"):
             raise ValueError(message)
     except ValueError as error:
-        why = f"it is translated, because strategy {scenario.strategy.kind!r} needs each gradient here"
+        reason = (between_steps(scenario, dataset) or "").partition(";")[0]
+        why = f"it is translated, because {reason}. The scenario's `optimizer` has more kinds, such as lion and muon"
         raise ScenarioError(f"scenario {scenario.name!r}: model: optimizer: {error}; {why}") from None
     return optimizer
 
@@ -70,7 +71,9 @@ def idle_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
     idle = [key for key, value in written.items() if key not in used and value != (defaults | DEFAULT_OPTIMIZER)[key]]
     if idle:
         keys = " and ".join(f"optimizer.{key}" for key in idle)
-        advice = "" if "learning_rate" in used else "; lambda net, learning_rate: ... gets that too"
+        advice = (
+            "" if "learning_rate" in used else ". For the learning rate, give it a second argument without a default"
+        )
         yield (
             f"{keys} {'has' if len(idle) == 1 else 'have'} no effect, because the model brings its own optimizer; "
             f"it gets only {' and '.join(used)}{advice}"

@@ -1,4 +1,4 @@
-"""The attributes of a Python object as one array of bytes, which programs hold and save like any other codec state.
+"""The attributes of a Python object as one array of bytes, which programs can hold and save.
 
 A snapshot has only data. It refers to classes, functions and the like by their position in a list of those that the new
 object had, so loading one can neither import nor call anything else.
@@ -9,14 +9,13 @@ from __future__ import annotations
 import itertools
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from logging import Logger
 from types import MethodType, SimpleNamespace
 from typing import Any, Final
 
 import msgspec
 
-from psgdsim.base.errors import CodecError
 from psgdsim.base.generators import generator_state, is_global_generator
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.tensors import is_of, is_tensor, tensor_copy, to_numpy
@@ -29,20 +28,28 @@ _GENERATORS: Final = (("numpy.random", "Generator"), ("numpy.random", "RandomSta
 _BIT_GENERATORS: Final = ("MT19937", "PCG64", "PCG64DXSM", "Philox", "SFC64")
 
 
+class NotSaved(ValueError):
+    """An attribute has a value that a snapshot cannot hold."""
+
+
 class Snapshots:
     """Takes and restores the snapshots of one object.
+
+    Args:
+        root: the new object.
+        shared: objects that it refers to, but that are not its state; nor are its views of tensors among them.
 
     Attributes:
         first: the snapshot of the new object.
     """
 
-    def __init__(self, root: object) -> None:
+    def __init__(self, root: object, shared: Sequence[object] = ()) -> None:
         self._root = root
-        self._constants: list[Any] = [root]
+        self._constants: list[Any] = [root, *shared]
         self.first = _Writer(self._constants, is_new=True).snapshot(root)
 
     def take(self) -> Array:
-        """Return the object's present state; raise `CodecError` for an attribute that cannot be saved."""
+        """Return the object's present state; raise `NotSaved` for an attribute that cannot be saved."""
         return _Writer(self._constants, is_new=False).snapshot(self._root)
 
     def restore(self, snapshot: Array) -> None:
@@ -58,6 +65,7 @@ class _Writer:
     def __init__(self, constants: list[Any], *, is_new: bool) -> None:
         self._constants, self._is_new = constants, is_new
         self._places = {id(value): place for place, value in enumerate(constants)}
+        self._shared_memory = {_memory_of(each) for each in constants if is_new and is_tensor(each)} - {0}
         self._seen: dict[int, tuple[int, object]] = {}  # it holds each value, so that no other gets its id
         self._arrays: list[tuple[int, str, Any]] = []
 
@@ -65,7 +73,7 @@ class _Writer:
         data = msgspec.msgpack.encode(self._write(vars(root), "self", is_attributes=True))
         for (_, path, array), (_, other, neighbour) in itertools.pairwise(sorted(self._arrays, key=lambda a: a[:2])):
             if np.shares_memory(array, neighbour):
-                raise CodecError(f"{other} shares memory with {path}; expected separate arrays: keep a copy of one")
+                raise NotSaved(f"{other} shares memory with {path}; expected separate arrays: keep a copy of one")
         return np.frombuffer(data, np.uint8)
 
     def _write(self, value: Any, path: str, *, is_attributes: bool = False) -> Any:
@@ -120,11 +128,12 @@ class _Writer:
     def _array(self, value: Any, path: str) -> list[Any] | None:
         if isinstance(value, jax.Array) and not jax.numpy.issubdtype(value.dtype, jax.dtypes.prng_key):
             return ["jax", _written(np.asarray(value))]
-        if not (is_tensor(value) or type(value) is np.ndarray):
+        is_own_tensor = is_tensor(value) and _memory_of(value) not in self._shared_memory
+        if not (is_own_tensor or type(value) is np.ndarray):
             return None
         array = to_numpy(value) if is_tensor(value) else value
         if array.dtype.hasobject or array.dtype.names:
-            raise CodecError(f"{path}: expected an array of numbers; got the dtype {array.dtype}")
+            raise NotSaved(f"{path}: expected an array of numbers; got the dtype {array.dtype}")
         self._arrays.append((array.ctypes.data, path, array))
         if array is value:
             return ["array", _written(array)]
@@ -154,13 +163,18 @@ class _Writer:
         has_hidden_state = isinstance(value, Iterator | bytearray | list | dict | set | np.ndarray)
         if has_hidden_state or not self._is_new:
             advice = "" if has_hidden_state else "; an object of another class must be created in __init__"
-            raise CodecError(
+            raise NotSaved(
                 f"{path}: expected numbers, text, arrays, tensors, random generators, or containers of these, which a "
                 f"checkpoint can hold; got a {name}{advice}"
             )
         self._places[id(value)] = len(self._constants)
         self._constants.append(value)
         return ["constant", self._places[id(value)]]
+
+
+def _memory_of(tensor: Any) -> int:
+    """Return the address of a tensor's storage; 0 if it has none."""
+    return 0 if tensor.is_sparse else int(tensor.untyped_storage().data_ptr())
 
 
 def _name(dtype: Any) -> str:
