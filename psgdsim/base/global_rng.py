@@ -29,6 +29,22 @@ def seed_all(seed: int) -> None:
     random.seed(seed)
 
 
+def states() -> tuple[Any, ...]:
+    """Return the states of the generators that `seed_all` seeds."""
+    import torch
+
+    return torch.get_rng_state(), np.random.get_state(), random.getstate()
+
+
+def continue_from(saved: tuple[Any, ...]) -> None:
+    """Give the generators a result of `states`."""
+    import torch
+
+    torch.set_rng_state(saved[0])
+    np.random.set_state(saved[1])
+    random.setstate(saved[2])
+
+
 @contextlib.contextmanager
 def seeded(seed: int) -> Iterator[None]:
     """Seed the generators for a block, and restore them afterwards."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import random
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -226,13 +227,30 @@ def test_samples_are_dealt_without_overlap(own, num, drop_last, num_used):
             assert (length.samples, length.last) == (len(expected[rank::3]), len(batches[-1]))
 
 
-def test_global_generators_are_seeded_per_worker_and_batch_and_restored(torch, own):
+def test_global_generators_are_seeded_per_worker_and_restored(torch, own):
     state, first, again = torch.get_rng_state(), opened(own.drawn, 2), opened(own.drawn, 2)
     places = [(rank, position) for rank in range(2) for position in range(6)]
     found = [first(*place)[0].sum().item() for place in places]
     assert found == [again(*place)[0].sum().item() for place in reversed(places)][::-1]
     assert len(set(found)) == len(found)
     assert torch.equal(state, torch.get_rng_state())
+
+
+def test_a_seed_that_a_stream_sets_holds_as_in_a_plain_loop(torch, monkeypatch):
+    monkeypatch.setattr(cursors, "CACHED_NBYTES", 0)
+
+    def seeding(rank):
+        torch.manual_seed(1337 + rank)
+        np.random.seed(rank)
+        random.seed(rank)
+        while True:
+            yield torch.randn(4) + np.random.randn() + random.random()
+
+    read = opened(from_torch(seeding), 2)
+    found = {(rank, position): read(rank, position) for position in (0, 1, 4, 2, 3) for rank in range(2)}
+    for rank in range(2):
+        for position, batch in enumerate(itertools.islice(seeding(rank), 5)):
+            assert torch.equal(found[rank, position], batch)
 
 
 @pytest.mark.parametrize(("nbytes", "times"), [(cursors.CACHED_NBYTES, 1), (0, 3)])
@@ -356,6 +374,7 @@ class Short:
         (lambda own: from_torch([own.DataLoader(own.TEST, 5)]), "got a DataLoader with 5. Set batch_size: 5"),
         (lambda own: from_torch(own.loader, collate_fn=list), "collate_fn: expected none beside streams of batches"),
         (lambda _: from_torch(lambda _: iter([])), "train 0: batch 0: expected a stream with at least one batch"),
+        (lambda own: from_torch(lambda rank: tuple(next(own.endless(rank)))), "got one batch: yield it in a loop"),
         (lambda _: from_torch(lambda _: Short()), "expected 3 batches per pass, by its length; got 2"),
         (lambda _: from_torch(lambda _: (np.ones(4) * (1 / i) for i in (1, 1, 0))), "0: batch 2: ZeroDivisionError"),
     ],

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import rng
-from psgdsim.base.global_rng import LOCK, seed_all, seeded
+from psgdsim.base.global_rng import LOCK, continue_from, seeded, states
 from psgdsim.data.pytorch.batches import guess_nbytes
 from psgdsim.data.pytorch.feeds import Feed
 from psgdsim.data.pytorch.samples import Misfit, blamed
@@ -34,10 +34,11 @@ class Entry(NamedTuple):
 
 
 class _Cursor(NamedTuple):
-    """An iterator, and the position of its next entry."""
+    """An iterator, the position of its next entry, and the global generators as it has left them."""
 
     position: int
     entries: Iterator[Entry]
+    generators: tuple[Any, ...] | None = None
 
 
 class Recent:
@@ -112,25 +113,22 @@ class Stream:
 
     def _read(self, position: int, *, is_evaluation: bool) -> Entry:
         cursors = self._cursors.setdefault((os.getpid(), is_evaluation), [])
-        if behind := [each for each in cursors if each.position <= position]:
-            start, entries = nearest = max(behind, key=lambda each: each.position)
-            cursors.remove(nearest)
+        if behind := [place for place, each in enumerate(cursors) if each.position <= position]:
+            cursor = cursors.pop(max(behind, key=lambda place: cursors[place].position))
         else:
-            start, entries = 0, _entries(self.feed, self.num_items)
-        with seeded(0):
-            for each in range(start, position + 1):
-                seed_all(self._seed_of("stream", each))
+            cursor = _Cursor(0, _entries(self.feed, self.num_items))
+        with self._seeded("stream", 0):
+            if cursor.generators is not None:  # so that a seed that the stream has set holds
+                continue_from(cursor.generators)
+            for each in range(cursor.position, position + 1):
                 with blamed(f"{self.name}: batch {each}"):
-                    entry = next(entries)
-        cursors.append(_Cursor(position + 1, entries))
+                    entry = next(cursor.entries)
+            cursors.append(_Cursor(position + 1, cursor.entries, states()))
         del cursors[: -(1 if is_evaluation else MAX_CURSORS + self.feed.num_shares)]
         return entry
 
     def _seeded(self, purpose: str, *numbers: int) -> AbstractContextManager[None]:
-        return seeded(self._seed_of(purpose, *numbers))
-
-    def _seed_of(self, purpose: str, *numbers: int) -> int:
-        return rng.derive(self._seed, f"{purpose} {self.name}", *numbers) % 2**63
+        return seeded(rng.derive(self._seed, f"{purpose} {self.name}", *numbers) % 2**63)
 
 
 def _entries(feed: Feed, num_items: int | None) -> Iterator[Entry]:

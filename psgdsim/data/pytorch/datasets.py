@@ -33,7 +33,7 @@ def from_torch(
     and gets `uint8` images scaled to [0, 1]; a jax model gets tensors `(channels, height, width)` with channels last.
 
     Streams need a PyTorch model. They may be endless, and a finite one begins again. Each worker gets the batches that
-    a plain loop over its stream gets, with the global generators seeded for each batch. A stream is opened again for
+    a plain loop over its stream gets, with global generators of its own. A stream is opened again for
     evaluations, in other processes and on resuming, so it must give the same batches each time.
 
     Args:

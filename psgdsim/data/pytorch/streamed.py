@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -13,6 +13,7 @@ from psgdsim.base.global_rng import seeded
 from psgdsim.base.lazy import np
 from psgdsim.base.processes import allow_loader_processes
 from psgdsim.base.signatures import num_required
+from psgdsim.base.tensors import is_tensor
 from psgdsim.base.types import Reader
 from psgdsim.data.base import Demand
 from psgdsim.data.blocks.stream_order import FIRST_ID, Length, StreamDataset, StreamOrder
@@ -179,6 +180,8 @@ class _Opening:
             if not isinstance(made, Iterable) or (isinstance(made, Dataset) and not is_iterable_dataset(made)):
                 advice = f"return DataLoader(dataset, batch_size={self._batch_size})"
                 raise Misfit(f"expected an iterable of batches from the function; got {shown(made)}; {advice}")
+            if _is_one_batch(made):
+                raise Misfit("expected an iterable of batches from the function; got one batch: yield it in a loop")
             if Loader.suits(made):
                 return Loader(made)
             return Batches(lambda epoch: self._call(name, function, epoch), made)
@@ -297,6 +300,11 @@ def _batch_size(demand: Demand) -> int:
             f"{demand.world_size} workers x {demand.accumulation} micro-batches; got {demand.global_rows}"
         )
     return size
+
+
+def _is_one_batch(made: Any) -> bool:
+    """Whether an iterable is a dict, or `(inputs, targets)`."""
+    return isinstance(made, Mapping) or (type(made) is tuple and len(made) == 2 and all(map(is_tensor, made)))
 
 
 def _is_loader(given: Any) -> bool:
