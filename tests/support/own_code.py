@@ -46,14 +46,14 @@ SCENARIO = {
 @contextmanager
 def workspace(folder: Path) -> Iterator[None]:
     """Work in a folder, with cached bytecode; afterwards forget its modules and new parts named `own_...`."""
-    before = set(registered_parts())
+    before, imported = set(registered_parts()), set(sys.modules)
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
         patch.syspath_prepend(folder)
         patch.setattr(sys, "dont_write_bytecode", False)
         patch.setattr(reloading, "_dropped", {})
         yield
-    for name in [name for name in sys.modules if name.startswith("own_") and name != __name__]:
+    for name in [name for name in sys.modules if name.startswith("own_") and name not in imported]:
         del sys.modules[name]
     for part in set(registered_parts()) - before:
         if part.name.startswith("own_"):
