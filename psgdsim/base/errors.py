@@ -87,7 +87,8 @@ class PeerLost(NodeError):
 
     def __init__(self, rank: int, peer: int, cause: str) -> None:
         super().__init__(rank, peer, cause)
-        self.rank, self.peer, self.cause = rank, peer, cause
+        self.rank, self.peer = rank, peer
+        self.cause = cause
 
     def __str__(self) -> str:
         return f"rank {self.rank}: lost rank {self.peer}: {self.cause}"
@@ -105,7 +106,9 @@ class RecvTimeout(NodeError):
 
     def __init__(self, rank: int, src: int | str, tag: str, timeout: float) -> None:
         super().__init__(rank, src, tag, timeout)
-        self.rank, self.src, self.tag, self.timeout = rank, src, tag, timeout
+        self.rank, self.src = rank, src
+        self.tag = tag
+        self.timeout = timeout
 
     def __str__(self) -> str:
         peer = f"rank {self.src}" if isinstance(self.src, int) else self.src
@@ -127,7 +130,8 @@ class RankFailed(NodeError):
 
     def __init__(self, who: str, where: str, cause: str) -> None:
         super().__init__(who, where, cause)
-        self.who, self.where, self.cause = who, where, cause
+        self.who, self.where = who, where
+        self.cause = cause
 
     def __str__(self) -> str:
         return f"{self.who}: {self.where}: {self.cause}"

@@ -6,6 +6,7 @@ import copy
 import itertools
 import os
 import time
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -15,7 +16,7 @@ import psgdsim
 from psgdsim import data, models
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models.host import PROCESSES_VARIABLE
-from psgdsim.models.pytorch import devices
+from psgdsim.models.pytorch import devices, own_optimizer, worker_state
 from psgdsim.models.pytorch.worker_state import packed, unpacked
 from psgdsim.planning.candidates import Candidates
 from psgdsim.runs.dry_run import dry_run
@@ -387,12 +388,29 @@ def nested_objects(net):
     return Trailing(inner), chained
 
 
+class Named:
+    """Steps the optimizers and schedulers in a dict."""
+
+    def __init__(self, **parts):
+        self.parts, self.param_groups = parts, parts["adam"].param_groups
+
+    def step(self):
+        for each in self.parts.values():
+            each.step()
+
+
+def objects_in_a_dict(net):
+    adam = torch.optim.Adam(net.parameters(), 0.1)
+    return [Named(adam=adam, decay=torch.optim.lr_scheduler.StepLR(adam, 1, 0.8))]
+
+
 @pytest.mark.parametrize(
     ("make", "strategy", "steps"),
     [
         (two_optimizers, FEDAVG, 1),
         (two_optimizers, {"kind": "local_sgd", "period": 2}, 8),
         (nested_objects, {"kind": "local_sgd", "period": 2}, 8),
+        (objects_in_a_dict, {"kind": "local_sgd", "period": 2}, 8),
     ],
 )
 def test_several_optimizers_and_all_their_attributes_equal_a_plain_loop(make, strategy, steps, run):
@@ -423,6 +441,18 @@ def test_several_optimizers_and_all_their_attributes_equal_a_plain_loop(make, st
 def test_optimizers_that_cannot_run_as_they_are_meant_are_refused(make, strategy, message, run):
     with pytest.raises(ScenarioError, match=message):
         run({"loss": own.entropy, "optimizer": make}, strategy=strategy)
+
+
+def test_an_optimizer_continues_from_saved_state_dicts(run, monkeypatch):
+    def state_dicts(steppers, _module):
+        optimizer, scheduler = steppers.pair()
+        return SimpleNamespace(take=lambda: {"optimizer": optimizer.state_dict(), "scheduler": scheduler.state_dict()})
+
+    keys = {"strategy": {"kind": "local_sgd", "period": 2}, "max_steps": 6}
+    usual = run(own.with_optimizer, **keys)
+    monkeypatch.setattr(own_optimizer, "_Attributes", state_dicts)
+    monkeypatch.setattr(worker_state, "packed", lambda state: packed(state["attributes"]))
+    assert run(own.with_optimizer, **keys).summary["params_sha256"] == usual.summary["params_sha256"]
 
 
 def test_a_function_that_prefetches_is_told_that_the_batches_have_ended(run):

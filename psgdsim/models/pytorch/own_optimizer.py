@@ -6,7 +6,7 @@ import functools
 import warnings
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import shown
 from psgdsim.base.signatures import num_required
@@ -19,6 +19,8 @@ from psgdsim.models.pytorch.worker import Batches, Round, Worker
 
 MakeOptimizer = Callable[..., Any]
 """`(module)` or `(module, learning_rate)` -> an optimizer, or a tuple of optimizers and their schedulers."""
+
+_STATE_DICTS: Final = ("optimizer", "scheduler")
 
 
 class Steppers(NamedTuple):
@@ -37,7 +39,7 @@ class Steppers(NamedTuple):
     def step(self, backward: Callable[[], Tensor]) -> Tensor:
         """Step all optimizers, given a function that computes the gradient; return its loss."""
         first, *others = self.optimizers
-        needs_closure = num_required(type(first).step) > 1  # a scheduler wraps the object's own `step`
+        needs_closure = _needs_closure(type(first).step)  # a scheduler wraps the object's own `step`
         loss = first.step(backward) if needs_closure else backward()
         for optimizer in others if needs_closure else self.optimizers:
             optimizer.step()
@@ -48,6 +50,11 @@ class Steppers(NamedTuple):
         for _ in range(num_steps if self.schedulers else 0):
             for scheduler in self.schedulers:
                 scheduler.step()
+
+
+@functools.lru_cache(maxsize=16)
+def _needs_closure(step: Callable[..., Any]) -> bool:
+    return num_required(step) > 1
 
 
 def made(make: MakeOptimizer, module: Any, learning_rate: float) -> Steppers:
@@ -84,8 +91,11 @@ def round_with(make: MakeOptimizer, network: Network) -> Round:
     def train(batches: Batches, worker: Worker, turn: Turn) -> dict[str, Any]:
         steppers = made(make, network.module, worker.learning_rate)
         attributes = None if turn.is_fresh else _Attributes(steppers, network.module)
-        if attributes is not None and worker.state:
+        if attributes is not None and "attributes" in worker.state:
             attributes.restore(worker.state["attributes"])
+        elif worker.state:  # a checkpoint may have the `state_dict` of an optimizer and of its scheduler instead
+            for stepper, name in zip(steppers.optimizers + steppers.schedulers, _STATE_DICTS, strict=False):
+                stepper.load_state_dict(worker.state[name])
         else:
             with warnings.catch_warnings(action="ignore"):  # PyTorch warns that the optimizer has not stepped yet
                 steppers.advance(turn.step)
@@ -139,8 +149,8 @@ class _Attributes:
 def _owners(values: list[Any], seen: set[int]) -> Iterator[Any]:
     """Yield the objects with a method `step` among some values, and those that they wrap."""
     for value in values:
-        if isinstance(value, list | tuple):
-            yield from _owners([*value], seen)
+        if isinstance(value, list | tuple | dict):
+            yield from _owners([*(value.values() if isinstance(value, dict) else value)], seen)
         elif _can_step(value) and id(value) not in seen and not isinstance(value, torch.nn.Module):
             seen.add(id(value))
             yield value
