@@ -28,6 +28,7 @@ from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
 from psgdsim.base.per_rank import Parted
 from psgdsim.cli import main
 from psgdsim.report.explain import what_if
+from psgdsim.runs.results import personal
 from psgdsim.runs.retiming import is_time_free
 from psgdsim.runs.sweeps import baseline
 from psgdsim.runs.sweeps.plan import job_with
@@ -81,8 +82,7 @@ def _assert_same(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
     assert got.summary["params_sha256"] == expected.summary["params_sha256"]
     assert got.summary["final"] == expected.summary["final"]
     if (expected.folder / "personal.npz").exists():
-        for client in range(expected.summary["world_size"]):
-            np.testing.assert_equal(got.client_params(client), expected.client_params(client))
+        np.testing.assert_equal(*(personal.read(run.folder / personal.FILE) for run in (got, expected)))
 
 
 def _check_recording(case: Case) -> None:

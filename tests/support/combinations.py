@@ -323,7 +323,7 @@ class Draw:
             self._add_checkpoint()
 
     def _add_own_code(self) -> None:
-        """Use a codec in numpy, or a PyTorch model that brings its rounds or its optimizer."""
+        """Use a codec in numpy, or a PyTorch model that brings its rounds or its optimizer, also on a stream."""
         plugins = {"plugins": ["drawn_own_code", "host_codecs"]}
         codec = {"kind": "numpy_sparse"}
         train, optimizer = (
@@ -332,6 +332,8 @@ class Draw:
         )
         if self._happens(0.7) and self._grow([plugins | train]):  # few strategies take it
             self._grow_half_of({"codec": [codec]})
+            if self._happens(0.5):
+                self._grow([{"model.width": 4, "data": {"kind": "own_stream", "width": 4}}])
         elif self._happens(0.2):
             self._grow(plugins | each for each in self._shuffled([{"codec": codec}, optimizer]))
 

@@ -1,11 +1,15 @@
-"""A plugin for the combinations test: a PyTorch model with each kind of own code. Only a run imports PyTorch."""
+"""A plugin for the combinations test: a PyTorch model with each kind of own code, and a stream.
+
+Only their use imports PyTorch.
+"""
 
 from __future__ import annotations
 
 import math
+from functools import partial
 from typing import Literal
 
-from psgdsim import models
+from psgdsim import data, models
 
 
 def _make(input_shape, num_outputs):
@@ -40,7 +44,24 @@ def _train(net, batches, worker):
 
 
 @models.register_model("own_code")
-def own_code(brings: Literal["train", "optimizer"]) -> models.Model:
-    """Classify with one layer."""
+def own_code(brings: Literal["train", "optimizer"], width: int | None = None) -> models.Model:
+    """Classify with one layer; a stream does not tell the `width` of its samples."""
     code = {"train": _train} if brings == "train" else {"optimizer": _optimizer}
-    return models.from_torch(_make, loss=_loss, **code)
+    return models.from_torch(_make if width is None else partial(_make, (width,), 2), loss=_loss, **code)
+
+
+@data.register_dataset("own_stream")
+def own_stream(width: int) -> data.DatasetPart:
+    """Draw 600 samples in each pass, from the global generator."""
+    import torch
+
+    class Drawn(torch.utils.data.IterableDataset):
+        def __len__(self):
+            return 600
+
+        def __iter__(self):
+            for _ in range(len(self)):
+                sample = torch.randn(width)
+                yield sample, int(sample[0] > 0)
+
+    return data.from_torch(Drawn(), Drawn())
