@@ -99,6 +99,7 @@ def _search_faults(file: Path, scenario: Scenario, num_scripts: int) -> None:
 
 
 def _check(file: Path, overrides: Sequence[str]) -> Scenario:
+    from psgdsim.data.report import example_lines
     from psgdsim.runs import dry_run
     from psgdsim.runs.preflight import check_script
     from psgdsim.scenario import load
@@ -117,7 +118,7 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
     check_memory(scenario)
     if dry_run.is_needed(scenario):
         experiment = dry_run.dry_run(scenario.model_copy(update={"sweep": None}))
-        for line in [*experiment.lines(), *warnings_before(experiment)]:
+        for line in [*experiment.lines(), *example_lines(experiment.task.dataset), *warnings_before(experiment)]:
             typer.echo(line, err=True)
     typer.echo(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}")
     return scenario

@@ -42,19 +42,21 @@ def accumulating(model: Model, gradient: Gradient, num: int, *, is_loop: bool) -
             memory, because XLA keeps the activations of all of them.
     """
 
-    def add(sums: _Sums, share: float, params: Params, *batch: Any) -> _Sums:
+    def add(sums: _Sums, share: float, share_of_loss: Any, params: Params, *batch: Any) -> _Sums:
         state = split_state(params)[1] if model.has_shared_state else {}
         changes = {name: sums[1][name] for name in state}
         now = params | {name: state[name] - changes[name] for name in state} if state else params
-        loss, slope = gradient(now, *batch)
-        loss, total = jax.tree.map(lambda total, part: total + share * part, sums, (loss, slope))
+        part, slope = gradient(now, *batch)
+        loss = sums[0] + share_of_loss * part
+        total = jax.tree.map(lambda total, part: total + share * part, sums[1], slope)
         return loss, total | {name: changes[name] + slope[name] for name in state} if state else total
 
     compiled = jit_of(model, add)
 
     def in_parts(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> _Sums:
         def step(sums: _Sums, some: Array) -> tuple[_Sums, None]:
-            return compiled(sums, len(some) / len(ids), params, inputs, targets, some, *draw), None
+            shares = len(some) / len(ids), model.share_of_loss(targets, some, ids)
+            return compiled(sums, *shares, params, inputs, targets, some, *draw), None
 
         sums: _Sums = _zeros(params)
         for stack in _stacks(ids, num):

@@ -66,19 +66,20 @@ class Backward:
 
     @cached_property
     def first_rows(self) -> Kernel:
-        """`(params, ids, num_rows, *draws) -> (loss, gradient)`: the first samples' contribution to the means."""
+        """`(params, ids, whole, *draws) -> (loss, gradient)`: the first samples' contribution to the means.
+
+        `whole` is the number of all samples, or their ids; a mean over tokens needs those.
+        """
         model = self.model
 
-        def first(
-            params: Params, inputs: Array, targets: Array, ids: Array, num_rows: int, *draws: Any
-        ) -> tuple[Any, Any]:
-            return _contribution(model, params, inputs, targets, ids, num_rows, *draws)
+        def first(params: Params, *batch: Any) -> tuple[Any, Any]:
+            return _contribution(model, params, *batch)
 
         return Kernel("first_rows", self._on_rows(first), "gradient", _num_rows, share=_share_of_rows)
 
     @cached_property
     def more_rows(self) -> Kernel:
-        """`(params, ids, num_rows, loss, gradient, *draws) -> (loss, gradient)`: the same, added to a partial sum."""
+        """`(params, ids, whole, loss, gradient, *draws) -> (loss, gradient)`: the same, added to a partial sum."""
         model = self.model
 
         def more(
@@ -86,12 +87,12 @@ class Backward:
             inputs: Array,
             targets: Array,
             ids: Array,
-            num_rows: int,
+            whole: Array,
             loss: Any,
             gradient: Params,
             *draws: Any,
         ) -> tuple[Any, Any]:
-            added = _contribution(model, params, inputs, targets, ids, num_rows, *draws)
+            added = _contribution(model, params, inputs, targets, ids, whole, *draws)
             return jax.tree.map(lambda total, part: total + part, (loss, gradient), added)  # type: ignore[no-any-return]
 
         return Kernel("more_rows", self._on_rows(more), "gradient", _num_rows, share=_share_of_rows, continues=True)
@@ -228,20 +229,23 @@ class Backward:
         return jax.eval_shape(lambda: self.model.init(jax.random.key(0), data.input_shape, data.num_outputs))
 
 
-def _num_rows(_params: Params, _ids: np.ndarray, num_rows: int, *_: Any) -> int:
-    return num_rows
+def _num_rows(_params: Params, _ids: np.ndarray, whole: Any, *_: Any) -> Any:
+    return len(whole) if np.ndim(whole) else whole
 
 
-def _share_of_rows(_params: Params, ids: np.ndarray, num_rows: int, *_: Any) -> float:
-    return len(ids) / num_rows
+def _share_of_rows(params: Params, ids: np.ndarray, whole: Any, *_: Any) -> Any:
+    return len(ids) / _num_rows(params, ids, whole)
 
 
 def _contribution(
-    model: Model, params: Params, inputs: Array, targets: Array, ids: Array, num_rows: int, draws: Sequence[Any] = ()
+    model: Model, params: Params, inputs: Array, targets: Array, ids: Array, whole: Array, *draws: Any
 ) -> tuple[Any, Any]:
-    """Return the loss and the gradient of some samples, weighted by their fraction of all `num_rows` samples."""
+    """Return the loss and the gradient of some samples, weighted by their part in those of `whole`."""
+    share = _share_of_rows(params, ids, whole)
 
-    def loss(params: Params) -> Any:
-        return (ids.shape[0] / num_rows) * model.train_loss(params, inputs[ids], targets[ids], ids, *draws)
+    def weighted(params: Params) -> tuple[Any, Any]:
+        loss = model.train_loss(params, inputs[ids], targets[ids], ids, *draws)
+        return share * loss, loss
 
-    return jax.value_and_grad(loss)(params)
+    gradient, loss = jax.grad(weighted, has_aux=True)(params)
+    return (model.share_of_loss(targets, ids, whole) if np.ndim(whole) else share) * loss, gradient

@@ -204,16 +204,12 @@ class Evaluator:
             return [np.asarray(leaf, float) for leaf in jax.tree.leaves(jax.grad(expected)(params))]
         batches = self._gradient_batches(params, self._ids(inputs).astype(np.int32))
         total: list[np.ndarray] = []
-        whole = sum(map(self._weight, batches))
+        whole = sum(map(len, batches))
         for part in batches:
             leaves = self._batch_gradient(params, inputs[part], targets[part], part)
-            shares = [np.asarray(leaf, float) * (self._weight(part) / whole) for leaf in leaves]
+            shares = [np.asarray(leaf, float) * (len(part) / whole) for leaf in leaves]
             total = [np.add(*pair) for pair in zip(total, shares, strict=True)] if total else shares
         return total
-
-    def _weight(self, ids: np.ndarray) -> int:
-        """Return the number of terms in the mean loss of some training samples."""
-        return len(ids)
 
     def _gradient_batches(self, params: Params, ids: np.ndarray) -> list[np.ndarray]:
         num = self._rows_per_call(params, self.dataset.train_inputs, self.dataset.train_targets) // BACKWARD_FACTOR

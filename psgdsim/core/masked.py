@@ -44,9 +44,6 @@ class MaskedEvaluator(Evaluator):
             row[WORKERS]["samples"] = [len(own) if num_tokens else 0 for num_tokens, own in pairs]
         return row
 
-    def _weight(self, ids: np.ndarray) -> int:
-        return int((self.dataset.train_targets[ids] >= 0).sum())
-
     def _tokens(
         self, params: Params, inputs: Array, targets: np.ndarray, ids: np.ndarray, *, has_metrics: bool
     ) -> Predictions:

@@ -36,6 +36,8 @@ class Dataset:
         has_masks: whether the targets are tokens of which those that are -1 do not count; -1 in the inputs is padding.
             Inputs of shape `(rows, length, 2)` are for text to text: the tokens of the prompt and of the answer.
         ignores_template: whether conversations were written without the tokenizer's chat template.
+        answer_length: with masks, the mean number of targets that count in a training sample; None to count them.
+        stop_tokens: with masks, the tokens with which answers end.
     """
 
     train_inputs: np.ndarray
@@ -55,6 +57,8 @@ class Dataset:
     pixel_moments: tuple[np.ndarray | float, np.ndarray | float] = (0.0, 1.0)
     has_masks: bool = False
     ignores_template: bool = False
+    answer_length: float | None = None
+    stop_tokens: tuple[int, ...] = ()
 
     @property
     def class_names(self) -> tuple[str, ...]:

@@ -59,6 +59,12 @@ def lines(dataset: Dataset) -> list[str]:
     return [f"data: {line}" for line in found]
 
 
+def example_lines(dataset: Dataset) -> list[str]:
+    """Return a sample with its learnt tokens marked, if only some are."""
+    example = dataset.source and dataset.source.example
+    return [f"data: the first sample, of which «this» is learnt: {example}"] if example else []
+
+
 def warnings(dataset: Dataset) -> list[str]:
     """Return the signs that the user's files were not read as meant, one sentence each."""
     if (source := dataset.source) is None:

@@ -19,6 +19,8 @@ class Source:
         classes: class names, by class number; empty for regression and for text.
         guesses: decisions that the scenario left open.
         warnings: signs that the data is not what the user means.
+        groups: the names of the groups, by number, if a column or the format gives each sample one, such as its user.
+        example: a sample of tokens as a text, with what is learnt between « and ».
     """
 
     files: dict[str, list[str]] = field(default_factory=dict)
@@ -29,6 +31,13 @@ class Source:
     classes: list[str] = field(default_factory=list)
     guesses: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    groups: list[str] = field(default_factory=list)
+    example: str = ""
+
+    def guess(self, decision: str) -> None:
+        """Record a decision, once."""
+        if decision not in self.guesses:
+            self.guesses.append(decision)
 
     def use(self, split: str, names: Iterable[object]) -> None:
         """Record the files read for a split."""

@@ -76,7 +76,7 @@ class Problem(NamedTuple):
     A model with its own loss gets one batch of samples, and any other gets two. `is_binary()` says whether all
     targets are 0 or 1, and `read_tokenizer()` returns the data's `tokenizers.Tokenizer`, if it has one.
     `train_rows` has all training inputs and targets. `between_steps` says why a worker's round cannot be one call of
-    the model's own code, and is None if it can.
+    the model's own code, and is None if it can. `is_divided` says whether workers or micro-batches share a step.
     """
 
     inputs: Any
@@ -95,6 +95,9 @@ class Problem(NamedTuple):
     ignores_template: bool = False
     train_rows: tuple[Any, Any] = (None, None)
     between_steps: str | None = "the model is used without a strategy"
+    answer_length: float = 1.0
+    is_divided: bool = False
+    stop_tokens: tuple[int, ...] = ()
 
     @property
     def has_batches(self) -> bool:
@@ -286,6 +289,7 @@ class Setup:
         warnings: the signs that it has missed a training flag, one line each.
         is_outputs_last: the scenario's `outputs_last`.
         as_classifier: `(num_tokens) -> model`, replaces a language model for texts with one class each.
+        has_masks: as in `Dataset`.
     """
 
     augment: Callable[[jax.Array, jax.Array, jax.Array], jax.Array] | None = None
@@ -298,6 +302,7 @@ class Setup:
     warnings: tuple[str, ...] = ()
     is_outputs_last: bool = False
     as_classifier: Callable[[int], Model] | None = None
+    has_masks: bool = False
 
 
 @with_flat_names(MODEL_ARGUMENTS)
@@ -431,6 +436,12 @@ class Model:
         loss, after = (mean_loss or self._mean_loss)({**params, **before}, inputs, targets, ids, key_of(ids, draw))
         zeros = [((params[name] - old) * stop_gradient(old - after[name])).sum() for name, old in before.items()]
         return loss + sum(zeros)
+
+    def share_of_loss(self, targets: Any, some: jax.Array, whole: jax.Array) -> Any:
+        """Return the weight of some samples' loss in that of a whole batch, given the ids of both."""
+        if not self.setup.has_masks:
+            return len(some) / len(whole)
+        return (targets[some] >= 0).sum() / (targets[whole] >= 0).sum()
 
     def _drawn(self, inputs: Any, targets: Any, ids: jax.Array, draw: Any) -> tuple[jax.Array, jax.Array]:
         """Return a training batch after its random transforms."""

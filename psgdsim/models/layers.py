@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
@@ -207,10 +208,25 @@ def share_right(outputs: jax.Array, targets: jax.Array) -> jax.Array:
     return is_argmax(outputs, targets).mean(axis=-1)
 
 
-def masked_token_loss(outputs: jax.Array, targets: jax.Array) -> jax.Array:
-    """Return a term for each sample, such that their mean is the mean cross-entropy of all targets but -1 [nat]."""
-    counts = targets >= 0
-    return jnp.where(counts, cross_entropy(outputs, targets), 0).sum(axis=-1) / counts.sum(axis=-1).mean()
+@dataclass(frozen=True)
+class MaskedTokenLoss:
+    """A term for each sample, such that their mean is the mean cross-entropy of all targets but -1 [nat].
+
+    Its gradient is that of the sum over these targets, divided by the samples times `answer_length`. Each token then
+    has the same weight, however a step is divided among workers and micro-batches, which count by their samples.
+
+    Args:
+        answer_length: the mean number of such targets in a training sample.
+    """
+
+    answer_length: float
+
+    def __call__(self, outputs: jax.Array, targets: jax.Array) -> jax.Array:
+        """Return the terms, `(samples,)`."""
+        counts = targets >= 0
+        sums = jnp.where(counts, cross_entropy(outputs, targets), 0).sum(axis=-1)
+        fixed = jax.lax.stop_gradient(sums)
+        return fixed / counts.sum(axis=-1).mean() + (sums - fixed) / self.answer_length
 
 
 def dropped(values: jax.Array, rate: float, key: jax.Array) -> jax.Array:

@@ -85,6 +85,7 @@ class Options:
         quoting: whether quotes enclose cells; None to guess for a tab-separated file.
         text: the column with sentences, if any.
         keeps_values: whether JSON and Arrow give their cells as Python's values, lists and objects included.
+        keeps_blanks: whether the cells of CSV and Excel keep the blanks around them, unless the titles have some too.
     """
 
     is_wanted: Wanted = bool
@@ -97,6 +98,7 @@ class Options:
     quoting: bool | None = None
     text: str | None = None
     keeps_values: bool = False
+    keeps_blanks: bool = False
 
 
 def bare(text: str) -> str:

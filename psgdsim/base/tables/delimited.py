@@ -13,7 +13,7 @@ from typing import Final
 from psgdsim.base.errors import shown
 from psgdsim.base.tables import bulk, quoting
 from psgdsim.base.tables.cells import NO_TEXT, Options, Piece, bare, is_number
-from psgdsim.base.tables.dialect import Row, Rules, detect, separator_of
+from psgdsim.base.tables.dialect import Dialect, Row, Rules, detect, separator_of
 from psgdsim.base.tables.header import top_of, usual_width
 from psgdsim.base.tables.lines import MAX_LINE, Lines, in_pieces
 from psgdsim.base.tables.number_formats import decimal_mark
@@ -35,6 +35,8 @@ def pieces(path: Path, options: Options) -> Iterator[Piece]:
         titles = titles_of(found.head, found.header, found.start, options)
         if not found.is_marked and found.separator == ",":
             _check_commas(found.head)
+        if options.keeps_blanks and not _is_padded(lines, found):
+            rules = rules._replace(keeps_blanks=True)
 
         def rows() -> Iterator[Row]:
             return itertools.islice(rules.split(lines, found.separator), found.start, None)
@@ -67,6 +69,14 @@ def _rules(lines: Lines, options: Options) -> Rules:
             return rules
         return rules._replace(separators=["\t"], has_comments=options.text not in ("1", quoting.first_cell(lines)))
     return rules._replace(separators=["\t"], has_quotes=False, has_comments=False)
+
+
+def _is_padded(lines: Lines, found: Dialect) -> bool:
+    """Return whether blanks only set the cells apart, as the header shows."""
+    if found.header is None or found.separator == " ":
+        return True
+    line = next(itertools.islice(lines, found.header.line - 1, None)).rstrip("\n")
+    return any(title != title.strip() for title in line.split(found.separator))
 
 
 def _top(head: list[Row], options: Options) -> tuple[int, bool]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import itertools
 import re
@@ -50,6 +51,7 @@ class Rules(NamedTuple):
         separators: the candidates.
         has_quotes: whether quotes enclose cells; otherwise they are text.
         has_comments: whether a line with a separator may be a comment.
+        keeps_blanks: whether cells keep the blanks around them.
     """
 
     fit: Callable[[list[Row], bool], tuple[float, ...]]
@@ -58,12 +60,12 @@ class Rules(NamedTuple):
     separators: Sequence[str] = SEPARATORS
     has_quotes: bool = True
     has_comments: bool = True
+    keeps_blanks: bool = False
 
     def split(self, lines: Iterable[str], separator: str) -> Iterator[Row]:
         """Yield the rows of a table of this kind."""
-        return split_rows(
-            lines, separator, is_typed=self.is_typed, has_quotes=self.has_quotes, has_comments=self.has_comments
-        )
+        keys = {key: getattr(self, key) for key in ("is_typed", "has_quotes", "has_comments", "keeps_blanks")}
+        return split_rows(lines, separator, **keys)
 
 
 class Dialect(NamedTuple):
@@ -127,7 +129,13 @@ def _fit(lines: Iterable[str], separator: str, rules: Rules) -> tuple[float, ...
 
 
 def split_rows(
-    lines: Iterable[str], separator: str, *, is_typed: bool, has_quotes: bool = True, has_comments: bool = True
+    lines: Iterable[str],
+    separator: str,
+    *,
+    is_typed: bool,
+    has_quotes: bool = True,
+    has_comments: bool = True,
+    keeps_blanks: bool = False,
 ) -> Iterator[Row]:
     """Yield the rows that are not empty; see `detect` and `Rules`.
 
@@ -143,6 +151,8 @@ def split_rows(
             is_comment = is_top or (not read and line.startswith(("# ", "```")))
             if not has_comments and separator in line and not _SEPARATOR_LINE.fullmatch(line):
                 is_top = is_comment = False
+            if keeps_blanks and separator in line and not is_top:  # a text may begin with a heading or with code
+                is_comment = False
             if len(line) > MAX_COLUMNS and not read:
                 _check_width(number, line, separator)
             read.append(line)
@@ -156,11 +166,22 @@ def split_rows(
         for raw in reader:
             if cells := trimmed(raw):
                 uncut = _uncut(read, separator) if is_typed else ()
+                cells = _with_blanks(read, cells, separator, quoting) if keeps_blanks else cells
                 yield Row(reader.line_num, cells, len(cells if separator == " " else raw), uncut)
             read.clear()
     except csv.Error as error:
         line = reader.line_num - len(read) + 1
         raise ValueError(f"{line}: {error}, in the row that begins with {shown(read[0].strip())}") from None
+
+
+def _with_blanks(lines: list[str], cells: list[str], separator: str, quoting: Any) -> list[str]:
+    """Return the cells of a row's lines untrimmed; blanks before a quote only separate them."""
+    for skips in (False, True):
+        with contextlib.suppress(csv.Error, ValueError):
+            [raw] = csv.reader(_composed(lines), delimiter=separator, quoting=quoting, skipinitialspace=skips)
+            if trimmed(raw) == cells:
+                return raw[: len(cells)]
+    return cells
 
 
 def trimmed(raw: Iterable[str]) -> list[str]:

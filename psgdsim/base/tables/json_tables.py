@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -11,13 +12,19 @@ from typing import Any, Final
 from psgdsim.base.errors import shown
 from psgdsim.base.tables import bulk, leaf
 from psgdsim.base.tables.cells import Cells, Options, Piece, of_values
-from psgdsim.base.tables.lines import Lines, in_pieces
+from psgdsim.base.tables.lines import MAX_LINE, Lines, in_pieces
 
 LINE_SUFFIXES: Final = frozenset({".jsonl", ".ndjson"})
 SUFFIXES: Final = LINE_SUFFIXES | {".json"}
 
 MAX_DOCUMENT: Final = 2**30
 """The longest file that is one JSON value, and so is read at once [character]."""
+
+_BLOCK: Final = 2**22
+"""A longer array of objects is read in blocks of this length [character]."""
+
+_ARRAY: Final = re.compile(r"\s*\[\s*\{")
+_AFTER_ROW: Final = re.compile(r"\s*(?:(,)\s*(?=\S)|\]\s*\Z)")
 
 _HEAD: Final = 200
 """The rows that decide the keys and their types for pyarrow."""
@@ -31,6 +38,9 @@ def pieces(path: Path, options: Options) -> Iterator[Piece]:
     """Yield the rows of a file; each key that some row has is a column."""
     try:
         lines = Lines(path)
+        if _is_long_array(lines):
+            yield from _pieces(lambda: _in_array(lines), options)
+            return
         document = None if _has_lines(path, lines) else document_in(lines)
         if document is None and bulk.is_possible(lines, options):
             yield from bulk.json_lines(lines, _firsts(itertools.islice(_in_lines(lines), _HEAD)), options)
@@ -88,6 +98,40 @@ def _in_lines(lines: Lines) -> Iterator[tuple[_Record, int]]:
         if (record := _object_in(line)) is None:
             raise ValueError(f"{number}: expected an object of JSON in each line; got {shown(line.strip())}")
         yield record, len(line)
+
+
+def _is_long_array(lines: Lines) -> bool:
+    """Return whether a file is an array of objects that would take much memory as one document."""
+    return bool(_ARRAY.match(lines.begin())) and len(lines.begin(_BLOCK)) == _BLOCK
+
+
+def _in_array(lines: Lines) -> Iterator[tuple[_Record, int]]:
+    """Yield the objects of an array, with little more than one of them in memory."""
+    decode = json.JSONDecoder().raw_decode
+    with lines.opened() as file:
+        text, num_lines = file.read(_BLOCK), 1
+        at = text.index("{")
+        while True:
+            try:
+                record, end = decode(text, at)
+            except (json.JSONDecodeError, RecursionError):
+                record, end = None, at
+            after = _AFTER_ROW.match(text, end) if type(record) is dict else None
+            if after is not None and after[1]:
+                yield record, end - at
+                at = after.end()
+            elif len(text) - at < MAX_LINE and (more := file.read(max(_BLOCK, len(text) - at))):
+                num_lines += text.count("\n", 0, at)
+                text, at = text[at:] + more, 0
+            elif after is not None:
+                yield record, end - at
+                return
+            else:
+                break
+    line = num_lines + text.count("\n", 0, at)
+    raise ValueError(
+        f"{line}: expected an object of JSON, and then a comma or the end; got {shown(text[at : at + 99])}"
+    )
 
 
 def document_in(lines: Lines, convert: Callable[[_Record], Any] | None = None) -> Any:

@@ -21,11 +21,11 @@ def pieces(path: Path, options: Options) -> Iterator[Piece]:
     for name in names:
         with _opened(path) as book:
             try:
-                rows = _rows(book[name])
-                head = list(itertools.islice(rows, HEAD))
+                head = list(itertools.islice(_rows(book[name]), HEAD))
                 index, is_header = top_of(head, options.header)
                 titles = titles_of(head, head[index] if is_header else None, index + is_header, options)
-                yield from pieces_of(itertools.chain(head[index + is_header :], rows), titles, ".", options)
+                rows = _rows(book[name], keeps_blanks=options.keeps_blanks)
+                yield from pieces_of(itertools.islice(rows, index + is_header, None), titles, ".", options)
             except ValueError as error:
                 raise ValueError(f"{path}: sheet {name}: row {error}") from None
 
@@ -55,12 +55,13 @@ def _opened(path: Path) -> Iterator[Any]:
             yield book
 
 
-def _rows(sheet: Any) -> Iterator[Row]:
+def _rows(sheet: Any, *, keeps_blanks: bool = False) -> Iterator[Row]:
     sheet.reset_dimensions()  # some programs declare too few rows
     line = 0
     try:
         for line, values in enumerate(sheet.iter_rows(values_only=True), start=1):
-            if cells := trimmed("" if value is None else str(value) for value in values):
-                yield Row(line, cells)
+            raw = ["" if value is None else str(value) for value in values]
+            if cells := trimmed(raw):
+                yield Row(line, raw[: len(cells)] if keeps_blanks else cells)
     except Exception as error:  # as above
         raise ValueError(f"{line + 1}: cannot be read: {error}") from None

@@ -1,31 +1,58 @@
-"""The tokens of a conversation, and which of them belong to its answers."""
+"""The tokens of conversations, and which of them belong to their answers."""
 
 from __future__ import annotations
 
-import json
-import re
-from collections.abc import Iterator
-from pathlib import Path
+import bisect
+import itertools
+from collections.abc import Iterator, Sequence
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.lazy import np
-from psgdsim.data.language.messages import Conversation, Message, with_calls_as_text
-from psgdsim.data.language.tokens import PADDING, Vocabulary
+from psgdsim.data.language import chat_forms
+from psgdsim.data.language.chat_template import Span, Template
+from psgdsim.data.language.messages import Conversation
+from psgdsim.data.language.tokenizer_files import load_with_settings
+from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.source import Source
 
-_MARK: Final = "\ue000"
-"""Stands in for an answer, to show where a template puts it; a character for private use."""
+TOKEN_CHARACTERS: Final = 32
+"""A text is cut before it is tokenized, as if its tokens were this long; about 4 is usual [character]."""
 
-_GENERATION: Final = re.compile(r"\{%-?\s*generation\s*-?%\}")
-_SETTINGS: Final = ("tokenizer_config.json", "config.json", "chat_template.jinja")
+MAX_MESSAGES: Final = 2000
+"""The most messages within `length`; a template is applied several times for each answer."""
 
 
 class Sample(NamedTuple):
-    """The inputs and targets of a sample without padding, and whether `length` has cut it."""
+    """The tokens of a sample, which of them are learnt, and whether `length` has cut it.
 
-    inputs: np.ndarray
-    targets: np.ndarray
+    For text to text, the tokens of the answer follow those of the prompt.
+    """
+
+    tokens: np.ndarray
+    is_learnt: np.ndarray
     is_cut: bool
+
+
+class Part(NamedTuple):
+    """A text that is tokenized by itself.
+
+    Attributes:
+        text: all of it.
+        is_learnt: whether all its tokens are, or else the spans whose tokens are.
+        has_end: whether the end of text follows.
+    """
+
+    text: str
+    is_learnt: bool | list[Span]
+    has_end: bool = False
+
+
+class Draft(NamedTuple):
+    """A sample before it is tokenized, and whether answers were left out of it for its length."""
+
+    parts: list[Part]
+    is_cut: bool = False
 
 
 class Encoder:
@@ -33,6 +60,8 @@ class Encoder:
 
     Attributes:
         size: one more than the largest token.
+        is_text_to_text: whether the samples are for an encoder-decoder model.
+        template: the chat template, if one applies.
 
     Raises:
         ValueError: the tokenizer cannot be read, or does not fit the arguments.
@@ -41,146 +70,185 @@ class Encoder:
     def __init__(
         self, name: str | None, length: int, source: Source, *, template: bool, text_to_text: bool | None
     ) -> None:
-        self._vocabulary, self._length, self._source = Vocabulary(name, source), length, source
-        self._tokenizer: Any
-        self._tokenizer, is_encoder_decoder = (None, False) if name is None else _load(name, self._vocabulary)
+        self._vocabulary = Vocabulary(name, source)
+        self._length = length
+        self._limit = TOKEN_CHARACTERS * (length + TOKEN_CHARACTERS)
+        self._source = source
+        self._tokenizer, has_encoder = load_with_settings(name, self._vocabulary.tokenizer)
         self.size = max(self._vocabulary.size, 0 if name is None else len(self._tokenizer))
-        self._is_text_to_text = is_encoder_decoder if text_to_text is None else text_to_text
-        self._template = ""
-        if self._is_text_to_text and text_to_text is None:
-            self._say(f"{name} has an encoder, which gets the prompt (text_to_text: true)")
-        if template and not self._is_text_to_text and getattr(self._tokenizer, "chat_template", None):
-            self._template = str(self._tokenizer.chat_template)  # only searched; there may be several by name
-            self._say("the tokenizer's chat template applies (template: true)")
-        if "strftime_now" in self._template:
-            source.warnings.append("the chat template may write today's date, so that the samples change every day")
+        self.is_text_to_text = has_encoder if text_to_text is None else text_to_text
+        self.template: Template | None = None
+        self._first: list[int] = []
+        self._end: int | None = None
+        if self.is_text_to_text and text_to_text is None:
+            source.guess(f"{name} has an encoder, which gets the prompt (text_to_text: true)")
+        if template and not self.is_text_to_text and getattr(self._tokenizer, "chat_template", None):
+            source.guess("the tokenizer's chat template applies (template: true)")
+            self.template = Template(self._tokenizer, source)
+        elif not self.is_text_to_text:
+            self._first, self._end = self._first_tokens(), self._end_of_text()
 
-    def samples(self, conversation: Conversation) -> Iterator[Sample]:
-        """Yield one sample, or for text to text one per answer."""
-        if "tool_calls" not in self._template and any("tool_calls" in each for each in conversation.messages):
-            self._say("tool calls are written as JSON, because no chat template has a form for them")
-            conversation = conversation._replace(messages=[*map(with_calls_as_text, conversation.messages)])
-        if conversation.tools and "tools" not in self._template:
-            self._say("the column tools is left out, because no chat template has a place for it")
-        if self._is_text_to_text:
-            yield from (self._text_to_text(conversation, place) for place in conversation.answers)
-            return
-        tokens, is_answer = map(
-            np.array, self._templated(conversation) if self._template else self._plain(conversation)
-        )
-        needed = 1 + np.flatnonzero(is_answer).max(initial=0)
-        end = min(needed, self._length)
-        yield Sample(tokens[: end - 1], np.where(is_answer, tokens, PADDING)[1:end], bool(needed > end))
+    @property
+    def stops(self) -> list[int]:
+        """The tokens with which the answers so far have ended."""
+        if self.template is not None:
+            return sorted(map(self._tokenizer.convert_tokens_to_ids, self.template.stops))
+        end = getattr(self._tokenizer, "eos_token_id", 0) if self.is_text_to_text else self._end
+        return [] if end is None else [end]
 
-    def _say(self, guess: str) -> None:
-        if guess not in self._source.guesses:
-            self._source.guesses.append(guess)
-
-    def _tokens(self, text: str) -> list[int]:
-        if self._tokenizer is None:
-            return list(text.encode())
-        return list(self._tokenizer.encode(text, add_special_tokens=False, verbose=False))
-
-    # --- without a template -----------------------------------------------------------------------------------
-
-    def _plain(self, conversation: Conversation) -> tuple[list[int], list[bool]]:
+    @property
+    def unknown(self) -> int | None:
+        """The token for text that the tokenizer lacks; None if there is none, or it has other uses too."""
         tokenizer = self._tokenizer
-        end = getattr(tokenizer, "eos_token_id", None)
-        end = self._vocabulary.end_of_text(None) if end is None else end
-        first = [] if tokenizer is None else tokenizer.encode("a")[:1]
-        tokens = first if first and first[0] in tokenizer.all_special_ids and first != self._tokens("a")[:1] else []
-        is_answer = [False] * len(tokens)
-        for text, place in self._pieces(conversation):
-            has_end = place is not None and conversation.messages[place]["role"] == "assistant"
-            tokens += self._tokens(text) + [end] * has_end
-            is_answer += [place in conversation.answers] * (len(tokens) - len(is_answer))
-        return tokens, is_answer
+        if tokenizer is None:
+            return None
+        name = tokenizer.unk_token or getattr(tokenizer.backend_tokenizer.model, "unk_token", None) or "<unk>"
+        token: int | None = tokenizer.backend_tokenizer.token_to_id(name)
+        return None if token in (tokenizer.eos_token_id, tokenizer.bos_token_id, *self.stops) else token
 
-    def _pieces(self, conversation: Conversation) -> Iterator[tuple[str, int | None]]:
-        """Yield the texts that are tokenized apart, each with its place if it is the assistant's."""
+    def decoded(self, tokens: Sequence[int]) -> str:
+        """Return the text of some tokens, special ones included."""
+        if self._tokenizer is None:
+            return bytes(tokens).decode(errors="replace")
+        return str(self._tokenizer.backend_tokenizer.decode(tokens, skip_special_tokens=False))
+
+    def _first_tokens(self) -> list[int]:
+        """Return the special token that the tokenizer puts before a text, if any."""
+        if self._tokenizer is None:
+            return []
+        first, plain = (self._tokenizer.encode("a", add_special_tokens=each)[:1] for each in (True, False))
+        return list(first) if first != plain and first[0] in self._tokenizer.all_special_ids else []
+
+    def _end_of_text(self) -> int:
+        end: int | None = getattr(self._tokenizer, "eos_token_id", None)
+        return self._vocabulary.end_of_text(None) if end is None else end
+
+    # --- from conversations to texts --------------------------------------------------------------------------
+
+    def drafts(self, conversation: Conversation) -> list[Draft]:
+        """Return one sample, or for text to text one per answer.
+
+        Raises:
+            ValueError: it is too long, or the template refuses it.
+        """
+        if conversation.tools and (self.template is None or "tools" not in self.template.text):
+            self._source.guess("the column tools is left out, because no chat template has a place for it")
+        kept = conversation if self.is_text_to_text else self._shortened(conversation)
+        if len(kept.messages) > MAX_MESSAGES:
+            raise ValueError(
+                f"expected at most {MAX_MESSAGES:,} messages; got {len(conversation.messages):,}: split it"
+            )
+        is_cut = kept.answers != conversation.answers
+        if self.template is not None:
+            return [Draft([Part(*self.template.written(kept, self._limit))], is_cut)]
+        if chat_forms.has_calls(kept):
+            self._source.guess(chat_forms.CALLS_AS_TEXT)
+            kept = chat_forms.with_calls_as_text(kept)
+        if not self.is_text_to_text:
+            return [Draft([*self._plain(kept)], is_cut)]
+        pairs = ((_prompt(kept, place), kept.messages[place]["content"]) for place in kept.answers)
+        return [Draft([Part(a[: self._limit], is_learnt=False), Part(b, is_learnt=True)]) for a, b in pairs]
+
+    def _shortened(self, conversation: Conversation) -> Conversation:
+        """Drop the messages that cannot begin within `length`, but two: a template may treat the last ones apart."""
+        ends = itertools.accumulate(max(TOKEN_CHARACTERS, len(each["content"])) for each in conversation.messages)
+        num = bisect.bisect(list(ends), self._limit) + 3
+        answers = [place for place in conversation.answers if place < num]
+        return conversation._replace(messages=conversation.messages[:num], answers=answers)
+
+    def _plain(self, conversation: Conversation) -> Iterator[Part]:
+        say = self._source.guess
         if conversation.is_pair:
-            self._say("without a chat template, a sample is the prompt, a line break, the answer and the end of text")
+            say("without a chat template, a sample is the prompt, a line break, the answer and the end of text")
             prompt, answer = _prompt(conversation, conversation.answers[0]), conversation.messages[-1]["content"]
             is_apart = not prompt or prompt[-1].isspace() or answer[0].isspace()
-            yield from ((prompt if is_apart else f"{prompt}\n", None), (answer, conversation.answers[0]))
+            yield Part(prompt if is_apart else f"{prompt}\n", is_learnt=False)
+            yield Part(answer, is_learnt=True, has_end=True)
             return
-        self._say("without a chat template, a message is a line `role: content`, and the end of text follows an answer")
+        say("without a chat template, a message is a line `role: content`, and the end of text follows an answer")
         for place, message in enumerate(conversation.messages):
             if message["role"] == "assistant":
-                yield from (("assistant:", None), (f" {message['content']}", place))
+                yield Part("assistant:", is_learnt=False)
+                yield Part(f" {message['content']}", place in conversation.answers, has_end=True)
             else:
-                yield f"{message['role']}: {message['content']}\n", None
+                yield Part(f"{message['role']}: {message['content']}\n", is_learnt=False)
 
-    def _text_to_text(self, conversation: Conversation, place: int) -> Sample:
-        texts = {"text": _prompt(conversation, place), "text_target": conversation.messages[place]["content"]}
+    # --- from texts to tokens ---------------------------------------------------------------------------------
 
-        def encoded(key: str, length: int) -> list[int]:
-            if self._tokenizer is None:
-                return [*self._tokens(texts[key])[: length - 1], 0]
-            return list(self._tokenizer(**{key: texts[key]}, truncation=True, max_length=length)["input_ids"])
+    def samples(self, drafts: Sequence[Draft]) -> list[Sample]:
+        """Tokenize some samples at once."""
+        if self.is_text_to_text:
+            return self._pairs(drafts)
+        texts = [part.text[: self._limit] for draft in drafts for part in draft.parts]
+        found = iter(self._encodings(texts))
+        return [self._joined(draft, [next(found) for _ in draft.parts]) for draft in drafts]
 
-        prompt, answer = (encoded(key, self._length) for key in texts)
-        inputs = np.full((max(len(prompt), len(answer)), 2), PADDING)
-        inputs[: len(prompt), 0], inputs[: len(answer), 1] = prompt, answer
-        is_cut = len(inputs) == self._length and any(
-            len(encoded(key, self._length + 1)) > self._length for key in texts
-        )
-        return Sample(inputs, np.array(answer), is_cut)
-
-    # --- with a template --------------------------------------------------------------------------------------
-
-    def _templated(self, conversation: Conversation) -> tuple[list[int], list[bool]]:
-        has_all = len(conversation.answers) == sum(each["role"] == "assistant" for each in conversation.messages)
-        if has_all and _GENERATION.search(self._template):
-            found = self._apply(
-                conversation, conversation.messages, tokenize=True, return_dict=True, return_assistant_tokens_mask=True
-            )
-            return found["input_ids"], found["assistant_masks"]
-        text = self._apply(conversation, conversation.messages)
-        spans = [self._span(conversation, place, text) for place in conversation.answers]
-        found = self._tokenizer(text, add_special_tokens=False, return_offsets_mapping=True, verbose=False)
-        is_answer = [
-            any(a < end and (end <= b or start < a) for a, b in spans) for start, end in found["offset_mapping"]
-        ]
-        return found["input_ids"], is_answer
-
-    def _span(self, conversation: Conversation, place: int, text: str) -> tuple[int, int]:
-        """Return where an answer begins in the text of a conversation, and where its turn ends."""
-        before, start = conversation.messages[:place], None
-        if before:
-            prompt = self._apply(conversation, before, add_generation_prompt=True)
-            if text.startswith(prompt) and not self._apply(conversation, before).startswith(prompt):
-                start, turn = len(prompt), self._apply(conversation, conversation.messages[: place + 1])
-                if text.startswith(turn) and len(turn) >= start:
-                    return start, len(turn)
-        # Some templates write a turn differently when others follow it, and some have no generation prompt.
-        marked = [*before, {"role": "assistant", "content": _MARK}]
-        head, mark, tail = self._apply(conversation, marked + conversation.messages[place + 1 :]).rpartition(_MARK)
-        if not mark:
-            raise ValueError("the chat template leaves out an answer; template: false uses none")
-        end = len(text) - _num_alike(text[::-1], tail[::-1])
-        closing = self._apply(conversation, marked).rpartition(_MARK)[2]
-        # Some templates end the last turn with another special token than the earlier ones.
-        special = [len(token) for token in self._tokenizer.get_added_vocab() if closing and text.startswith(token, end)]
-        start = _num_alike(text, head) if start is None else start
-        return start, end + max([_num_alike(text[end:], closing), *special])
-
-    def _apply(self, conversation: Conversation, messages: list[Message], **options: bool) -> Any:
+    def _encodings(self, texts: list[str]) -> list[Any]:
+        if self._tokenizer is None:
+            return [_Bytes([*text.encode()]) for text in texts]
+        backend = self._tokenizer.backend_tokenizer
+        backend.no_truncation()
+        backend.no_padding()
         try:
-            return self._tokenizer.apply_chat_template(
-                messages, tools=conversation.tools, **{"tokenize": False, **options}
-            )
-        except Exception as error:  # a template can raise anything
-            reason = " ".join(str(error).split())
-            raise ValueError(
-                f"the chat template refuses it: {reason}; remove the row, or set template: false"
-            ) from None
+            return list(backend.encode_batch(texts, add_special_tokens=False))
+        except Exception as error:  # the library has no class of its own for that
+            raise ValueError(f"tokenizer: cannot encode the text: {error}") from None
+
+    def _joined(self, draft: Draft, encodings: list[Any]) -> Sample:
+        tokens, flags = [*self._first], [np.zeros(len(self._first), bool)]
+        is_cut = draft.is_cut
+        for place, (part, encoding) in enumerate(zip(draft.parts, encodings, strict=True)):
+            is_whole = len(part.text) <= self._limit
+            own = encoding.ids + [self._end] * (part.has_end and is_whole)
+            tokens += own
+            flags.append(_learnt(part, encoding, len(own)))
+            if not is_whole:
+                is_cut |= _ends_after(part, self._limit) or any(each.is_learnt for each in draft.parts[place + 1 :])
+                break
+        is_learnt = np.concatenate(flags)
+        is_learnt[:1] = False  # nothing predicts the first token
+        needed = 1 + np.flatnonzero(is_learnt).max(initial=0)
+        end = min(needed, self._length)
+        return Sample(np.array(tokens[:end], np.int32), is_learnt[:end], is_cut or bool(needed > end))
+
+    def _pairs(self, drafts: Sequence[Draft]) -> list[Sample]:
+        prompts = self._with_ends("text", [draft.parts[0].text for draft in drafts])
+        answers = self._with_ends("text_target", [draft.parts[1].text[: self._limit] for draft in drafts])
+        return [
+            Sample(np.array(a + b, np.int32), np.arange(len(a + b)) >= len(a), is_long or is_cut)
+            for (a, is_long), (b, is_cut) in zip(prompts, answers, strict=True)
+        ]
+
+    def _with_ends(self, key: str, texts: list[str]) -> list[tuple[list[int], bool]]:
+        """Return the tokens of each text for an encoder or a decoder, and whether they are cut."""
+        if self._tokenizer is None:
+            return [([*text.encode()[: self._length - 1], 0], len(text.encode()) >= self._length) for text in texts]
+        found = self._tokenizer(**{key: texts}, truncation=True, max_length=self._length).encodings if texts else []
+        return [(each.ids, bool(each.overflowing)) for each in found]
 
 
-def _num_alike(first: str, second: str) -> int:
-    """Return the length of the common beginning of two texts."""
-    pairs = enumerate(zip(first, second, strict=False))
-    return next((i for i, (a, b) in pairs if a != b), min(len(first), len(second)))
+class _Bytes(NamedTuple):
+    """The encoding of a text without a tokenizer."""
+
+    ids: list[int]
+
+
+def _learnt(part: Part, encoding: Any, num_tokens: int) -> np.ndarray:
+    """Return for each token of a part whether it is learnt."""
+    if isinstance(part.is_learnt, bool):
+        return np.full(num_tokens, part.is_learnt)
+    is_learnt, offsets = np.zeros(num_tokens, bool), encoding.offsets
+    for start, end in part.is_learnt:
+        first, last = (bisect.bisect(offsets, each, key=itemgetter(1)) for each in (start, end))
+        # A token may take in what follows the span, as a special one does with blanks.
+        is_shared = last < num_tokens and bool(part.text[max(start, offsets[last][0]) : end].strip())
+        is_learnt[first : last + is_shared] = True
+    return is_learnt
+
+
+def _ends_after(part: Part, limit: int) -> bool:
+    """Return whether a part that is longer than a limit has something to learn beyond it."""
+    return part.is_learnt if isinstance(part.is_learnt, bool) else any(end > limit for _, end in part.is_learnt)
 
 
 def _prompt(conversation: Conversation, place: int) -> str:
@@ -189,26 +257,3 @@ def _prompt(conversation: Conversation, place: int) -> str:
     if any(each["role"] == "assistant" for each in before):
         return "\n".join(f"{each['role']}: {each['content']}" for each in before)
     return "\n\n".join(each["content"] for each in before)
-
-
-def _load(name: str, vocabulary: Vocabulary) -> tuple[Any, bool]:
-    """Return a tokenizer of `transformers`, and whether the configuration beside it is that of an encoder-decoder."""
-    try:
-        import transformers
-    except ImportError:
-        raise ValueError('tokenizer: chat templates need transformers: pip install -e ".[hugging-face]"') from None
-    path = Path(name)
-    folder = path.parent if path.is_file() and path.name == "tokenizer.json" else path
-    is_bare = path.exists() and not any((folder / each).is_file() for each in _SETTINGS)
-    if is_bare:
-        return transformers.PreTrainedTokenizerFast(tokenizer_object=vocabulary.tokenizer), False
-    place = str(folder) if path.exists() else name
-    try:
-        tokenizer = transformers.AutoTokenizer.from_pretrained(place, trust_remote_code=False)
-        file = transformers.utils.cached_file(place, "config.json", _raise_exceptions_for_missing_entries=False)
-        config = json.loads(Path(file).read_bytes()) if file else {}
-    except Exception as error:  # the libraries have no common class for that
-        raise ValueError(f"tokenizer: {name}: transformers cannot read it: {' '.join(str(error).split())}") from None
-    if getattr(tokenizer.backend_tokenizer.model, "dropout", None):
-        tokenizer.backend_tokenizer.model.dropout = None
-    return tokenizer, bool(config.get("is_encoder_decoder"))

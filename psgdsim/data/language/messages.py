@@ -19,7 +19,13 @@ _ROLES: Final = {
     **dict.fromkeys(("assistant", "gpt", "chatgpt", "model", "bot", "function_call"), "assistant"),
     **dict.fromkeys(("tool", "function", "observation", "function_response", "ipython"), "tool"),
 }
-_WRITTEN: Final = re.compile(r"""\s*\[\s*\{\s*["']""")
+_WRITTEN: Final = re.compile(r"""\s*\[\s*([{\[(]\s*["']|\]\s*$)""")
+_CONTENTS: Final = ("content", "value", "text", "parts")
+_SWITCHES: Final = ("train", "training", "loss", "weight", "loss_weight")
+"""The keys with which OpenAI, Axolotl, ms-swift and LLaMA-Factory say that a turn is not to be learnt."""
+
+READ_KEYS: Final = frozenset({"role", "content", "tool_calls", "tool_call_id", *_SWITCHES})
+"""The keys of a message that need no chat template to have their effect."""
 
 
 class Conversation(NamedTuple):
@@ -39,12 +45,37 @@ class Conversation(NamedTuple):
 
 
 def parsed(cell: Any) -> Any:
-    """Return the list of objects that a cell of a CSV file holds as JSON or in Python's syntax, or else the cell."""
+    """Return the list of objects or pairs that a cell holds as JSON or in Python's syntax, or else the cell."""
     if isinstance(cell, str) and _WRITTEN.match(cell):
         for parse in (json.loads, ast.literal_eval):
             with contextlib.suppress(ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
                 return parse(cell.strip())
     return cell
+
+
+def are_messages(cell: Any) -> bool:
+    """Return whether a prompt or a completion is meant as messages, and not as records that have a role or an origin.
+
+    Example:
+        >>> are_messages('[{"role": "user", "content": "Hi"}]'), are_messages('[{"name": "A", "role": "user"}]')
+        (True, False)
+    """
+
+    def is_message(each: Any) -> bool:
+        if not isinstance(each, dict) or not {*_CONTENTS, "tool_calls", "function_call"} & each.keys():
+            return False
+        is_known = str(each.get("role") or each.get("from")).strip().lower() in _ROLES
+        return is_known or (not isinstance(cell, str) and {"role", "content"} <= each.keys())
+
+    found = [cell] if isinstance(cell, dict) else parsed(cell)
+    return isinstance(found, list) and bool(found or cell == []) and all(map(is_message, found))
+
+
+def is_learnt(message: Message) -> bool:
+    """Return whether a message is an answer, and none of its keys excludes it."""
+    is_empty = not message["content"].strip() and "tool_calls" not in message
+    is_off = any(str(message[key]).strip().lower() in ("0", "0.0", "false", "no") for key in message.keys() & _SWITCHES)
+    return message["role"] == "assistant" and not (is_empty or is_off)
 
 
 def messages_in(cell: Any) -> list[Message] | None:
@@ -75,7 +106,7 @@ def _message(given: Message) -> Message:
     if role.lower() not in _ROLES:
         raise ValueError(f"unknown role {shown(role)}; {nearest(role, sorted({*_ROLES.values()}))}")
     calls = given.pop("tool_calls", None) or _calls_in(given, role)
-    key = next((key for key in ("content", "value", "text", "parts") if key in given), "")
+    key = next((key for key in _CONTENTS if key in given), "")
     if not key and not calls and given:
         raise ValueError(f"expected a message with content; got the keys {', '.join(given)}")
     content = text_of(given.pop(key, None))
@@ -104,17 +135,9 @@ def text_of(value: Any) -> str:
         return "\n".join(map(text_of, value))
     if isinstance(value, dict) and isinstance(value.get("text"), str):
         return text_of(value["text"])
+    if isinstance(value, dict) and value.get("type") == "text" and isinstance(value.get("value"), str):
+        return text_of(value["value"])
     if isinstance(value, dict | bytes):
         raise ValueError(f"expected a text, or messages with role and content; got {shown(str(value))}")
     is_missing = value is None or (isinstance(value, float) and math.isnan(value))
     return "" if is_missing else str(value).encode().decode()  # refuses half of a surrogate pair
-
-
-def with_calls_as_text(message: Message) -> Message:
-    """Return a message with its tool calls as JSON in its content."""
-    if "tool_calls" not in message:
-        return message
-    calls = message["tool_calls"] if isinstance(message["tool_calls"], list) else [message["tool_calls"]]
-    functions = (each.get("function", each) if isinstance(each, dict) else each for each in calls)
-    lines = [message["content"], *(json.dumps(each, ensure_ascii=False, default=str) for each in functions)]
-    return {"role": message["role"], "content": "\n".join(filter(None, lines))}

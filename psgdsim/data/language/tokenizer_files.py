@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import importlib.metadata
+import json
 import re
+import zlib
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,6 +14,8 @@ from psgdsim.data.source import Source
 
 FILE: Final = "tokenizer.json"
 
+_SETTINGS: Final = ("tokenizer_config.json", "config.json", "chat_template.jinja")
+_DEFINING: Final = ("*token*.json", "config.json", "vocab*", "merges.txt", "*.model", "*.jinja", "*/*.jinja")
 _HUB_NAME: Final = re.compile(r"(\w[\w.-]*/)?\w[\w.-]*(?<!\.json)")
 
 
@@ -40,6 +45,60 @@ def load_tokenizer(name: str, source: Source) -> Any:
             setattr(tokenizer.model, setting, None)
             source.guesses.append(f"the tokenizer's random {setting} is switched off")
     return tokenizer
+
+
+def load_with_settings(name: str | None, plain: Any) -> tuple[Any, bool]:
+    """Return a tokenizer of `transformers`, and whether the configuration beside it is that of an encoder-decoder.
+
+    Args:
+        name: as in `load_tokenizer`; None for bytes, which have no tokenizer.
+        plain: the result of `load_tokenizer`.
+
+    Raises:
+        ValueError: it cannot be read, or a library is missing.
+    """
+    if name is None:
+        return None, False
+    try:
+        import transformers
+    except ImportError:
+        raise ValueError('tokenizer: chat templates need transformers: pip install -e ".[hugging-face]"') from None
+    path, folder = Path(name), _folder_of(name)
+    is_bare = path.exists() and not any((folder / each).is_file() for each in _SETTINGS)
+    if is_bare:
+        return transformers.PreTrainedTokenizerFast(tokenizer_object=plain), False
+    place = str(folder) if path.exists() else name
+    try:
+        tokenizer = transformers.AutoTokenizer.from_pretrained(place, trust_remote_code=False)
+        file = transformers.utils.cached_file(place, "config.json", _raise_exceptions_for_missing_entries=False)
+        config = json.loads(Path(file).read_bytes()) if file else {}
+    except Exception as error:  # the libraries have no common class for that
+        raise ValueError(f"tokenizer: {name}: transformers cannot read it: {' '.join(str(error).split())}") from None
+    if getattr(tokenizer.backend_tokenizer.model, "dropout", None):
+        tokenizer.backend_tokenizer.model.dropout = None
+    return tokenizer, bool(config.get("is_encoder_decoder"))
+
+
+def _folder_of(name: str) -> Path:
+    path = Path(name)
+    return path.parent if path.is_file() and path.name == FILE else path
+
+
+def identity_of(name: str | None) -> list[object] | None:
+    """Return all that decides a tokenizer's results, without loading it; None if that is not known."""
+    if name is None:
+        return []
+    try:
+        versions = [importlib.metadata.version(each) for each in ("tokenizers", "transformers")]
+        if not Path(name).exists():
+            from huggingface_hub import hf_hub_download
+
+            return [*versions, Path(hf_hub_download(name, "config.json")).parent.name]  # the commit
+        place = _folder_of(name)
+        files = [place] if place.is_file() else sorted({file for each in _DEFINING for file in place.glob(each)})
+        return [*versions, *((file.name, zlib.crc32(file.read_bytes())) for file in files)]
+    except Exception:  # loading it tells what is wrong
+        return None
 
 
 def _read(name: str) -> Any:

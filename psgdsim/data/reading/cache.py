@@ -31,15 +31,16 @@ MIN_AGE: Final = 3.0
 """A file that changed more recently may change again without new timestamps; FAT counts in steps of 2 s [s]."""
 
 
-def entry_of(files: Iterable[Path], request: object) -> Path | None:
+def entry_of(files: Iterable[Path], request: object, *, least: int | None = None) -> Path | None:
     """Return where a table is or would be cached; None if it is small, or there is no cache.
 
     Args:
         files: all that may be read.
         request: whatever else decides the result, by its `repr`.
+        least: the size below which files are small; None for `MIN_NBYTES` [byte].
     """
     folder, files = own_cache(), list(files)
-    if folder is None or sum(file.stat().st_size for file in files) < MIN_NBYTES:
+    if folder is None or sum(file.stat().st_size for file in files) < (MIN_NBYTES if least is None else least):
         return None
     return folder / "tables" / f"{_hash([request, *map(_fingerprint, files)])}.table"
 

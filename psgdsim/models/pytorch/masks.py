@@ -35,6 +35,11 @@ def counted_logits(network: Network, inputs: Tensor, counts: Tensor, *, is_train
     return (logits[0] if selected else logits[counts[:, : logits.shape[1]]]).float()
 
 
+def with_weight(loss: Tensor, weight: float) -> Tensor:
+    """Return a loss of the same value whose gradient has a weight; see `MaskedTokenLoss`."""
+    return loss.detach() + weight * (loss - loss.detach())
+
+
 def token_scores(network: Network, given: Tensors) -> Tensors:
     """Return the loss of each target, and whether it has the largest logit; 0 for those that do not count."""
     targets = given[".targets"].to(network.device).long()

@@ -16,6 +16,7 @@ from psgdsim.models.base import Model, Problem, StateKept
 from psgdsim.models.modules import Predict
 from psgdsim.models.pytorch import losses
 from psgdsim.models.pytorch.building import prepared, unprepared
+from psgdsim.models.pytorch.counts import Count, counting_of
 from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.own_loss import Evaluate, Loss, WithOwnLoss
@@ -36,6 +37,7 @@ def from_torch(
     evaluate: Evaluate | None = None,
     optimizer: MakeOptimizer | None = None,
     goals: Mapping[str, str] | None = None,
+    count: Count | None = None,
     device: Any = None,
 ) -> Model:
     """Wrap a `torch.nn.Module` as a model; PyTorch computes its loss and gradient, or a worker's whole round.
@@ -61,19 +63,25 @@ def from_torch(
         optimizer: `(module) -> optimizer`, or a tuple of optimizers and schedulers, in place of the scenario's
             `optimizer`. A second argument without a default gets that one's learning rate. Its `clip_norm` applies.
         goals: `min` or `max` for such names, if the guess from a name is wrong.
+        count: `(batch) -> number` of the terms that `loss` is a mean over, such as tokens, if samples differ in that.
+            All terms then have the same weight, for any number of workers and micro-batches.
         device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best that it has.
     """
     if hasattr(make, "state_dict") and not isinstance(make, type):
         raise ValueError("from_torch: expected a function that creates a module, such as lambda: Net(); got a module")
     _check_loss(loss, goals or {}, evaluate)
-    _check_functions(train, evaluate, optimizer)
+    _check_functions(train, evaluate, optimizer, count)
+    if count is not None and (loss is None or train is not None):
+        raise ValueError("from_torch: count: expected loss=, whose terms it counts, and no train=")
     changing = () if isinstance(state, str) else tuple(state)
     has_own_loss = any(each is not None for each in (loss, train, evaluate))
 
     def with_batches(module: Any, problem: Problem) -> Network:
         arguments = module, problem, device, loss or losses.of_pairs(predict), goals or {}
         if train is None:
-            return WithOwnLoss(*arguments, evaluate=evaluate, changing=changing)
+            network = WithOwnLoss(*arguments, evaluate=evaluate, changing=changing)
+            network.counting = counting_of(network, count, has_own_loss=loss is not None)
+            return network
         return WithOwnTraining(*arguments, evaluate=evaluate, changing=changing, train=train, has_loss=loss is not None)
 
     def create(model: Model, problem: Problem) -> Network:
@@ -108,11 +116,12 @@ def _of_optimizer(train: Train | None, optimizer: MakeOptimizer | None) -> tuple
     return None
 
 
-def _check_functions(train: Any, evaluate: Any, optimizer: Any) -> None:
+def _check_functions(train: Any, evaluate: Any, optimizer: Any, count: Any) -> None:
     example = "lambda net: torch.optim.Adam(net.parameters())"
     expected = {
         "train": (train, (3,), "(net, batches, worker)"),
         "evaluate": (evaluate, (2,), "(net, batches)"),
+        "count": (count, (1,), "the batch"),
         "optimizer": (optimizer, (1, 2), f"the module, such as {example}"),
     }
     for key, (function, counts, arguments) in expected.items():

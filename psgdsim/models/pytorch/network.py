@@ -98,10 +98,16 @@ class Network:
             assert self.problem.reader is not None
             drawn = self.problem.reader.read(to_numpy(ids))
             inputs, targets = (to_tensor(b) if a is None else a for a, b in zip((inputs, targets), drawn, strict=True))
-        if self.problem.has_masks:
-            logits = masks.counted_logits(self, inputs, targets >= 0, is_training=True)
-            return self.loss_of(logits, targets[targets >= 0].to(self.device))
-        return self.loss_of(self.outputs(inputs, is_training=True), targets.to(self.device))
+        if not self.problem.has_masks:
+            return self.with_own_terms(self.loss_of(self.outputs(inputs, is_training=True), targets.to(self.device)))
+        counts = targets >= 0
+        logits = masks.counted_logits(self, inputs, counts, is_training=True)
+        loss = self.with_own_terms(self.loss_of(logits, targets[counts].to(self.device)))
+        return masks.with_weight(loss, len(logits) / (len(targets) * self.problem.answer_length))
+
+    def with_own_terms(self, loss: Tensor) -> Tensor:
+        """Add the terms that the module itself has computed in its last forward pass."""
+        return loss
 
     def batch_of(self, ids: np.ndarray) -> Any:
         """Return what `round` gets for some training samples."""

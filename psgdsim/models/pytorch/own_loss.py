@@ -16,7 +16,9 @@ from psgdsim.models.host import Call, Host, read_only
 from psgdsim.models.pytorch import devices
 from psgdsim.models.pytorch.calls import ROWS, SPLIT_SCORES
 from psgdsim.models.pytorch.changes import swapped
+from psgdsim.models.pytorch.counts import Counting
 from psgdsim.models.pytorch.losses import IGNORED
+from psgdsim.models.pytorch.masks import with_weight
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, number_of, to_tensor, torch
 from psgdsim.models.pytorch.worker import Batches, lent
@@ -29,6 +31,8 @@ Evaluate = Callable[[Any, Batches], Any]
 
 NUM_PROBED: Final = 256
 """`evaluate` is tried on this many samples before a run; a score such as the AUC needs several classes."""
+
+_COUNT: Final = ".count"
 
 _LARGER_IS_BETTER: Final = re.compile(
     r"^(?!.*(loss|err))"
@@ -46,6 +50,7 @@ class WithOwnLoss(Network):
         goals: the names of the loss's further values, each with `max` or `min`.
         needs_full_batches: whether the loss fails on fewer samples, and the data allows to drop them.
         reports_loss: whether an evaluation has the value `loss`.
+        counting: the terms of a batch's loss, if they are not its samples.
     """
 
     def __init__(
@@ -65,6 +70,7 @@ class WithOwnLoss(Network):
         self.samples = to_tensor(problem.inputs), to_tensor(problem.targets)
         self._needs_gradients = self._needs_training = self.needs_full_batches = False
         self.reports_loss = True
+        self.counting: Counting | None = None
         super().__init__(module, problem, device, changing)
 
     def examine(self) -> None:
@@ -138,19 +144,27 @@ class WithOwnLoss(Network):
 
     def loss(self, inputs: Tensor | None, targets: Tensor | None, _ids: Tensor | None) -> Tensor:
         """Return the training loss of a batch."""
-        return self._values(inputs, targets, is_training=True)["loss"]
+        found = self._values(inputs, targets, is_training=True)
+        if self.counting is None or inputs is None:
+            return found["loss"]
+        return with_weight(found["loss"], found[_COUNT].item() / (len(inputs) * self.counting.mean))
+
+    def evaluated_loss(self, ids: np.ndarray) -> float:
+        """Return the loss of some training samples in an evaluation."""
+        return float(self._evaluated(*self.rows_of(ids))["loss"].item())
 
     def scores(self, inputs: Tensor, targets: Tensor, first: int) -> Tensors:
-        """Return the values of each batch in an evaluation, as a row; `first` is the number of the first batch."""
+        """Return the values and the count of each batch in an evaluation, as a row; `first` numbers the first batch."""
         from psgdsim.base.global_rng import seed_all
 
         rows = []
         for number, batch in enumerate(zip(inputs.split(self.rows), targets.split(self.rows), strict=True), first):
             seed_all(rng.derive(self.problem.seed, "evaluation", number) % 2**32)
             found = self._evaluated(*batch)
+            count = found.pop(_COUNT, torch.zeros(()))
             if found.keys() != {"loss", *self.goals}:
                 raise ValueError(f"loss: expected the keys {['loss', *self.goals]} for every batch; got {[*found]}")
-            rows.append([found[name].item() for name in ("loss", *self.goals)])
+            rows.append([*(found[name].item() for name in ("loss", *self.goals)), count.item()])
         return {".scores": torch.tensor(rows, dtype=torch.float64)}
 
     def _evaluated(self, inputs: Tensor, targets: Tensor) -> Tensors:
@@ -183,12 +197,15 @@ class WithOwnLoss(Network):
 
     def _values(self, inputs: Tensor, targets: Tensor, *, is_training: bool, has_metrics: bool = False) -> Tensors:
         self.set_mode(is_training=is_training)
-        found = self._loss(self.module, self.batch(inputs, targets))
+        batch = self.batch(inputs, targets)
+        # The loss may take its labels out of the batch.
+        count = {} if self.counting is None else {_COUNT: torch.tensor(self.counting.of(batch), dtype=torch.float64)}
+        found = self._loss(self.module, batch)
         if not isinstance(found, Mapping | torch.Tensor) or (isinstance(found, Mapping) and "loss" not in found):
             got = f"the keys {[*found]}" if isinstance(found, Mapping) else f"a {type(found).__name__}"
             raise ValueError(f"loss: expected it to return a tensor, or a dict with 'loss' and metrics; got {got}")
         values = found if isinstance(found, Mapping) else {"loss": found}
-        return {name: number_of("loss", name, values[name]) for name in (values if has_metrics else ["loss"])}
+        return {name: number_of("loss", name, values[name]) for name in (values if has_metrics else ["loss"])} | count
 
     def batch(self, inputs: Tensor, targets: Tensor) -> Any:
         """Return some rows of the data as the user's code gets them."""
@@ -215,12 +232,15 @@ def own_loss_of(network: WithOwnLoss, host: Host) -> OwnLoss:
 
     def scores(params: Any, inputs: Any, targets: Any, _num_samples: int) -> dict[str, Any]:
         arrays = {name: read_only(each) for name, each in params.items()}
-        found, calls = np.empty((math.ceil(len(inputs) / rows), len(names))), []
+        found, calls = np.empty((math.ceil(len(inputs) / rows), len(names) + 1)), []
         for at in range(0, len(inputs), num):
             batches = {".inputs": inputs[at : at + num], ".targets": targets[at : at + num], ".first": at // rows}
             given = arrays | {name: read_only(each) for name, each in (batches | {".seed": at}).items()}
             calls.append(Call("scores", given, {".scores": found[at // rows : (at + num) // rows]}))
         host.run(calls)
+        found, counts = found[:, :-1], found[:, -1]
+        if counts.any():
+            found[:] = np.average(found[counts > 0], axis=0, weights=counts[counts > 0])
         return dict(zip(names, found.repeat(rows, axis=0)[: len(inputs)].T, strict=True))
 
     return OwnLoss(network.goals, rows, scores, needs_full_batches=network.needs_full_batches)

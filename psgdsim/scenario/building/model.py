@@ -16,7 +16,7 @@ from psgdsim.data.language.tokenizer_files import load_tokenizer
 from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.source import Source
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import Streamed
+from psgdsim.data.streams import Streamed, stretches
 from psgdsim.models import hub, layers
 from psgdsim.models.base import Model, Problem
 from psgdsim.models.frozen import tuned
@@ -109,18 +109,27 @@ def _for_tokens(model: Model, data: Dataset) -> Model:
     return replace(classifier, facts=facts, setup=model.setup)
 
 
-def _with_masks(model: Model) -> Model:
+def _answer_length(data: Dataset) -> float:
+    if not data.has_masks:
+        return 1.0
+    targets = data.train_targets
+    parts = stretches(len(targets), targets[:1].nbytes)
+    return data.answer_length or sum(int((targets[some] >= 0).sum()) for some in parts) / len(targets)
+
+
+def _with_masks(model: Model, dataset: Dataset) -> Model:
     if model.loss is not layers.token_loss:
         raise ValueError(
             "expected a language model that can leave out targets: transformer, hugging_face, or a module with "
             "predict='token'"
         )
-    return replace(model, loss=layers.masked_token_loss)
+    loss = layers.MaskedTokenLoss(_answer_length(dataset))
+    return replace(model, loss=loss, setup=replace(model.setup, has_masks=True))
 
 
 def _fitted(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
     model = _prepared(scenario, _for_tokens(model, dataset), dataset)
-    return _with_masks(model) if dataset.has_masks and model.own_loss is None else model
+    return _with_masks(model, dataset) if dataset.has_masks and model.own_loss is None else model
 
 
 def _prepared(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
@@ -145,8 +154,8 @@ def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
 
 def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
     ids = np.arange(2) % len(data.train_inputs)
+    parts = scenario.world_size * scenario.strategy.build().steps.accumulation
     if model.facts.has_own_loss or data.has_batches:
-        parts = scenario.world_size * scenario.strategy.build().steps.accumulation
         ids = fixed_permutation(len(data.train_inputs))[: math.ceil(scenario.global_rows / parts)]
 
     def is_binary() -> bool:
@@ -155,14 +164,27 @@ def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
     def read_tokenizer() -> Any:
         return None if data.tokenizer is None else load_tokenizer(data.tokenizer, Source())
 
-    inputs, targets = data.train_inputs[ids], data.train_targets[ids]
-    facts = data.num_outputs, data.has_images, scenario.seed, data.reader, data.drop_last
-    texts = data.class_names, data.tokenizer, read_tokenizer
-    problem = Problem(
-        inputs, targets, *facts, is_binary, *texts, data.pixel_moments, data.has_masks, data.ignores_template
+    return Problem(
+        inputs=data.train_inputs[ids],
+        targets=data.train_targets[ids],
+        num_outputs=data.num_outputs,
+        has_images=data.has_images,
+        seed=scenario.seed,
+        reader=data.reader,
+        drop_last=data.drop_last,
+        is_binary=is_binary,
+        class_names=data.class_names,
+        tokenizer=data.tokenizer,
+        read_tokenizer=read_tokenizer,
+        pixel_moments=data.pixel_moments,
+        has_masks=data.has_masks,
+        ignores_template=data.ignores_template,
+        train_rows=(data.train_inputs, data.train_targets),
+        between_steps=between_steps(scenario, data),
+        answer_length=_answer_length(data),
+        stop_tokens=data.stop_tokens,
+        is_divided=parts > 1,
     )
-    rows = data.train_inputs, data.train_targets
-    return problem._replace(train_rows=rows, between_steps=between_steps(scenario, data))
 
 
 def _refusal(scenario: Scenario, error: ValueError) -> ScenarioError:

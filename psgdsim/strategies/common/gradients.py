@@ -63,19 +63,16 @@ class MicroBatches:
         self._node, self._task = node, task
         self._blocks = task.blocks(node.world_size)
         self.rows: Sequence[int] = task.rows(node.world_size)
-        self._rows = self.rows[node.rank]
-        self._ends = list(itertools.accumulate(split_rows(self._rows, num), initial=0))
+        self._ends = list(itertools.accumulate(split_rows(self.rows[node.rank], num), initial=0))
 
     async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
         """Return the mean loss and the mean gradient over this rank's samples."""
         node, task = self._node, self._task
         ids, draws = self._blocks.ids(step, node.rank), task.draws(step)
         micro_batches = [ids[start:stop] for start, stop in itertools.pairwise(self._ends)]
-        loss, gradient = await node.compute(task.backward.first_rows, params, micro_batches[0], self._rows, *draws)
+        loss, gradient = await node.compute(task.backward.first_rows, params, micro_batches[0], ids, *draws)
         for each in micro_batches[1:]:
-            loss, gradient = await node.compute(
-                task.backward.more_rows, params, each, self._rows, loss, gradient, *draws
-            )
+            loss, gradient = await node.compute(task.backward.more_rows, params, each, ids, loss, gradient, *draws)
         return loss, gradient
 
 

@@ -16,7 +16,7 @@ from psgdsim.base.tensors import to_numpy
 from psgdsim.models import hub, weights
 from psgdsim.models.pytorch.hugging_face.adapters import name_in_file
 from psgdsim.models.pytorch.hugging_face.loading import collecting, peft, transformers
-from psgdsim.models.pytorch.hugging_face.tokenizer import check_tokenizer, ends_of_answers, save_tokenizer
+from psgdsim.models.pytorch.hugging_face.tokenizer import check_tokenizer, save_tokenizer
 from psgdsim.models.pytorch.tensors import Tensor, to_tensor, torch
 
 if TYPE_CHECKING:
@@ -152,9 +152,9 @@ def _stop_after_answers(file: Path, network: Pretrained) -> None:
     own = {"eos_token_id": getattr(network.module.config, "eos_token_id", None)}
     stored = own | (json.loads(file.read_bytes()) if file.is_file() else {})
     known = [] if stored["eos_token_id"] is None else np.ravel(stored["eos_token_id"]).tolist()
-    if added := [token for token in ends_of_answers(network.problem) if token not in known]:
+    if added := [token for token in network.problem.stop_tokens if token not in known]:
         file.write_text(json.dumps(stored | {"eos_token_id": known + added}, indent=2) + "\n", encoding="utf-8")
-        logger.info(f"generation also stops at the token {added[0]}, which ends the answers in the data")
+        logger.info(f"generation also stops at what ends the answers in the data: token {', '.join(map(str, added))}")
 
 
 def _prepared(network: Pretrained, merge: Callable[[], None]) -> Tensor:

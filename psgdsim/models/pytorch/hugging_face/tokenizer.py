@@ -64,14 +64,6 @@ def check_tokenizer(folder: Path, problem: Problem) -> None:
             )
 
 
-def ends_of_answers(problem: Problem) -> list[int]:
-    """Return the special tokens with which the answers of conversations end."""
-    special = {0} if problem.tokenizer is None else _backend(problem).get_added_tokens_decoder()
-    # A template may put a line break after that token; an answer that was cut has none.
-    tails = [row[row >= 0][-2:].tolist() for row in problem.targets] if problem.has_masks else []
-    return sorted({ends[-1] for tail in tails if (ends := [token for token in tail if token in special])})
-
-
 def _backend(problem: Problem) -> Any:
     """Return the data's `tokenizers.Tokenizer`, or one whose tokens are the bytes."""
     if problem.has_masks and (own := _of_transformers(problem.tokenizer)) is not None:  # as data `chat` loads it

@@ -1,0 +1,161 @@
+"""Read and tokenize the files of data `chat`, a batch at a time, or take their samples from the cache."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.log import log_progress
+from psgdsim.base.tables.lines import in_pieces
+from psgdsim.data.language.chat_review import Review
+from psgdsim.data.language.chat_rows import Columns, chosen, conversations
+from psgdsim.data.language.chat_store import Store, packed
+from psgdsim.data.language.chat_tokens import Draft, Encoder, Sample
+from psgdsim.data.language.tokenizer_files import identity_of
+from psgdsim.data.reading import cache
+from psgdsim.data.reading.table_files import TableFile, find_tables
+from psgdsim.data.source import Source
+
+MIN_CACHED: Final = 2**18
+"""Smaller files are tokenized anew each time [byte]."""
+
+PROGRESS_ROWS: Final = 20_000
+
+_CHARACTER_NBYTES: Final = 16
+"""The weight of a character in a batch of `PIECE_NBYTES`; a tokenizer takes several times that."""
+
+
+@dataclass(frozen=True)
+class Request:
+    """The arguments of `chat` that decide the samples."""
+
+    path: str
+    test_path: str | None
+    columns: Columns
+    tokenizer: str | None
+    length: int
+    template: bool
+    text_to_text: bool | None
+
+
+class Chats(NamedTuple):
+    """The samples of some files.
+
+    Attributes:
+        store: all of them; those of a test split come last.
+        source: the record of the files; its groups are those of the store.
+        num_train: the rows before a test split.
+        num_tokens: one more than the largest token.
+        stops: the tokens that end an answer.
+    """
+
+    store: Store
+    source: Source
+    num_train: int
+    num_tokens: int
+    stops: list[int]
+
+
+def read_chats(request: Request) -> Chats:
+    """Return the samples that a scenario asks for.
+
+    Raises:
+        ValueError: the files or the tokenizer cannot be read.
+    """
+    source = Source()
+    splits = find_tables(request.path, request.test_path, source)
+    files = splits.train, splits.test(source)
+    entry = _cache_entry(request, files, source)
+    if entry is not None and (cached := cache.load(entry)) is not None:
+        return _restored(*cached)
+    reader = _Reader(request, files[0][0], source)
+    chats = reader.read(*files)
+    if entry is not None and not reader.depends_on_date:
+        cache.save(entry, chats.store.vector, _facts(chats))
+    return chats
+
+
+def _cache_entry(request: Request, files: Sequence[Sequence[TableFile]], source: Source) -> Path | None:
+    try:
+        paths = [each.path for each in itertools.chain(*files)]
+        if sum(path.stat().st_size for path in paths) < MIN_CACHED:
+            return None
+        tokenizer = identity_of(request.tokenizer)
+        code = [file.read_bytes() for file in sorted(Path(__file__).parent.glob("*.py"))]
+        return None if tokenizer is None else cache.entry_of(paths, (request, files, source, tokenizer, code), least=0)
+    except OSError:  # the reader reports it
+        return None
+
+
+def _facts(chats: Chats) -> dict[str, Any]:
+    """Return all but the vector, as plain data."""
+    return chats._asdict() | {
+        "store": [chats.store.num_samples, chats.store.is_text_to_text],
+        "source": vars(chats.source),
+    }
+
+
+def _restored(vector: Any, facts: dict[str, Any]) -> Chats:
+    store, source = Store(vector, *facts["store"]), Source(**facts["source"])
+    return Chats(store, source, facts["num_train"], facts["num_tokens"], facts["stops"])
+
+
+class _Row(NamedTuple):
+    drafts: list[Draft]
+    group: str
+
+
+class _Reader:
+    def __init__(self, request: Request, first: TableFile, source: Source) -> None:
+        self._length = request.length
+        self._source = source
+        self._columns = chosen(first, request.columns, source)
+        self._encoder = Encoder(
+            request.tokenizer, request.length, source, template=request.template, text_to_text=request.text_to_text
+        )
+        self._review = Review(self._encoder)
+        self._groups: dict[str, int] = {}
+        self._num_rows = self._num_train = 0
+
+    @property
+    def depends_on_date(self) -> bool:
+        return self._encoder.template is not None and "strftime_now" in self._encoder.template.text
+
+    def read(self, train: Sequence[TableFile], test: Sequence[TableFile]) -> Chats:
+        def samples() -> Iterator[tuple[Sample, int, int]]:
+            yield from self._samples(train)
+            self._num_train = self._num_rows
+            yield from self._samples(test)
+
+        encoder = self._encoder
+        store = Store(*packed(samples()), encoder.is_text_to_text)
+        self._review.record(self._source, self._length)
+        source = replace(self._source, inputs=self._columns.inputs, groups=[*self._groups])
+        return Chats(store, source, self._num_train, encoder.size, encoder.stops)
+
+    def _samples(self, files: Sequence[TableFile]) -> Iterator[tuple[Sample, int, int]]:
+        """Yield the samples that have something to learn, each with the numbers of its row and its group."""
+        for rows in in_pieces(row for file in files for row in self._rows(file)):
+            found = iter(self._encoder.samples([draft for row in rows for draft in row.drafts]))
+            for row in rows:
+                kept = [each for each in itertools.islice(found, len(row.drafts)) if each.is_learnt.any()]
+                self._source.drop("no token of an answer within length", len(row.drafts) - len(kept))
+                for sample in kept:
+                    self._review.note(sample)
+                    yield sample, self._num_rows, self._groups.setdefault(row.group, len(self._groups))
+                self._num_rows += bool(kept)
+
+    def _rows(self, file: TableFile) -> Iterator[tuple[_Row, int]]:
+        """Yield each row with its weight in a batch."""
+        for number, conversation, group in conversations(file, self._columns, self._source):
+            if number % PROGRESS_ROWS == 0:
+                log_progress(f"data: {file}: {number:,} rows are tokenized")
+            self._review.note_keys(conversation)
+            try:
+                drafts = self._encoder.drafts(conversation)
+            except ValueError as error:
+                raise ValueError(f"{file}: row {number}: {error}") from None
+            yield _Row(drafts, group), _CHARACTER_NBYTES * sum(len(part.text) for each in drafts for part in each.parts)

@@ -1,0 +1,72 @@
+"""What a user should know about the samples of data `chat`: an example, and signs that other tokens are learnt."""
+
+from __future__ import annotations
+
+import itertools
+from typing import Final
+
+from psgdsim.base.errors import listed
+from psgdsim.data.language.chat_tokens import Encoder, Sample
+from psgdsim.data.language.messages import READ_KEYS, Conversation
+from psgdsim.data.source import Source
+
+_SHOWN: Final = 160
+"""The most characters that the example has from each end of an answer, or of the text between two."""
+
+_NUM_SHOWN: Final = 6
+"""The most such texts."""
+
+
+class Review:
+    """Looks at each conversation and each sample once."""
+
+    def __init__(self, encoder: Encoder) -> None:
+        self._encoder = encoder
+        self._unknown = encoder.unknown
+        self._keys: set[str] = set()
+        self._example = ""
+        self._num_samples = self._num_cut = self._num_unknown_answers = self._num_unknown_prompts = 0
+
+    def note_keys(self, conversation: Conversation) -> None:
+        """Take note of the keys of a conversation's messages."""
+        self._keys.update(*conversation.messages)
+
+    def note(self, sample: Sample) -> None:
+        """Take note of a sample that is kept."""
+        self._example = self._example or self._marked(sample)
+        self._num_samples += 1
+        self._num_cut += sample.is_cut
+        if self._unknown is not None:
+            are_learnt = sample.is_learnt[sample.tokens == self._unknown]
+            self._num_unknown_answers += bool(are_learnt.any())
+            self._num_unknown_prompts += not are_learnt.all()
+
+    def record(self, source: Source, length: int) -> None:
+        """Give a source the example and the warnings."""
+        source.example = self._example
+        warn, total = source.warnings.append, self._num_samples
+        if self._num_cut:
+            warn(f"{self._num_cut:,} of {total:,} samples are cut to length: {length}")
+        counts = {"answers": self._num_unknown_answers, "prompts": self._num_unknown_prompts}
+        if found := [f"{num:,} of {total:,} {name} ({num / total:.0%})" for name, num in counts.items() if num]:
+            token = self._encoder.decoded([self._unknown or 0])
+            warn(f"the tokenizer lacks some of the text: {' and '.join(found)} have {token}")
+        template = self._encoder.template
+        text = "" if template is None else template.text
+        if unused := sorted(key for key in self._keys - READ_KEYS if key not in text):
+            warn(f"keys of messages that are not used: {listed(unused)}")
+        for kind, num in () if template is None else (+template.num_dropped).items():
+            warn(f"the chat template leaves out the text of {num:,} {kind}; template: false uses none")
+        if "strftime_now" in text:
+            warn("the chat template may write today's date, so that the samples change every day")
+
+    def _marked(self, sample: Sample) -> str:
+        """Return a sample's text in one line, with what is learnt between « and »."""
+        pairs = zip(sample.is_learnt.tolist(), sample.tokens.tolist(), strict=True)
+        texts = []
+        for is_learnt, some in itertools.groupby(pairs, key=lambda pair: pair[0]):
+            text = self._encoder.decoded([token for _, token in some])
+            text = text if len(text) < 2 * _SHOWN + 20 else f"{text[:_SHOWN]} … {text[-_SHOWN:]}"
+            text = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
+            texts.append(f"«{text}»" if is_learnt else text)
+        return "".join(texts[:_NUM_SHOWN]) + " …" * (len(texts) > _NUM_SHOWN)

@@ -1,0 +1,103 @@
+"""The samples of data `chat` as one vector in a file, where a step finds any of them at once."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final
+
+from psgdsim.base.lazy import np
+from psgdsim.data.language.chat_tokens import Sample
+from psgdsim.data.language.tokens import PADDING
+
+_NUM_FACTS: Final = 4
+
+
+def packed(samples: Iterable[tuple[Sample, int, int]]) -> tuple[np.ndarray, int]:
+    """Return the vector of a `Store` and its number of samples, given each with the numbers of its row and group."""
+    with tempfile.TemporaryFile() as file, tempfile.TemporaryFile() as facts:
+        for sample, row, group in samples:
+            file.write((2 * sample.tokens + sample.is_learnt).data)
+            facts.write(np.array([len(sample.tokens), np.count_nonzero(sample.is_learnt), row, group], np.int32).data)
+        facts.seek(0)
+        num_samples = file.write(facts.read()) // (4 * _NUM_FACTS)
+        file.flush()
+        return np.asarray(np.memmap(file, np.int32, "r") if num_samples else np.zeros(0, np.int32)), num_samples
+
+
+@dataclass(frozen=True, eq=False)
+class Store:
+    """Samples without padding.
+
+    Args:
+        vector: twice each token, plus 1 if it is learnt; then each sample's `sizes`, `num_learnt`, `rows`, `groups`.
+        num_samples: their number.
+        is_text_to_text: whether a sample's prompt is for an encoder, and its answer for a decoder.
+    """
+
+    vector: np.ndarray
+    num_samples: int
+    is_text_to_text: bool
+
+    @cached_property
+    def _facts(self) -> np.ndarray:
+        return self.vector[len(self.vector) - _NUM_FACTS * self.num_samples :].reshape(-1, _NUM_FACTS).T.copy()
+
+    @property
+    def sizes(self) -> Any:
+        """The number of tokens of each sample."""
+        return self._facts[0]
+
+    @property
+    def num_learnt(self) -> Any:
+        """The number of targets of each sample."""
+        return self._facts[1]
+
+    @property
+    def rows(self) -> Any:
+        """The row of each sample, ascending; rows without a sample have no number."""
+        return self._facts[2]
+
+    @property
+    def groups(self) -> Any:
+        """The group of each sample."""
+        return self._facts[3]
+
+    @cached_property
+    def _starts(self) -> Any:
+        return np.cumsum(self.sizes, dtype=np.int64) - self.sizes
+
+    @cached_property
+    def widths(self) -> tuple[int, int]:
+        """The length of the longest inputs, and of the longest targets."""
+        if not self.is_text_to_text:
+            return int(self.sizes.max()) - 1, int(self.sizes.max()) - 1
+        return int(np.maximum(self.sizes - self.num_learnt, self.num_learnt).max()), int(self.num_learnt.max())
+
+    def inputs(self, ids: np.ndarray) -> Any:
+        """Return the padded inputs of some samples."""
+        starts, sizes, width = self._starts[ids], self.sizes[ids], self.widths[0]
+        if not self.is_text_to_text:
+            return self._padded(starts, sizes - 1, width) >> 1
+        prompts = self._padded(starts, sizes - self.num_learnt[ids], width)
+        return np.stack([prompts, self._answers(ids, width)], axis=-1) >> 1
+
+    def targets(self, ids: np.ndarray) -> Any:
+        """Return the padded targets of some samples."""
+        if self.is_text_to_text:
+            return self._answers(ids, self.widths[1]) >> 1
+        codes = self._padded(self._starts[ids] + 1, self.sizes[ids] - 1, self.widths[1])
+        return np.where(codes & 1, codes >> 1, PADDING)
+
+    def _answers(self, ids: np.ndarray, width: int) -> np.ndarray:
+        sizes = self.num_learnt[ids]
+        return self._padded(self._starts[ids] + self.sizes[ids] - sizes, sizes, width)
+
+    def _padded(self, starts: np.ndarray, sizes: np.ndarray, width: int) -> np.ndarray:
+        """Return stretches of the vector as rows; shifting leaves the padding as it is."""
+        padded = np.full((len(starts), width), PADDING, np.int32)
+        for row, start, size in zip(padded, starts.tolist(), sizes.tolist(), strict=True):
+            row[:size] = self.vector[start : start + size]
+        return padded
