@@ -26,7 +26,9 @@ def export(
     ],
     out: Annotated[Path | None, typer.Option(metavar="PATH", help="The file or folder to save a model in.")] = None,
     best: Annotated[bool, typer.Option("--best", help="Save the model of evaluate.keep_best, not the last.")] = False,
-    client: Annotated[int | None, typer.Option(metavar="RANK", help="Save this client's personal model.")] = None,
+    client: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Save this client's personal model; its rank if it has no name.")
+    ] = None,
 ) -> None:
     """Add runs to a tracker, or save a trained model.
 

@@ -7,6 +7,7 @@ Its `scenario.yaml` lacks their keys, which all later runs write. The list is cl
 | 0.3 | `model.outputs_last`, `strategy.local_state` |
 | 0.4 | `model.legacy_loading`, `data.raw_cells`, `data.quoting`, `line_search`, `guess_positive` |
 | 0.6 | no `strategy.chunk` and `strategy.channels` beside buckets or a double buffer, where they were ignored |
+| 0.13 | `model.head: as_is` for a classifier of `hugging_face`, whose saved arrays fit no other |
 """
 
 from __future__ import annotations
@@ -80,6 +81,9 @@ def _of_model(data: Mapping[str, Any]) -> _Meanings:
         yield "strategy.local_state=false", "and averages the running means of its local layers"
     if model.get("legacy_loading", model.get("kind") == "hugging_face" or run_of(model.get("weights")) is not None):
         yield "model.legacy_loading=true", "with its model loaded as by psgdsim 0.4"
+    is_classifier = isinstance(data.get("data"), Mapping) and data["data"].get("kind") not in ("text", "chat")
+    if model.get("kind") == "hugging_face" and is_classifier and "head" not in model:
+        yield "model.head=as_is", "with the outputs of its head in the order of the classes"
 
 
 def _of_strategy(strategy: Mapping[str, Any]) -> _Meanings:

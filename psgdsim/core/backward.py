@@ -238,7 +238,7 @@ def _share_of_rows(params: Params, ids: np.ndarray, whole: Any, *_: Any) -> Any:
 
 
 def _contribution(
-    model: Model, params: Params, inputs: Array, targets: Array, ids: Array, whole: Array, *draws: Any
+    model: Model, params: Params, inputs: Array, targets: Array, ids: Array, whole: Any, draws: Sequence[Any] = ()
 ) -> tuple[Any, Any]:
     """Return the loss and the gradient of some samples, weighted by their part in those of `whole`."""
     share = _share_of_rows(params, ids, whole)

@@ -7,11 +7,12 @@ import contextlib
 import functools
 import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
+from psgdsim.base.meaning import Stage
 
 EPSILON: Final = "epsilon"
 """The column of `evals.csv`."""
@@ -29,19 +30,25 @@ class Accountant:
         sampling_rate: the probability that a client is drawn in a round.
         noise: the standard deviation of the noise in a round's sum, divided by the bound on one client's part.
         delta: the delta of each epsilon.
+        earlier: the private runs that have led to the initial weights; each epsilon includes theirs.
     """
 
     sampling_rate: float
     noise: float
     delta: float
+    earlier: tuple[Stage, ...] = ()
 
     def epsilon(self, rounds: int) -> float:
         """Return the epsilon after some rounds; infinity without noise."""
-        if not (rounds and self.noise):
-            return math.inf if rounds else 0.0
-        orders, divergences = _one_round(self.sampling_rate, self.noise)
+        if rounds and not self.noise:
+            return math.inf
+        stages = private_stages([*self.earlier, Stage(rounds, self.sampling_rate, self.noise)])
+        if not stages:
+            return 0.0
+        orders = _one_round(stages[0].sampling_rate, stages[0].noise)[0]
+        divergences = sum(each.rounds * _one_round(each.sampling_rate, each.noise)[1] for each in stages)
         with _library() as library:
-            return float(library.rdp.compute_epsilon(orders, rounds * divergences, self.delta)[0])
+            return float(library.rdp.compute_epsilon(orders, divergences, self.delta)[0])
 
     def rounds_within(self, epsilon: float) -> int:
         """Return the largest number of rounds that spends no more than `epsilon`."""
@@ -57,31 +64,45 @@ class Budget:
     noise: float | None = None
     epsilon: float | None = None
 
-    def accountant(self, last_step: float) -> Accountant:
-        """Return the accountant of a run of this length; raise `ValueError` if there is none."""
+    def accountant(self, last_step: float, earlier: Iterable[Stage] = ()) -> Accountant:
+        """Return the accountant of a run of this length after some others; raise `ValueError` if there is none."""
+        spent = private_stages(earlier)
         if self.noise is not None:
-            accountant = Accountant(self.sampling_rate, self.noise, self.delta)
+            accountant = Accountant(self.sampling_rate, self.noise, self.delta, spent)
             accountant.epsilon(1)  # the library loads now, and not while a clock runs
             return accountant
         if math.isinf(last_step):
             raise ValueError("epsilon: needs max_steps, the number of rounds that it is spent on")
-        return _calibrated(self, max(1, int(last_step)))
+        if (before := Accountant(self.sampling_rate, 0.0, self.delta, spent).epsilon(0)) >= (self.epsilon or 0):
+            raise ValueError(
+                f"epsilon: expected more than the {before:.4g} that the weights have spent; got {self.epsilon:g}"
+            )
+        return _calibrated(self, max(1, int(last_step)), spent)
+
+
+def private_stages(stages: Iterable[Stage]) -> tuple[Stage, ...]:
+    """Return the runs that have added noise."""
+    return tuple(each for each in stages if each.rounds and each.noise)
 
 
 @functools.cache
-def _calibrated(budget: Budget, rounds: int) -> Accountant:
+def _calibrated(budget: Budget, rounds: int, earlier: tuple[Stage, ...]) -> Accountant:
     """Return the accountant with the least noise, rounded up to four digits, that keeps to a budget."""
     with _library() as library:
 
         def event(noise: float) -> Any:
-            return library.SelfComposedDpEvent(_round(library, budget.sampling_rate, noise), rounds)
+            stages = *earlier, Stage(rounds, budget.sampling_rate, noise)
+            return library.ComposedDpEvent(
+                [library.SelfComposedDpEvent(_round(library, x.sampling_rate, x.noise), x.rounds) for x in stages]
+            )
 
         try:
             found = library.calibrate_dp_mechanism(library.rdp.RdpAccountant, event, budget.epsilon, budget.delta)
         except (ValueError, library.mechanism_calibration.NoBracketIntervalFoundError):
             raise ValueError(f"epsilon: no noise gives {budget.epsilon:g} after {rounds} rounds") from None
     digits = 3 - math.floor(math.log10(found))
-    return Accountant(budget.sampling_rate, round(math.ceil(found * 10**digits) / 10**digits, digits), budget.delta)
+    noise = round(math.ceil(found * 10**digits) / 10**digits, digits)
+    return Accountant(budget.sampling_rate, noise, budget.delta, earlier)
 
 
 @functools.cache

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from psgdsim.base import rng, trees
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.meaning import Meaning
 from psgdsim.base.types import Array, Key, Params, PyTree
 from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jaxprs import equations
@@ -98,6 +99,7 @@ class Task:
         postprocessors: applied in this order to each update that `encode` is given.
         origin: the task that this one is `derived` from.
         accumulation: the number of micro-batches in which `gradients` and `training_kernel` compute a batch.
+        inherited: the meaning of the initial weights.
     """
 
     model: Model
@@ -116,6 +118,7 @@ class Task:
     postprocessors: tuple[Postprocessor, ...] = ()
     origin: Task | None = field(default=None, repr=False, compare=False)
     accumulation: int = 1
+    inherited: Meaning = field(default_factory=Meaning, kw_only=True)
 
     def derived(self, **changes: Any) -> Task:
         """Return a changed task with the same blocks of samples; it shares all kernels that do not change."""

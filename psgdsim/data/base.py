@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from psgdsim.base.lazy import np
+from psgdsim.base.meaning import Scale
 from psgdsim.base.registry import Family
 from psgdsim.base.types import Array, Key, Reader
 from psgdsim.data.source import Source
@@ -38,6 +39,8 @@ class Dataset:
         ignores_template: whether conversations were written without the tokenizer's chat template.
         answer_length: with masks, the mean number of targets that count in a training sample; None to count them.
         stop_tokens: with masks, the tokens with which answers end.
+        input_scale: how the columns of a table were scaled to give the inputs.
+        target_scale: likewise for the target.
     """
 
     train_inputs: np.ndarray
@@ -59,11 +62,18 @@ class Dataset:
     ignores_template: bool = False
     answer_length: float | None = None
     stop_tokens: tuple[int, ...] = ()
+    input_scale: Scale | None = None
+    target_scale: Scale | None = None
 
     @property
     def class_names(self) -> tuple[str, ...]:
         """The names that the user's files give the classes, by class number; empty if there are none."""
         return () if self.source is None else tuple(self.source.classes)
+
+    @property
+    def group_names(self) -> list[str]:
+        """The names of the groups by number, if they are users or clients that the files name."""
+        return [] if self.source is None else self.source.groups
 
     @property
     def has_batches(self) -> bool:

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 from psgdsim.base.errors import nearest
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.meaning import Meaning, Scale
 from psgdsim.base.registry import Family
 from psgdsim.base.settings import DataPath
 from psgdsim.base.types import Params, Reader
@@ -77,6 +78,7 @@ class Problem(NamedTuple):
     targets are 0 or 1, and `read_tokenizer()` returns the data's `tokenizers.Tokenizer`, if it has one.
     `train_rows` has all training inputs and targets. `between_steps` says why a worker's round cannot be one call of
     the model's own code, and is None if it can. `is_divided` says whether workers or micro-batches share a step.
+    `inherited` is the meaning of the initial weights.
     """
 
     inputs: Any
@@ -98,6 +100,8 @@ class Problem(NamedTuple):
     answer_length: float = 1.0
     is_divided: bool = False
     stop_tokens: tuple[int, ...] = ()
+    target_scale: Scale | None = None
+    inherited: Meaning = Meaning()
 
     @property
     def has_batches(self) -> bool:
@@ -214,6 +218,8 @@ class Prepared:
         own_round: the user's code for a worker's local steps, which then replaces gradients and the optimizer.
         optimizer: `(learning_rate) -> (optimizer, scheduler, names by id)`, the user's PyTorch objects, which replace
             the scenario's optimizer.
+        classes: the data's classes in the order of the saved model's outputs, if that is its own.
+        formats_with_units: the formats whose models undo the scale of the data's target.
     """
 
     num_trained: int
@@ -232,6 +238,8 @@ class Prepared:
     direct: Direct | None = None
     own_round: OwnRound | None = None
     optimizer: Callable[[float], tuple[Any, Any, Mapping[int, str]]] | None = None
+    classes: tuple[str, ...] = ()
+    formats_with_units: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -20,7 +20,7 @@ from psgdsim.base.types import Key, Params
 from psgdsim.base.xla.jit import Held, lazy_jit
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Model, Prepared, Problem, split_state
-from psgdsim.models.tuning import matching
+from psgdsim.models.tuning import Lora, matching
 
 FACTORS: Final = ("lora_a", "lora_b")
 
@@ -83,13 +83,18 @@ class _Parts:
         params, self.state = (self._own, {}) if model.stateful_apply is None else split_state(self._own)
         self._named = matching("trainable", tuning.trainable or (), params)
         self.frozen = [name for name in params if tuning.freezes and name not in self._named]
-        matrices = [name for name, leaf in params.items() if leaf.ndim >= 2]
-        self._targets = [] if tuning.lora is None else matching("lora.targets", tuning.lora.targets or ["*"], matrices)
+        self._targets = [] if tuning.lora is None else self._chosen(tuning.lora, params)
         self._adapters = {name: leaf for target in self._targets for name, leaf in self._factors(target).items()}
         self._random = [self._random_factor(target) for target in self._targets]
         self.frozen += [name for name, _ in self._random if tuning.lora and tuning.lora.freeze_a]
         self.shapes = self._own | self._adapters
         self.trained = [name for name in self.shapes if name not in self.frozen]
+
+    def _chosen(self, lora: Lora, params: Mapping[str, Any]) -> list[str]:
+        lora.refuse_dropout()
+        matrices = [name for name, leaf in params.items() if leaf.ndim >= 2]
+        is_embedding = self._model.layout.is_embedding
+        return lora.chosen(matrices, [name for name in matrices if params[name].ndim == 2 and not is_embedding(name)])
 
     def _init(self, key: Key) -> Params:
         return self._model.init(key, self._problem.inputs.shape[1:], self._problem.num_outputs)

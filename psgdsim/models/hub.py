@@ -6,13 +6,14 @@ import functools
 from pathlib import Path
 from typing import Final
 
+from psgdsim.base import meaning
 from psgdsim.base.log import logger
 
 CONFIG: Final = "config.json"
 PREPROCESSOR: Final = "preprocessor_config.json"
 WEIGHTS: Final = "model*.safetensors"
 
-FILES: Final = (CONFIG, PREPROCESSOR, WEIGHTS, "model.safetensors.index.json")
+FILES: Final = (CONFIG, PREPROCESSOR, WEIGHTS, "model.safetensors.index.json", meaning.FILE)
 """The files that training reads; none of them can hold code."""
 
 GENERATION: Final = "generation_config.json"

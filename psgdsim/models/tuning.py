@@ -5,7 +5,7 @@ from __future__ import annotations
 import fnmatch
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field, Strict
 
@@ -14,6 +14,7 @@ from psgdsim.base.errors import closest
 from psgdsim.base.settings import Settings
 
 MAX_LISTED: Final = 12
+ALL_LINEAR: Final = "all-linear"
 
 Patterns = Annotated[tuple[Annotated[str, Field(min_length=1)], ...], Field(min_length=1)]
 """Patterns over the names of parameters (see `matching`)."""
@@ -28,15 +29,33 @@ class Lora(Settings):
 
     rank: int = Field(8, ge=1, le=4096, description="the inner dimension of A B.")
     alpha: float = Field(16.0, gt=0, le=1e6, description="the scale of A B, times the rank.")
-    targets: Annotated[Patterns, Strict(strict=False)] | None = Field(
-        None, description="patterns of the matrices to adapt; null for all, or for peft's choice in `hugging_face`."
+    targets: Annotated[Patterns, Strict(strict=False)] | Literal["all-linear"] | None = Field(
+        None,
+        description="patterns of the matrices to adapt, or `all-linear` for those of all linear layers; null for all "
+        "matrices, or for peft's choice in `hugging_face`.",
     )
     freeze_a: bool = Field(default=False, description="whether A keeps its random start, so that only B is sent.")
+    dropout: float = Field(
+        default=0.0, ge=0, lt=1, description="the share of A's inputs that training drops, in `hugging_face`."
+    )
 
     @property
     def scale(self) -> float:
         """The factor of A B."""
         return self.alpha / self.rank
+
+    def chosen(self, matrices: Sequence[str], linear: Collection[str]) -> list[str]:
+        """Return the matrices that `targets` names, given those of the linear layers; all without `targets`."""
+        patterns = [self.targets] if isinstance(self.targets, str) else self.targets or ["*"]
+        named = matching("lora.targets", [each for each in patterns if each != ALL_LINEAR], matrices)
+        if ALL_LINEAR in patterns and not linear:
+            raise ValueError(f"lora.targets: the model has no linear layer; expected some of {listed(matrices)}")
+        return [name for name in matrices if name in named or (ALL_LINEAR in patterns and name in linear)]
+
+    def refuse_dropout(self) -> None:
+        """Raise `ValueError` for a model that adds A B to its matrices, and so never sees the inputs of A."""
+        if self.dropout:
+            raise ValueError(f"lora.dropout: expected 0, or the model hugging_face; got {self.dropout:g}")
 
 
 @dataclass(frozen=True)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import re
+import shutil
 import zipfile
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base import trees
+from psgdsim.base import meaning, trees
 from psgdsim.base.lazy import np
+from psgdsim.base.meaning import Meaning
 from psgdsim.base.wording import for_caller
 from psgdsim.models import hub, torch_files
 from psgdsim.models.tuning import dotted, hint, listed
@@ -24,6 +27,8 @@ Shapes = Mapping[str, tuple[int, ...]]
 
 Translate = Callable[[dict[str, Any], Shapes, Path], dict[str, Any]]
 """`(arrays of a file, the model's shapes, the file's folder) -> arrays`; all names are `dotted`."""
+
+_MEANING: Final = "meaning"
 
 _FORMATS: Final = "a run folder, an .npz, safetensors or PyTorch file"
 
@@ -56,8 +61,10 @@ def weight_files(weights: str) -> list[Path]:
 
 
 def defining_files(weights: str) -> list[Path]:
-    """Return the `weight_files`, and the settings of an adapter."""
-    return [*weight_files(weights), *filter(None, [adapter_of(weights)])]
+    """Return the `weight_files`, the settings of an adapter, and the meaning that a run or an export has kept."""
+    files = weight_files(weights)
+    kept = [each for each in [files[0].with_name(meaning.FILE)] if each.is_file()]
+    return [*files, *filter(None, [adapter_of(weights)]), *kept]
 
 
 def adapter_of(weights: str | None) -> Path | None:
@@ -84,6 +91,43 @@ def run_of(weights: object) -> Path | None:
     path = Path(weights)
     folder = {OF_RUN: path.parent, "best.safetensors": path.absolute().parent.parent}.get(path.name, path)
     return folder if (folder / SCENARIO).is_file() and (folder != path or (folder / OF_RUN).is_file()) else None
+
+
+def run_around(path: Path) -> Path | None:
+    """Return the run folder that a path is, or that has written it: its last or best model, or a checkpoint."""
+    if (folder := run_of(str(path))) is not None:
+        return folder
+    runs = (each.parent for each in path.parents if each.name == "checkpoints")
+    return next((each for each in runs if (each / SCENARIO).is_file()), None)
+
+
+def meaning_in(file: Path) -> Meaning | None:
+    """Return the meaning that `add_meaning` has given a file; None for any other path.
+
+    Raises:
+        ValueError: it is damaged.
+    """
+    from safetensors import SafetensorError, safe_open
+
+    try:
+        with safe_open(file, "numpy") as opened:
+            text = (opened.metadata() or {}).get(_MEANING)
+    except (OSError, SafetensorError):
+        return None
+    return None if text is None else meaning.from_json(text, file)
+
+
+def add_meaning(file: Path, kept: Meaning) -> None:
+    """Put a meaning among the metadata of a safetensors file, without loading its arrays."""
+    beside = file.with_name(f"{file.name}.new")
+    with file.open("rb") as old, beside.open("wb") as new:
+        header = json.loads(old.read(int.from_bytes(old.read(8), "little")))
+        header["__metadata__"] |= {_MEANING: kept.as_json()}
+        text = json.dumps(header).encode()
+        text += b" " * (-len(text) % 8)  # aligns the arrays
+        new.write(len(text).to_bytes(8, "little") + text)
+        shutil.copyfileobj(old, new)
+    beside.replace(file)
 
 
 def load(

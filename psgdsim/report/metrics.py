@@ -12,6 +12,7 @@ from psgdsim.base.log import logger
 from psgdsim.compat.summaries import is_of_early_release
 from psgdsim.core.privacy import EPSILON
 from psgdsim.report.large_models import whose
+from psgdsim.report.personal import column_of
 from psgdsim.runs.results import RunResult, progress
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.stored import scenario_data
@@ -100,11 +101,12 @@ def is_evaluated(results: Iterable[RunResult], metric: str) -> bool:
 def is_minimised(results: Iterable[RunResult], metric: str) -> bool:
     """Whether smaller values of a metric are better, as is assumed for the values that strategies record."""
     goals = (result.summary.get("metrics", {}).get(metric) for result in results)
-    return metric != "test_accuracy" and "max" not in goals
+    return metric not in ("test_accuracy", "test_accuracy_mean") and "max" not in goals
 
 
 def value_of(result: RunResult, metric: str) -> float:
     """Return the final value of a metric, or the mean over the steps of a recorded value; NaN if there is none."""
+    metric = column_of(result, metric)
     if is_evaluated([result], metric):
         value = result.summary["final"].get(metric)
         return math.nan if value is None else float(value)
@@ -173,6 +175,7 @@ def middle_run(results: Sequence[RunResult], metric: str) -> RunResult:
 
 def metric_over(result: RunResult, metric: str, x: Quantity) -> tuple[np.ndarray, np.ndarray]:
     """Return the quantity and the best model's metric at each evaluation, or a recorded value's mean in each step."""
+    metric = column_of(result, metric)
     steps, times, values = (_evaluated if is_evaluated([result], metric) else _recorded)(result, metric)
     if x == "step":
         return steps, values

@@ -15,7 +15,7 @@ from psgdsim.report.compare.groups import Run
 from psgdsim.report.compare.speedup import Curve, baselines, curves_of, speedup
 from psgdsim.report.metrics import Quantity, metric_over
 from psgdsim.runs.results import RunResult
-from psgdsim.runs.results.summary import WORKER_COLUMNS
+from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS
 
 AXIS_LABELS: Final[dict[Quantity, str]] = {
     "time": "time [s]",
@@ -85,7 +85,7 @@ def worker_curves(run: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, 
         PsgdsimError: the run has no values of this metric per worker.
     """
     table, evals = run.worker_evals, run.evals
-    names = [name for name in table if name not in WORKER_COLUMNS]
+    names = [name for name in table if name not in (*WORKER_COLUMNS, CLIENT)]
     if metric not in names:
         raise PsgdsimError(f"{run.folder}: no values per worker of {metric!r}; {nearest(metric, names)}")
     is_first, of_first = evals["model"] == 0, table["model"] == 0

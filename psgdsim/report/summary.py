@@ -87,7 +87,8 @@ def _devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
 def _privacy(found: Mapping[str, Any] | None) -> dict[str, str]:
     if found is None or found.get("epsilon") is None:
         return {}
-    return {"epsilon": "{epsilon:.4g} at delta {delta:g}, with noise {noise:g}".format(**found)}
+    earlier = "; it was {earlier_epsilon:.4g} for the initial weights" * ("earlier_epsilon" in found)
+    return {"epsilon": ("{epsilon:.4g} at delta {delta:g}, with noise {noise:g}" + earlier).format(**found)}
 
 
 def _membership(found: Mapping[str, Any] | None) -> dict[str, Any]:

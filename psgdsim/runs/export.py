@@ -5,22 +5,27 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
+from psgdsim.base import meaning
+from psgdsim.base.errors import PsgdsimError, ScenarioError, listed, nearest
 from psgdsim.base.log import logger, messages_to
+from psgdsim.base.meaning import Meaning, Stage
 from psgdsim.base.types import Params
 from psgdsim.base.wording import for_caller
+from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.models.base import Model
 from psgdsim.runs.results import RunResult, load_run, personal
 from psgdsim.runs.results.read import objects_for
-from psgdsim.runs.results.trained import task_of, with_state
+from psgdsim.runs.results.trained import scaled_outputs, task_of, with_state
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE
 from psgdsim.runs.tracking.follow import follow
 from psgdsim.runs.tracking.trackers import check
+from psgdsim.scenario.building.meaning import meaning_of, of_run
 from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.objects import Data
 
@@ -70,7 +75,7 @@ def save_model(
     model: Model | None = None,
     data: Data | None = None,
     best: bool = False,
-    client: int | None = None,
+    client: int | str | None = None,
     announce: Callable[[str], None] | None = None,
 ) -> None:
     """Save the final model of a run, with its frozen parameters and the running means that it was evaluated with.
@@ -88,7 +93,8 @@ def save_model(
         model: the object that the run was given, if that cannot be imported.
         data: likewise.
         best: whether to save the best evaluated model instead; the run needs `evaluate.keep_best`.
-        client: the rank whose personal model to save instead; the run needs `strategy.local_parameters`.
+        client: the client whose personal model to save instead; the run needs `strategy.local_parameters`. It is a name
+            in the data's `group`, or a rank; a number is a name if some names could be ranks.
         announce: called with each line about what was checked, and how to load the export.
 
     Raises:
@@ -107,6 +113,7 @@ def save_model(
             f"{path}: exists; an export never overwrites: choose another {for_caller('--out', 'out=')} or remove it"
         )
     with messages_to(announce):
+        client = None if client is None else _name_or_rank(run, str(client))
         params = _chosen_params(run, client, best=best)
     task = task_of(run.folder, objects_for(folder, model, data), needs_data=to != "safetensors")
     prepared = task.model.setup.prepared
@@ -117,12 +124,56 @@ def save_model(
         path.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as beside, messages_to(announce):
             writers[to](with_state(run.folder, task, params), Path(beside, path.name))
+            _keep_meaning(Path(beside, path.name), _meaning(run, task, to, client))
             Path(beside, path.name).rename(path)
     except (OSError, ValueError) as error:
         raise PsgdsimError(f"{path}: cannot be written: {getattr(error, 'strerror', None) or error}") from None
 
 
-def _chosen_params(run: RunResult, client: int | None, *, best: bool) -> Params:
+def _name_or_rank(run: RunResult, client: str) -> int | str:
+    """Return a client as `client_params` takes it, and say who that is."""
+    ranks = {str(rank): rank for rank in range(run.summary["world_size"])}
+    if client in run.clients:
+        rank = run.clients[client]
+    elif run.clients.keys() & ranks.keys():
+        raise ScenarioError(f"{run.folder}: client: no client is called {client!r}; {nearest(client, run.clients)}")
+    elif client in ranks:
+        rank = ranks[client]
+    else:
+        return int(client) if client.lstrip("-").isdecimal() else client
+    if names := [name for name, own in run.clients.items() if own == rank]:
+        logger.info(f"the personal model of rank {rank}, which has the data of {listed(names)}")
+    return client if client in run.clients else rank
+
+
+def _meaning(run: RunResult, task: Task, to: str, client: int | str | None) -> Meaning:
+    """Return the meaning of an export; the clients' names stay with the run."""
+    prepared = task.model.setup.prepared
+    found = replace(
+        meaning_of(task),
+        has_units=prepared is not None and to in prepared.formats_with_units,
+        stages=of_run(run.folder).stages,
+    )
+    return found if client is None else found.after(Stage(run.summary["steps"]))  # local parameters get no noise
+
+
+def _keep_meaning(path: Path, kept: Meaning) -> None:
+    """Add a meaning to an export, and say what it takes to use the model."""
+    if kept.is_plain:
+        return
+    if path.is_dir():
+        (path / meaning.FILE).write_text(kept.as_json(), encoding="utf-8")
+    else:
+        weights.add_meaning(path, kept)
+    if kept.inputs is not None:
+        logger.info("its inputs are scaled; the file's metadata has their names, means and spreads under `meaning`")
+    if kept.target is not None and kept.has_units:
+        logger.info(f"its last layer undoes scale_target, so it gives {kept.target.names[0]} itself")
+    elif kept.target is not None:
+        logger.warning(scaled_outputs(kept.target))
+
+
+def _chosen_params(run: RunResult, client: int | str | None, *, best: bool) -> Params:
     """Return the parameters to export."""
     if client is not None and best:
         raise ScenarioError("expected either the best model or a client's; a run keeps only the last personal models")

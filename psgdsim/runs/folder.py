@@ -74,6 +74,7 @@ def create(
     except OSError as error:
         raise PsgdsimError(f"{folder}: cannot write the run's results: {error.strerror}") from None
     live.spared.update(start.spared)
+    live.meaning = experiment.meaning
     return live
 
 
@@ -107,7 +108,7 @@ def record_device(identity: Identity, outcome: Outcome, live: Live) -> None:
 def write_results(live: Live, summary: dict[str, Any], outcome: Outcome) -> None:
     """Write the final files of a run; mark the outcome as failed if some cannot be written."""
     folder, lines = live.run_folder, [*live.lines, *_eval_lines(outcome), *_traceback(outcome.error)]
-    missing = results.write_outcome(folder, summary, outcome, lines, live.release)
+    missing = results.write_outcome(folder, summary, outcome, lines, live.release, live.meaning)
     if not missing:
         return
     why = next(iter(missing.values())).strerror

@@ -15,7 +15,7 @@ from psgdsim.core.metrics.base import WORKERS, Best
 from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results import RunResult, best, load_run, named_params, personal
-from psgdsim.runs.results.summary import WORKER_COLUMNS
+from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment
 
@@ -110,7 +110,7 @@ def _rows(path: Path) -> Iterator[dict[str, Any]]:
     """Yield the rows of a table with the types that they were written from, which its columns would lose."""
     with path.open(newline="", encoding="utf-8") as file:
         for row in csv.DictReader(file):
-            yield {name: _value(cell) for name, cell in row.items()}
+            yield {name: _value(cell) for name, cell in row.items() if name != CLIENT}
 
 
 def _value(cell: str) -> Any:

@@ -11,6 +11,7 @@ from typing import Any, Final
 from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError, told
 from psgdsim.base.lazy import jax
+from psgdsim.base.meaning import Meaning
 from psgdsim.base.types import Params, Personal
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.compute_times.devices import Accelerator
@@ -26,8 +27,9 @@ from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
+from psgdsim.scenario.building.meaning import in_terms_of, meaning_of
 from psgdsim.scenario.building.memory import check_memory
-from psgdsim.scenario.building.model import build_model, load_data, partition_of
+from psgdsim.scenario.building.model import build_model, inherited_meaning, load_data, partition_of
 from psgdsim.scenario.building.own_training import optimizer_of, own_training_lines
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
 from psgdsim.scenario.building.timed_as import LargeModel, compute_by_size, describe, describe_compression, large_model
@@ -110,6 +112,14 @@ class Experiment:
     def memory(self) -> DeviceMemory:
         """The memory on a worker's device, for the model that sets the clock."""
         return device_memory(self.clock_task, self.strategy.models.shard, self.world_size)
+
+    @cached_property
+    def meaning(self) -> Meaning:
+        """What the model's numbers mean before the first step."""
+        if self.scenario.script is not None:
+            return Meaning()
+        has_own_blocks = self.strategy.steps.num_blocks(self.world_size) == self.world_size
+        return meaning_of(self.task, self.world_size if has_own_blocks else 0)
 
     @property
     def num_ranks(self) -> int:
@@ -247,13 +257,16 @@ class Experiment:
         return self.strategy.num_servers > 0 and not self.strategy.is_lock_step
 
 
-def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = True) -> Experiment:
+def build(
+    scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = True, trained: Meaning | None = None
+) -> Experiment:
     """Build the parts that a scenario names and load its data.
 
     Args:
         scenario: the scenario.
         clock: returns the time [s], for a compute model that is measured on this machine.
         is_timed: whether the compute model is needed. If not, nothing is computed and no accelerator is started.
+        trained: the meaning of a finished run of it, whose scales hold even if its data has changed since.
 
     Returns:
         The experiment. In its scenario, a machine-dependent compute model is replaced by the constant that was found.
@@ -265,6 +278,8 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
     """
     refuse_script(scenario)
     dataset = load_data(scenario)
+    inherited = inherited_meaning(scenario)
+    dataset = in_terms_of(trained or inherited, dataset)
     rows = dataset.epoch_samples
     strategy: Strategy = scenario.strategy.build()
     partition = partition_of(scenario, dataset)
@@ -292,6 +307,7 @@ def build(scenario: Scenario, clock: Clock | None = None, *, is_timed: bool = Tr
         on_nonfinite=scenario.on_nonfinite,
         evaluated_rows=scenario.evaluate.max_rows,
         accumulation=strategy.steps.accumulation,
+        inherited=inherited,
     )
     _check_shapes(scenario, task)
     try:

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import listed, shown
 from psgdsim.base.lazy import np
+from psgdsim.base.meaning import Scale
 from psgdsim.base.settings import ColumnName, DataPath
 from psgdsim.base.tables.cells import as_numbers, as_texts, has_long_ids, is_number
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
@@ -119,12 +120,13 @@ def table(
                 f"{found.target.name}: expected two classes or more; all rows have the same one, or none: in CSV, "
                 "cells such as -, ? and NA are missing values, unless the column is in as_text"
             )
+        input_scale = target_scale = None
         if targets.dtype != np.int32:
-            targets = _regression_targets(targets, train, found, is_scaled=scale_target)
+            targets, target_scale = _regression_targets(targets, train, found, is_scaled=scale_target)
         seen = [each for each in found.columns if (window if each is found.target else each is not found.group)]
         seen = [each for each in seen if not each.is_left_out]
         if text is None:
-            inputs = _inputs(found, seen, kept[np.sort(train)], is_scaled=standardize)
+            inputs, input_scale = _inputs(found, seen, kept[np.sort(train)], is_scaled=standardize)
         else:
             inputs = _token_inputs(found, seen[0], tokenizer, length)
         found.source.drop("the first window of a series", len(kept) - len(order))
@@ -133,6 +135,7 @@ def table(
         data = Dataset(
             first, targets[train], second, targets[test], num_outputs, source=found.source, tokenizer=tokenizer
         )
+        data = replace(data, input_scale=input_scale, target_scale=target_scale)
         return replace(data, train_groups=groups[train], test_groups=groups[test]) if found.group else data
 
     return DatasetPart(load)
@@ -152,6 +155,7 @@ def _record(found: Table, seen: Sequence[Column], num_rows: int) -> None:
     source.target = target.name if source.classes else f"{target.name}, a number"
     if found.group:
         source.target += f"; groups by {found.group.name}"
+        source.groups = [*found.group.codes, ""]  # the last is that of rows without one
     for kind in ("text", "date"):
         if names := [column.name for column in seen if column.kind == kind and not column.is_literal]:
             source.guesses.append(f"{'words' if kind == 'text' else 'dates'} in {listed(names)}")
@@ -265,16 +269,19 @@ def _targets(values: np.ndarray, found: Table, predict: str | None) -> tuple[np.
     return targets.astype(np.int32), len(names)
 
 
-def _regression_targets(values: np.ndarray, train: np.ndarray, found: Table, *, is_scaled: bool) -> np.ndarray:
+def _regression_targets(
+    values: np.ndarray, train: np.ndarray, found: Table, *, is_scaled: bool
+) -> tuple[np.ndarray, Scale | None]:
     """Return numbers as float32; scaled first, for rounding would lose their differences beside a large offset."""
     mean, spread = _moments(values[:, None], train)
     if is_scaled:
-        return np.asarray((values - mean) / spread, np.float32)
+        scale = Scale((found.target.name,), tuple(mean.tolist()), tuple(spread.tolist()))
+        return np.asarray((values - mean) / spread, np.float32), scale
     if abs(mean[0]) > 1e5 * spread[0]:
         found.source.warnings.append(
             f"{shown(found.target.name)} varies too little for its size to be kept as float32: set scale_target: true"
         )
-    return values.astype(np.float32)
+    return values.astype(np.float32), None
 
 
 def _token_inputs(found: Table, column: Column, name: str | None, length: int) -> Callable[[np.ndarray], np.ndarray]:
@@ -290,8 +297,8 @@ def _token_inputs(found: Table, column: Column, name: str | None, length: int) -
 
 def _inputs(
     found: Table, seen: Sequence[Column], train: np.ndarray, *, is_scaled: bool
-) -> Callable[[np.ndarray], np.ndarray]:
-    """Return a function from row indices to the model's float32 inputs."""
+) -> tuple[Callable[[np.ndarray], np.ndarray], Scale | None]:
+    """Return a function from row indices to the model's float32 inputs, and their scale."""
     matrix, places = found.matrix, {column.name: i for i, column in enumerate(found.columns)}
     inputs = [(places[column.name], code) for column in seen for code in _codes_seen(column)]
     if not inputs:
@@ -305,7 +312,13 @@ def _inputs(
         scaled = (known - mean) / spread if is_scaled else known
         return np.asarray(np.where(codes < 0, scaled, cells == codes), np.float32, order="C")
 
-    return read
+    names = tuple(name for column in seen for name in _names_seen(column))
+    means, spreads = np.where(codes < 0, mean, 0.0), np.where(codes < 0, spread, 1.0)
+    return read, Scale(names, tuple(means.tolist()), tuple(spreads.tolist())) if is_scaled else None
+
+
+def _names_seen(column: Column) -> list[str]:
+    return [f"{column.name}={word}" for word in sorted(column.codes)] if column.kind == "text" else [column.name]
 
 
 def _codes_seen(column: Column) -> list[int]:

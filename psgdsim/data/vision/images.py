@@ -141,7 +141,7 @@ def images(
             first, second = np.split(np.arange(len(targets)), [num])
         held_out = rows(train, second) if test is None else rows(test, second - num)
         data = Dataset(rows(train, first), targets[first], held_out, targets[second], len(classes), source=source)
-        if (groups := _groups(train, test)) is None:
+        if (groups := _groups(train, test, source)) is None:
             return data
         source.target += "; groups by user"
         return replace(
@@ -189,13 +189,14 @@ def _train_and_test(path: str, test_path: str | None, reading: _Reading) -> tupl
     return train, test
 
 
-def _groups(train: Labelled, test: Labelled | None) -> np.ndarray | None:
+def _groups(train: Labelled, test: Labelled | None, source: Source) -> np.ndarray | None:
     """Return the users of the images that have one, numbered by first occurrence."""
     if train.users is None:
         return None
-    numbers: dict[str, int] = {}
     users = [*train.users, *(() if test is None or test.users is None else test.users)]
-    return np.array([numbers.setdefault(user, len(numbers)) for user in users], np.int32)
+    source.groups = [*dict.fromkeys(users)]
+    numbers = {user: number for number, user in enumerate(source.groups)}
+    return np.array([numbers[user] for user in users], np.int32)
 
 
 def _pixels(values: np.ndarray, scale: Scale) -> np.ndarray:

@@ -233,7 +233,7 @@ def _facts(network: Network, host: Host) -> Prepared:
     notes = (*network.notes, f"PyTorch computes on {host.device}{threads}")
     writers = {name: writer(write) for name, write in network.writers().items()}
     facts = Prepared(trained, total - trained, notes, writers, is_opaque=True, module=module, host=host, work=work)
-    return replace(facts, frozen=network.frozen)
+    return replace(facts, frozen=network.frozen, classes=network.classes, formats_with_units=network.formats_with_units)
 
 
 def _state_batches(module: Any, otherwise: int) -> int:

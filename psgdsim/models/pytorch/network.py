@@ -45,6 +45,8 @@ class Network:
         held_back: within `holding`, the module's own data of the tensors that it replaces.
         not_repeatable: what to tell the user if two equal calls differ.
         must_repeat: whether that is an error.
+        classes: as in `Prepared`.
+        formats_with_units: likewise.
     """
 
     not_repeatable = (
@@ -52,6 +54,8 @@ class Network:
         "core. Keep state in buffers, and draw from the global generators of torch, numpy or random"
     )
     must_repeat = False
+    classes: tuple[str, ...] = ()
+    formats_with_units: tuple[str, ...] = ()
 
     def __init__(self, module: Any, problem: Problem, device: Any = None, changing: Sequence[str] = ()) -> None:
         self.device = devices.choose(device, module)
@@ -120,9 +124,12 @@ class Network:
 
     def add_adapters(self, lora: Lora) -> Tensors:
         """Add LoRA adapters, and return their parameters; unlike a hook, a parametrization is never bypassed."""
+        lora.refuse_dropout()
         matrices = [name for name, first in self._tied.items() if self.parameters[first].ndim >= 2]
+        kinds = torch.nn.Linear, torch.nn.MultiheadAttention
+        linear = [name for name in matrices if isinstance(self._owners[name][0], kinds)]
         added: Tensors = {}
-        for name in dict.fromkeys(map(self._tied.get, matching("lora.targets", lora.targets or ["*"], matrices))):
+        for name in dict.fromkeys(map(self._tied.get, lora.chosen(matrices, linear))):
             weight = self.parameters[str(name)]
             adapter = _adapter_class()(weight, lora).to(self.device)
             for owner, attribute in {self._owners[each] for each, first in self._tied.items() if first == name}:

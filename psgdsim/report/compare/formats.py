@@ -27,7 +27,7 @@ _HEADERS: Final = {"sent [MB]": "sent", "rows/s": "samples/s"}
 _FIRST: Final = ("test accuracy", "epsilon", "time [s]", "sent [MB]", "speed-up", OF_ALL_MODELS, "test loss")
 _LAST: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
 _NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", OF_ALL_MODELS, "efficiency", "lost steps", *_LAST)
-_PERCENT: Final = ("test accuracy", "efficiency", "waiting", "busiest link")
+_PERCENT: Final = ("test accuracy", "test_accuracy_mean", "efficiency", "waiting", "busiest link")
 _NARROWEST: Final = 12
 _EXACT_DIGITS: Final = 9
 _NOTES: Final = {
@@ -146,7 +146,7 @@ def _cell(name: str, row: Row, found: Comparison, size: float | None = None) -> 
     if value is not None and value.num:
         return measure_text(name, value, size) + (f" ({value.num} of {row.num})" if value.num < row.num else "")
     if name != found.by or CLOSEST not in row.measures:
-        return ""
+        return "inf" * (name == "epsilon")
     closest = row.measures[CLOSEST]
     return f"never (best {mean_text(str(found.metric).replace('_', ' '), closest)})" if closest.num else "never"
 

@@ -15,6 +15,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Folder, Group, Reading, Run, Source, folders_in, read
+from psgdsim.report.compare.privacy import epsilon_of, is_trade_off
 from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
 from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
 from psgdsim.report.compare.speedup import baseline_warnings, baselines, of_mode, speedup
@@ -32,6 +33,8 @@ from psgdsim.report.metrics import (
     require_metric,
     value_of,
 )
+from psgdsim.report.personal import judging, personal_warnings
+from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.progress import is_emulated, num_models
 from psgdsim.runs.sweeps.table import added_baselines
@@ -171,6 +174,7 @@ def compare(
     Args:
         folders: runs, sweeps and plans, or their folders, or lists of these.
         target: rank by the time to this test accuracy; by default, by the final test accuracy, or else test loss.
+            Personal models have the mean of their clients' scores instead.
         best_of: a key such as `optimizer.learning_rate`; each setting is shown only with its best value of this key.
             Separate several keys with commas, also in `by`.
         target_loss: rank by the time to this test loss; without test samples, to this training loss.
@@ -227,7 +231,7 @@ def compare_runs(
     return Comparison(
         tuple(_row(group, measures, ranking.chance(group, best)) for group, best in pairs),
         name,
-        (*reading.warnings, *_warnings(runs, ranking), *edges, *rarity_warnings(ranking, pairs)),
+        (*reading.warnings, *_warnings(runs, ranking), *edges, *rarity_warnings(ranking, pairs), *_trade_offs(parts)),
         tuple(ranking.num_unfinished(group) for group, _ in pairs),
         within,
         tuple(behind),
@@ -235,6 +239,12 @@ def compare_runs(
         whose(run.result.summary for run in runs).removeprefix(" of "),
         tuple(is_unresolved(ranking, group, best) for group, best in pairs),
     )
+
+
+def _trade_offs(parts: Sequence[Sequence[Group]]) -> Iterator[str]:
+    if any(is_trade_off(epsilon_of(group.runs[0]) for group in part) for part in parts):
+        plot = for_caller("`psgdsim plot --x epsilon`", 'plot(x="epsilon")')
+        yield f"the settings spend different epsilons, so the first is not the best: each buys its score; see {plot}"
 
 
 def _scaling(runs: Sequence[Run]) -> dict[str, Measure]:
@@ -274,6 +284,7 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
         )
     if len({run.result.summary[SIZE] for run in runs}) > 1:
         yield from baseline_warnings(runs)
+    yield from personal_warnings([run.result for run in runs], ranking.metric)
     yield from model_warnings(run.result.summary for run in runs)
     if ranking.target is None and len(ranking.ranked) > 1 and (own := own_target(run.result for run in runs)):
         flags = f"--metric {own[0]} " * (own[0] != "test_accuracy") + f"--target {own[1]:g}"
@@ -293,19 +304,16 @@ def _measures(
     if metric is not None and loss is not None:
         raise PsgdsimError("expected a metric or a target loss; got both: give the metric's value as the target")
     results = [run.result for run in reading.runs]
-    added = [name for name in added_metrics(results) if name == metric or not name.endswith(SUFFIXES)]
-    measures = MEASURES | {name: partial(value_of, metric=name) for name in added}
-    if any("script" in each.summary for each in results):  # it is the only metric of a script that logs none
-        measures[label_of("train_loss")] = partial(value_of, metric="train_loss")
-    for name, key in OF_FAULTS.items():
-        if any(key in each.summary for each in results):
-            measures[name] = partial(summary_number, key=key)
+    measures = _shown(results, metric)
     if loss is not None:
-        target, metric, name = loss, first_metric(results, LOSSES) or "test_loss", f"loss {loss:g}"
+        target, name = loss, f"loss {loss:g}"
+        metric = judging(results, first_metric(results, LOSSES) or "test_loss")
     elif target is not None:
-        metric = metric or "test_accuracy"
+        metric = metric or judging(results, "test_accuracy")
         name = f"{target:g}" if metric == "test_accuracy" else f"{metric} {target:g}"
-    elif (metric := metric or first_metric(results, ("test_accuracy", "test_loss"))) is None:
+    elif metric is None and (usual := first_metric(results, ("test_accuracy", "test_loss"))) is not None:
+        metric = judging(results, usual)
+    if metric is None:
         ranking = Ranking(reading, None)
         return ranking, measures, ranking.without_metric
     require_metric(results, metric, for_caller("compare --target-loss", "target_loss="))
@@ -317,6 +325,18 @@ def _measures(
     time, sent = f"time to {name} [s]", f"MB to {name}"
     to_target = {time: ranking.seconds, sent: ranking.sent, f"steps to {name}": until(target, "step", metric)}
     return ranking, {**to_target, **measures, CLOSEST: partial(best_value, metric=metric)}, sent if by_bytes else time
+
+
+def _shown(results: Sequence[RunResult], metric: str | None) -> dict[str, Measure]:
+    """Return the measures that some runs have, whatever ranks them."""
+    added = [name for name in added_metrics(results) if name == metric or not name.endswith(SUFFIXES)]
+    measures = MEASURES | {name: partial(value_of, metric=name) for name in added}
+    if any("script" in each.summary for each in results):  # it is the only metric of a script that logs none
+        measures[label_of("train_loss")] = partial(value_of, metric="train_loss")
+    for name, key in OF_FAULTS.items():
+        if any(key in each.summary for each in results):
+            measures[name] = partial(summary_number, key=key)
+    return measures
 
 
 def _row(group: Group, measures: Mapping[str, Measure], chance: float) -> Row:

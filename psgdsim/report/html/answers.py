@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from psgdsim.base.errors import listed
 from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.core.privacy import EPSILON
 from psgdsim.report.compare.formats import extent, mean_text
+from psgdsim.report.compare.privacy import is_trade_off
 from psgdsim.report.compare.ranking import some_settings
 from psgdsim.report.compare.statistics import Interval, is_significant
 from psgdsim.report.compare.table import CLOSEST, Comparison
 from psgdsim.report.large_models import whose
 from psgdsim.report.metrics import METRICS, label_of
+from psgdsim.report.personal import OF_CLIENTS
 from psgdsim.report.units import bytes_text, time_text
+
+_MAX_BUDGETS: Final = 8
 
 
 class Answer(NamedTuple):
@@ -23,13 +29,15 @@ class Answer(NamedTuple):
     what: str
 
 
-def of_run(summary: Mapping[str, Any]) -> Iterator[Answer]:
+def of_run(summary: Mapping[str, Any], *, is_personal: bool = False) -> Iterator[Answer]:
     """Yield the headline numbers of one run, which may still be running."""
     metric = next((name for name in METRICS if summary["final"][name] is not None), None)
     owner = whose([summary])
     if metric is not None:
-        value = summary["final"][metric]
-        yield Answer(f"{100 * value:.1f} %" if metric == "test_accuracy" else f"{value:.4g}", METRICS[metric] + owner)
+        of_clients = summary["final"].get(OF_CLIENTS.get(metric)) if is_personal else None
+        value = summary["final"][metric] if of_clients is None else of_clients
+        label = METRICS[metric] + " of the personal models" * (of_clients is not None) + owner
+        yield Answer(f"{100 * value:.1f} %" if metric == "test_accuracy" else f"{value:.4g}", label)
     for name in summary.get("metrics", ()):
         if not name.endswith(SUFFIXES) and summary["final"].get(name) is not None:
             yield Answer(f"{summary['final'][name]:.4g}", name + owner)
@@ -55,6 +63,8 @@ def finalists(found: Comparison, part: Sequence[int]) -> list[int]:
 def verdict(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
     """Return the result of one ranking in a sentence, given the name of each row of the comparison."""
     first, name = found.rows[part[0]], names[part[0]]
+    if has_trade_off(found, part):
+        return _against_epsilon(found, part, names)
     if not first.measures[found.by].num:
         has_closest = CLOSEST in first.measures and first.measures[CLOSEST].num
         return f"No setting reached the target; {name} came closest." if has_closest else "No setting has a result."
@@ -63,6 +73,25 @@ def verdict(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str
     if unresolved := [names[i] for i in part if found.unresolved[i]]:
         return f"Evaluations are too rare to rank: {some_settings([name, *unresolved])}."
     return _of_one_seed(found, part, names) if first.num == 1 else _of_seeds(found, part, names)
+
+
+def has_trade_off(found: Comparison, part: Sequence[int]) -> bool:
+    """Whether the rows of a ranking spend different epsilons."""
+    return EPSILON in found.rows[0].measures and is_trade_off(found.rows[i].measures[EPSILON].mean for i in part)
+
+
+def _against_epsilon(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
+    def epsilon(row: int) -> float:
+        measure = found.rows[row].measures[EPSILON]
+        return measure.mean if measure.num else math.inf
+
+    def result(row: int) -> str:
+        measure = found.rows[row].measures[found.by]
+        price = f"at {epsilon(row):.3g}" if math.isfinite(epsilon(row)) else "without privacy"
+        return f"{mean_text(found.by, measure) if measure.num else 'none'} {price} ({names[row]})"
+
+    what = found.by.removesuffix(" [s]").replace("_", " ").capitalize()
+    return f"{what} against epsilon: {listed([*map(result, sorted(part, key=epsilon))], _MAX_BUDGETS, '; ')}."
 
 
 def _of_one_seed(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
@@ -100,7 +129,8 @@ def of_settings(found: Comparison, rows: Sequence[int]) -> Iterator[Answer]:
     if CLOSEST in found.rows[0].measures:
         time, nbytes = (next(x for x in found.rows[0].measures if x.startswith(f"{of} to ")) for of in ("time", "MB"))
         labels = {time: f"to {target_text(found)}", nbytes: "sent until then"}
-        labels["test accuracy"] = f"final test accuracy{owner}"
+        if found.metric not in OF_CLIENTS.values():
+            labels["test accuracy"] = f"final test accuracy{owner}"
     if "efficiency" in found.rows[0].measures:
         labels["efficiency"] = "efficiency"
     for name, label in labels.items():

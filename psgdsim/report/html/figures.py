@@ -12,8 +12,10 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
 from psgdsim.core.columns import STEP_COLUMNS, Activity
 from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.core.privacy import EPSILON
 from psgdsim.report import series
 from psgdsim.report.compare.groups import Group, Run, groups, runs_of
+from psgdsim.report.compare.privacy import BUDGET_KEYS, epsilon_of, is_trade_off
 from psgdsim.report.compare.ranking import Ranking
 from psgdsim.report.compare.speedup import models_text
 from psgdsim.report.compare.statistics import Interval, interval
@@ -30,7 +32,9 @@ from psgdsim.report.metrics import (
     metric_over,
     middle_run,
     recorded_metrics,
+    value_of,
 )
+from psgdsim.report.personal import judging
 from psgdsim.report.plots.colours import Style, curve_style, styles_of
 from psgdsim.report.plots.curves import SHADES
 from psgdsim.report.plots.over_setting import Reach, curves_over, is_wide
@@ -106,7 +110,7 @@ def _is_constant(values: Sequence[float]) -> bool:
 def of_settings(found: Sequence[Group], metric: str | None, styles: Mapping[str, Style]) -> Iterator[Plot]:
     """Yield the plots that compare a few settings under one legend; `metric` first, or else accuracy or a loss."""
     firsts = [group.runs[0] for group in found]
-    if metric := metric or first_metric(firsts):
+    if metric := metric or judging(firsts, first_metric(firsts) or ""):
         name = METRICS[metric].capitalize() if metric in METRICS else as_text(in_words(metric))
         yield Plot(f"{name} over time", _progress(found, metric, "time", styles))
         if any(run.summary["bytes"]["total"] for group in found for run in group.runs):
@@ -127,6 +131,27 @@ def of_overlay(found: Sequence[Group]) -> Iterator[Plot]:
     for group in found:
         _add_curve(figure, *series.losses(group.runs[0]), curve(styles[group.name], group.name) | {"mode": "lines"})
     yield Plot("Loss of each step", figure)
+
+
+def against_epsilon(found: Sequence[Group], metric: str | None) -> Iterator[Plot]:
+    """Yield the final score over the epsilon, if the settings differ in that; one without noise is a level line."""
+    if metric in (None, EPSILON) or not is_trade_off(epsilon_of(group.runs[0]) for group in found):
+        return
+    label = in_words(label_of(str(metric)))
+    figure = new_figure("epsilon", as_text(label), showlegend=False)
+    methods = groups(runs_of(found), *BUDGET_KEYS)[:MAX_CURVES]
+    styles = styles_of(methods)
+    for method in methods:
+        scores: dict[float, list[float]] = {}
+        for run in sorted(method.runs, key=epsilon_of):
+            scores.setdefault(epsilon_of(run), []).append(value_of(run, str(metric)))
+        means = {epsilon: interval(values).mean for epsilon, values in scores.items()}
+        if math.isfinite(level := means.pop(math.inf, math.nan)):
+            line = {"dash": "dot", "color": styles[method.name]["color"]}
+            figure.add_hline(level, line=line, annotation_text="without privacy", annotation_position="bottom left")
+        figure.add_scatter(x=[*means], y=[*means.values()], **curve(styles[method.name], method.name))
+    figure.update_xaxes(type="log", tickvals=_ROUND, tickformat="~g")
+    yield Plot(f"{as_text(label.capitalize())} against epsilon", figure, styles if len(styles) > 1 else None)
 
 
 def over_settings(ranking: Ranking, tuned: Sequence[str], label: str, among: Sequence[Run]) -> Iterator[Plot]:

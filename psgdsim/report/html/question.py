@@ -8,8 +8,10 @@ from typing import Final, NamedTuple
 
 from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import STATUS, Run
+from psgdsim.report.compare.privacy import BUDGET_KEYS
 from psgdsim.report.compare.ranking import RATE
-from psgdsim.report.metrics import own_target
+from psgdsim.report.metrics import own_target, value_of
+from psgdsim.report.personal import judging
 from psgdsim.scenario.schema import CONDITIONS
 
 GOOD: Final = 0.95
@@ -38,7 +40,7 @@ class Question(NamedTuple):
         elif target is None and metric is None:
             target = _usual_target(runs)
         free = [key for key in swept_keys(runs) if key not in (*keys_in(self.best_of), *keys_in(self.by))]
-        conditions = [key for key in free if is_condition(key)] if self.by is None else []
+        conditions = [key for key in free if is_condition(key) or key in BUDGET_KEYS] if self.by is None else []
         choices = [key for key in free if key not in conditions]
         best_of = self.best_of or (RATE if RATE in choices and len(choices) > 1 else None)
         return Question(target, metric, best_of, self.by or (",".join(conditions) if choices else "") or None)
@@ -74,6 +76,7 @@ def is_condition(key: str) -> bool:
 
 
 def _usual_target(runs: Sequence[Run]) -> float | None:
-    accuracies: list[float | None] = [run.result.summary["final"]["test_accuracy"] for run in runs]
-    known = [accuracy for accuracy in accuracies if accuracy is not None]
-    return math.floor(100 * GOOD * max(known)) / 100 if len(known) == len(accuracies) else None
+    results = [run.result for run in runs]
+    metric = judging(results, "test_accuracy")
+    accuracies = [value_of(result, metric) for result in results]
+    return math.floor(100 * GOOD * max(accuracies)) / 100 if all(map(math.isfinite, accuracies)) else None

@@ -17,6 +17,7 @@ from psgdsim.report.html import answers, figures
 from psgdsim.report.html.plot_style import MAX_CURVES, mark
 from psgdsim.report.html.question import Question, is_condition, keys_in, swept_keys
 from psgdsim.report.metrics import label_of, require_metric
+from psgdsim.report.personal import is_personal, personal_warnings
 from psgdsim.report.plots.colours import Style, styles_of
 from psgdsim.report.plots.text import in_words, setting_in_words
 from psgdsim.runs.results import RunResult
@@ -42,12 +43,12 @@ def of_run(run: RunResult, warnings: Sequence[str] = ()) -> Iterator[str]:
     """Yield the sections of a report on one run, which may still be running."""
     summary = run.summary
     yield f"<p>{html.escape(_kind(summary))}</p>"
-    yield _answers(answers.of_run(summary))
+    yield _answers(answers.of_run(summary, is_personal=is_personal(run)))
     error = summary.get("error")
     yield from _list(
         [
             *([Finding(f"The run {summary['status']}: {error['message']}")] if error else []),
-            *map(Finding, warnings),
+            *map(Finding, [*warnings, *personal_warnings([run], None)]),
             *(findings(groups([Run(run, {})])) if "seconds" in summary else []),
         ]
     )
@@ -92,7 +93,8 @@ def _of_settings(reading: Reading, asked: Question) -> Iterator[str]:
     yield f"<p class='about'>{html.escape(about)}</p>"
     yield from _list([*map(Finding, found.remarks), *findings(ranked)])
     among = runs_of(groups(runs), *keys_in(question.best_of), *found.within)  # all plots take their styles from these
-    yield from _curves(found, ranked, question, _over_settings(reading, timed, by_time, among), among)
+    over = [*figures.against_epsilon(ranked, found.metric), *_over_settings(reading, timed, by_time, among)]
+    yield from _curves(found, ranked, question, over, among)
     yield from _tables(reading, question, found, further)
     yield from _scenario(ranked[0].runs[0], "Scenario of the first row")
 
@@ -151,6 +153,8 @@ def _headline(found: Comparison, ranked: Sequence[Group], question: Question) ->
             values = [found.rows[part[0]].settings.get(key, "") for key in found.within]
             rows.append(_row([*values, answers.verdict(found, part, names), *(each.get(x, "") for x in labels)], "td"))
         yield f"<div class='wide'><table class='verdicts'>{''.join(rows)}</table></div>"
+    elif answers.has_trade_off(found, found.parts[0]):
+        yield f"<p class='verdict'>{html.escape(answers.verdict(found, found.parts[0], names))}</p>"
     elif keys and all(map(is_condition, keys)):
         yield f"<p class='verdict'>One method, over {html.escape(' and '.join(map(in_words, keys)))}.</p>"
         yield _answers(answers.of_settings(found, found.parts[0]))

@@ -28,6 +28,7 @@ from psgdsim.report.compare.ranking import Ranking, split
 from psgdsim.report.compare.speedup import baseline_warnings
 from psgdsim.report.compare.table import options_for, tuned_and_split
 from psgdsim.report.metrics import LOSSES, Quantity, check_target, first_metric, label_of, own_target, require_metric
+from psgdsim.report.personal import judging
 from psgdsim.report.plots import panels
 from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.kinds import CURVES, KINDS, Request, write_numbers
@@ -227,9 +228,9 @@ def _metric(runs: Sequence[Run], kind: str, *, is_free: bool) -> str | None:
     """Return the metric that a kind of plot draws by default; if it `is_free`, the first that the runs have."""
     results = [run.result for run in runs]
     if kind in ("loss", "loss-bytes"):
-        return first_metric(results, LOSSES) or "test_loss"
+        return judging(results, first_metric(results, LOSSES) or "test_loss")
     if kind in ("target", *CURVES):
-        return (is_free and first_metric(results)) or "test_accuracy"
+        return judging(results, (is_free and first_metric(results)) or "test_accuracy")
     return None
 
 

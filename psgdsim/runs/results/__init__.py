@@ -12,6 +12,7 @@ link_series.csv one row per span of time and link
 trace.json      the timeline, for Perfetto or chrome://tracing
 params.npz      the final parameters, by name
 personal.npz    the clients' final local parameters and `worker.state`
+meaning.json    the names of classes and clients, the scales of a table, and the privacy spent
 log.txt         the messages of the run
 live/           partial results while the run is active
 """
@@ -27,6 +28,8 @@ from psgdsim.base import trees
 from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.io.csv_files import plain_text, table_text
 from psgdsim.base.lazy import np
+from psgdsim.base.meaning import FILE as MEANING
+from psgdsim.base.meaning import Meaning, Stage
 from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.trace import Event, LinkBin, LinkReport, Outcome
 from psgdsim.core.views.rules import listed
@@ -48,6 +51,7 @@ def write_outcome(
     outcome: Outcome,
     log: Sequence[str],
     written: Callable[[str], None] = lambda _: None,
+    meaning: Meaning | None = None,
 ) -> dict[str, OSError]:
     """Write all results except `scenario.yaml`: small, valuable files first and `summary.json` last.
 
@@ -58,12 +62,13 @@ def write_outcome(
         outcome: the driver's result.
         log: the lines of `log.txt`.
         written: called with the name of each file once it is written.
+        meaning: that of the model before the run.
 
     Returns:
         The error for each file that could not be written, by file name.
     """
     missing: dict[str, OSError] = {}
-    for name, write in _writers(summary, outcome, log).items():
+    for name, write in _writers(summary, outcome, log, meaning or Meaning()).items():
         try:
             write(folder / name)
         except OSError as error:
@@ -81,7 +86,9 @@ def write_outcome(
     return missing
 
 
-def _writers(summary: dict[str, Any], outcome: Outcome, log: Sequence[str]) -> dict[str, Callable[[Path], None]]:
+def _writers(
+    summary: dict[str, Any], outcome: Outcome, log: Sequence[str], before: Meaning
+) -> dict[str, Callable[[Path], None]]:
     """Return a writer for each file except the summary, in writing order."""
 
     def write_params(path: Path) -> None:
@@ -101,8 +108,10 @@ def _writers(summary: dict[str, Any], outcome: Outcome, log: Sequence[str]) -> d
     def write_workers(path: Path) -> None:
         write_text(path, table_text(WORKER_COLUMNS, of_workers))
 
-    of_workers = list(worker_rows(outcome.evals))
+    of_workers = list(worker_rows(outcome.evals, before.client_names))
+    meaning = before.after(Stage.of_run(summary))
     return {
+        **({} if meaning.is_plain else {MEANING: lambda path: write_text(path, meaning.as_json())}),
         **({"params.npz": write_params} if outcome.models else {}),
         **({personal.FILE: lambda path: personal.write(path, outcome.personal)} if outcome.personal else {}),
         "evals.csv": lambda path: write_text(path, table_text(EVAL_COLUMNS, eval_rows(outcome.evals))),

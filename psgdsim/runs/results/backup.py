@@ -34,7 +34,7 @@ SETTINGS: Final = (SCENARIO, identity.AS_WRITTEN, identity.FILE)
 
 RESULTS: Final = (
     *(SUMMARY, "live", "steps.csv", "evals.csv", "worker_evals.csv", "links.csv", "link_series.csv", "trace.json"),
-    *("params.npz", "personal.npz", *SETTINGS, "log.txt", "output", "record", "sweep.json"),
+    *("params.npz", "personal.npz", "meaning.json", *SETTINGS, "log.txt", "output", "record", "sweep.json"),
 )
 """The files that one attempt writes. Other files in a run folder may belong to the user and are left alone.
 

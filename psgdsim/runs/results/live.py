@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.log import logger
+from psgdsim.base.meaning import Meaning
 from psgdsim.base.types import Params
 from psgdsim.core import run_checkpoints
 from psgdsim.core.columns import STEP_COLUMNS
@@ -70,6 +71,7 @@ class Live:
     ) -> None:
         self.on_status: Callable[[Mapping[str, Any]], None] = lambda _: None
         self.spared: set[int] = set()
+        self.meaning = Meaning()
         self.best = BestModel(folder)
         self.lines: list[str] = []
         self.seconds = 0.0
@@ -159,7 +161,7 @@ class Live:
 
     def _write_evals(self, evals: Sequence[dict[str, Any]]) -> None:
         self._evals.add_rows(eval_rows(evals))
-        if rows := list(worker_rows(evals)):
+        if rows := list(worker_rows(evals, self.meaning.client_names if evals else ())):
             table = self._files.get("worker_evals.csv")
             if not isinstance(table, GrowingTable):
                 table = self._files["worker_evals.csv"] = GrowingTable(

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base import trees
 from psgdsim.base.display import Block, Displayed
-from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.lazy import np
@@ -160,40 +160,59 @@ class RunResult(Displayed):
             raise MissingFile(f"{self.folder / best.FILE}: no such file; expected a run with evaluate.keep_best")
         return dict(checkpoint.read(self.folder / best.FILE).tree)
 
-    def client_params(self, client: int) -> dict[str, np.ndarray]:
+    @cached_property
+    def clients(self) -> dict[str, int]:
+        """The rank of each client by its name in the data's `group`; empty unless each group stays on one rank."""
+        from psgdsim.runs.results.trained import kept_meaning
+
+        kept = kept_meaning(self.folder)
+        return {name: rank for rank, names in enumerate(kept.clients if kept else ()) for name in names}
+
+    def client_params(self, client: int | str) -> dict[str, np.ndarray]:
         """Return a client's personal model by name: `params`, with its own values of `strategy.local_parameters`.
 
         Args:
-            client: its rank. One that never trained, or not since a crash, has the initial values.
+            client: its name or its rank. One that never trained, or not since a crash, has the initial values.
 
         Raises:
             PsgdsimError: there is no such client, or the run has no personal models.
         """
-        local = personal.parameters_of(self._kept(client, "strategy.local_parameters"))
+        rank = self._rank(client)
+        local = personal.parameters_of(self._kept("strategy.local_parameters"))
         if not local:
             raise PsgdsimError(f"{self.folder}: expected a run with strategy.local_parameters; see client_state")
-        if client not in local:
+        if rank not in local:
             logger.warning(f"{self.folder}: client {client} never trained, or crashed: it has the initial values")
-        return self.params | local.get(client, {})
+        return self.params | local.get(rank, {})
 
-    def client_state(self, client: int) -> dict[Any, Any]:
+    def client_state(self, client: int | str) -> dict[Any, Any]:
         """Return the last `worker.state` of a federated client, with its tensors on the CPU; see `from_torch`.
 
         Args:
-            client: its rank. One that never trained, or not since a crash, has an empty state.
+            client: its name or its rank. One that never trained, or not since a crash, has an empty state.
 
         Raises:
             PsgdsimError: there is no such client, or no client has kept a state.
         """
         from psgdsim.models.pytorch.worker_state import unpacked
 
-        kept = self._kept(client, "a federated strategy, whose train function fills worker.state").get(client, {})
+        rank = self._rank(client)
+        kept = self._kept("a federated strategy, whose train function fills worker.state").get(rank, {})
         return unpacked(kept[WORKER_STATE]) if WORKER_STATE in kept else {}
 
-    def _kept(self, client: int, needed: str) -> Personal:
-        """Return what all clients have kept, given one that must exist, and what such a run has."""
+    def _rank(self, client: int | str) -> int:
+        """Return the rank of a client, given that or its name."""
+        if isinstance(client, str) and client in self.clients:
+            return self.clients[client]
         if client not in range(num := self.summary["world_size"]):
-            raise PsgdsimError(f"{self.folder}: client: expected a rank of 0 to {num - 1}; got {client!r}")
+            names = f", which is no name either; {nearest(str(client), self.clients)}" if self.clients else ""
+            raise PsgdsimError(f"{self.folder}: client: expected a rank of 0 to {num - 1}; got {client!r}{names}")
+        if self.clients.get(str(client), client) != client:
+            logger.warning(f"{self.folder}: {client} is taken as a rank; the client of that name is {str(client)!r}")
+        return int(client)
+
+    def _kept(self, needed: str) -> Personal:
+        """Return what all clients have kept, given what such a run has."""
         try:
             return self._personal
         except FileNotFoundError:
@@ -204,7 +223,7 @@ class RunResult(Displayed):
     def _personal(self) -> Personal:
         return personal.read(self.folder / personal.FILE)
 
-    def module(self, *, model: Model | None = None, data: Data | None = None, client: int | None = None) -> Any:
+    def module(self, *, model: Model | None = None, data: Data | None = None, client: int | str | None = None) -> Any:
         """Return the trained PyTorch module, in eval mode; each call builds a new one.
 
         It has its frozen parameters, and the running means that it was evaluated with. As for `save_model`, the run's
@@ -213,7 +232,7 @@ class RunResult(Displayed):
         Args:
             model: the object that the run was given, if it cannot be imported and this result is from `load_run`.
             data: likewise.
-            client: the rank whose personal model to return, as in `client_params`.
+            client: the client whose personal model to return, as in `client_params`.
 
         Raises:
             PsgdsimError: the model is not a PyTorch module or cannot be built, or the run has no single final model.

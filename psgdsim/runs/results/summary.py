@@ -6,7 +6,6 @@ import math
 import platform
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import asdict
 from importlib import metadata
 from typing import Any, Final, Literal
 
@@ -26,6 +25,7 @@ Status = Literal["running", "completed", "stopped", "failed", "killed"]
 
 EVAL_COLUMNS: Final = ("time", "step", "model", "train_loss", "test_loss", "test_accuracy")
 WORKER_COLUMNS: Final = ("time", "step", "model", "worker", "samples")
+CLIENT: Final = "client"
 FINAL: Final = ("train_loss", "test_loss", "test_accuracy")
 
 MAX_LOSS: Final = 700.0
@@ -188,7 +188,9 @@ def _privacy(experiment: Experiment, steps: int | None) -> dict[str, Any]:
     accountant = experiment.task.measures.accountant
     if accountant is None:
         return {}
-    return {"privacy": asdict(accountant) | {"epsilon": None if steps is None else accountant.epsilon(steps)}}
+    found = {name: getattr(accountant, name) for name in ("sampling_rate", "noise", "delta")}
+    earlier = {"earlier_epsilon": accountant.epsilon(0)} if accountant.earlier else {}
+    return {"privacy": found | {"epsilon": None if steps is None else accountant.epsilon(steps)} | earlier}
 
 
 def _status(error: Exception | None) -> Status:
@@ -224,12 +226,13 @@ def eval_rows(evals: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
     return [{name: value for name, value in row.items() if name not in (WORKERS, PROBLEM)} for row in evals]
 
 
-def worker_rows(evals: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """Yield the rows of `worker_evals.csv`."""
+def worker_rows(evals: Iterable[dict[str, Any]], clients: Sequence[str] = ()) -> Iterator[dict[str, Any]]:
+    """Yield the rows of `worker_evals.csv`, given the names of the workers' clients if they have any."""
     for row in evals:
         start, table = {name: row[name] for name in ("time", "step", "model")}, row.get(WORKERS, {})
         for worker, values in enumerate(zip(*table.values(), strict=True)):
-            yield {**start, "worker": worker, **dict(zip(table, values, strict=True))}
+            name = {CLIENT: clients[worker]} if clients else {}
+            yield {**start, "worker": worker, **name, **dict(zip(table, values, strict=True))}
 
 
 def _merit(row: dict[str, Any]) -> tuple[float, float]:

@@ -6,9 +6,10 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim import scenario
-from psgdsim.base import trees
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base import meaning, trees
+from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.log import logger
+from psgdsim.base.meaning import Meaning
 from psgdsim.base.types import Params
 from psgdsim.compat.settings import old_overrides
 from psgdsim.core.task import Task
@@ -50,7 +51,15 @@ def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task
     for key, given in objects_of(resolved).items():
         if began is not None and not began.inputs.get(f"{OBJECT}{key}", given.digest).endswith(given.digest):
             logger.warning(f"{folder}: {OBJECT}{key} has changed since the run began")
-    return build(resolved, is_timed=False).task
+    return build(resolved, is_timed=False, trained=kept_meaning(folder)).task
+
+
+def kept_meaning(folder: Path) -> Meaning | None:
+    """Return the meaning that a run has kept; None for a plain one, and for one of psgdsim 0.13 or earlier."""
+    try:
+        return meaning.in_folder(folder)
+    except ValueError as error:
+        raise PsgdsimError(str(error)) from None
 
 
 def _check_inputs(folder: Path, began: Identity, resolved: scenario.Scenario, *, needs_data: bool) -> None:
@@ -71,6 +80,11 @@ def with_state(folder: Path, task: Task, params: Params) -> Params:
     return task.evaluator.with_state(params)
 
 
+def scaled_outputs(scale: meaning.Scale) -> str:
+    """Return what the user of a model for a scaled target must know."""
+    return f"its outputs are scaled: {scale.names[0]} = {scale.means[0]:.9g} + {scale.spreads[0]:.9g} * output"
+
+
 @holding_code
 def module_of(folder: Path, params: Params, objects: Objects) -> Any:
     """Return a new PyTorch module with the final parameters of a run."""
@@ -80,4 +94,6 @@ def module_of(folder: Path, params: Params, objects: Objects) -> Any:
         raise ScenarioError(
             f"{folder}: expected a run of a PyTorch model; got one that jax computes, whose arrays are in `params`"
         )
+    if (scale := task.dataset.target_scale) is not None:
+        logger.warning(scaled_outputs(scale))
     return prepared.module(with_state(folder, task, params))

@@ -10,8 +10,9 @@ from typing import Any
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
+from psgdsim.base.meaning import Meaning
 from psgdsim.data.base import Dataset, Partition
-from psgdsim.data.blocks.partition import per_worker
+from psgdsim.data.blocks.partition import by_group, per_worker
 from psgdsim.data.language.tokenizer_files import load_tokenizer
 from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.source import Source
@@ -23,6 +24,7 @@ from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.building.earlier_run import is_pretrained, with_earlier_run
+from psgdsim.scenario.building.meaning import inherited_by
 from psgdsim.scenario.building.own_training import between_steps
 from psgdsim.scenario.building.streams import load_for
 from psgdsim.scenario.checks import fitting_state, misfits_of_evaluation
@@ -33,6 +35,14 @@ from psgdsim.scenario.spec import DataSpec, PartSpec
 def load_data(scenario: Scenario) -> Dataset:
     """Return the data; as PyTorch's batches if the model has its own loss, or the data has no other form."""
     return load_for(scenario, _pinned(scenario), as_batches=scenario.model.build().facts.has_own_loss)
+
+
+def inherited_meaning(scenario: Scenario) -> Meaning:
+    """Return what the initial weights mean."""
+    try:
+        return inherited_by(scenario.model)
+    except ValueError as error:
+        raise _refusal(scenario, error) from None
 
 
 def _pinned(scenario: Scenario) -> DataSpec:
@@ -49,9 +59,11 @@ def _pinned(scenario: Scenario) -> DataSpec:
 
 
 def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
-    """Return the scenario's partition; data that comes divided among the workers replaces the default."""
+    """Return the scenario's partition; data that comes divided, or users with privacy, replace the default."""
     spec = scenario.data.partition
     given: Partition = spec.build()
+    if spec.kind == "iid" and dataset.group_names and scenario.strategy.build().updates.privacy is not None:
+        return _by_user(scenario, dataset)
     if not dataset.has_worker_groups or given.keeps_groups:
         return given
     if spec.kind != "iid":
@@ -62,6 +74,18 @@ def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
     partition, groups = per_worker(), np.asarray(dataset.train_groups)
     partition.split(groups, scenario.world_size, np.random.default_rng(0))  # refuses another number of workers
     return partition
+
+
+def _by_user(scenario: Scenario, dataset: Dataset) -> Partition:
+    """Return the partition for which the epsilon of a client can be that of a user."""
+    assert dataset.source is not None
+    if (num := len(np.unique(np.asarray(dataset.train_groups)))) < scenario.world_size:
+        raise ScenarioError(
+            f"scenario {scenario.name!r}: world_size: expected at most the {num} groups of the data, because "
+            f"strategy.privacy keeps each on one client; got {scenario.world_size}"
+        )
+    dataset.source.guess("each group stays on one client, as strategy.privacy needs (partition: by_group)")
+    return by_group()
 
 
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:
@@ -183,6 +207,8 @@ def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
         between_steps=between_steps(scenario, data),
         answer_length=_answer_length(data),
         stop_tokens=data.stop_tokens,
+        target_scale=data.target_scale,
+        inherited=inherited_by(scenario.model),
         is_divided=parts > 1,
     )
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from psgdsim.base.errors import ScenarioError
 from psgdsim.core.privacy import EPSILON, Accountant, Budget
 from psgdsim.core.task import Task
+from psgdsim.scenario.building.meaning import are_whole, groups_of_blocks
 from psgdsim.scenario.schema import Scenario
 
 
@@ -18,7 +19,7 @@ def with_accountant(scenario: Scenario, budget: Budget | None, task: Task) -> Ta
         return task
     schedule = task.schedule
     try:
-        accountant = budget.accountant(schedule.last_step)
+        accountant = budget.accountant(schedule.last_step, task.inherited.stages)
     except ValueError as error:
         raise ScenarioError(f"scenario {scenario.name!r}: strategy.privacy: {error}") from None
     if ends_at_epsilon(scenario):
@@ -62,9 +63,10 @@ def privacy_lines(task: Task) -> Iterator[str]:
     accountant, last = task.measures.accountant, task.schedule.last_step
     if accountant is not None:
         rounds = 1 if math.isinf(last) else int(last)
+        earlier = f", with the {accountant.epsilon(0):.4g} of the initial weights" * bool(accountant.earlier)
         yield (
             f"privacy: noise {accountant.noise:g} gives epsilon {accountant.epsilon(rounds):.4g} at delta "
-            f"{accountant.delta:g} after round {rounds}; the noise is seeded, so it protects no real data"
+            f"{accountant.delta:g} after round {rounds}{earlier}; the noise is seeded, so it protects no real data"
         )
 
 
@@ -78,6 +80,12 @@ def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
             f"strategy.privacy.delta: {accountant.delta:g} allows a method to publish one of {scenario.world_size:,} "
             f"clients' data; choose well below {1 / scenario.world_size:.2g}"
         )
+    if not all(stage.noise for stage in task.inherited.stages):
+        yield (
+            "model: epsilon leaves out the initial weights, which a run has trained without noise; it holds only if "
+            "that run had none of these clients' data"
+        )
+    yield from _of_users(scenario, task)
     if task.model.stateful_apply is not None and not task.model.has_shared_state:
         yield (
             "model: epsilon does not cover its running means, which evaluations and exports recompute from all "
@@ -85,3 +93,15 @@ def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
         )
     if any(spec.build().sees_honest_updates for spec in scenario.faults):
         yield "faults: epsilon does not hold against attackers that see the honest updates, as those of `attack` do"
+
+
+def _of_users(scenario: Scenario, task: Task) -> Iterator[str]:
+    """Yield why the epsilon of a client is not that of a group in the data."""
+    groups = groups_of_blocks(task, scenario.world_size)
+    if groups and not are_whole(groups):
+        yield "data.partition: epsilon holds for a client, but not for a group that is on several; use by_group"
+    elif any(len(each) > 1 for each in groups):
+        yield (
+            "world_size: epsilon holds for a client as a whole, but not for one of several groups on it, which can "
+            f"move its update by twice the clip; {sum(map(len, groups)):,} clients have one each"
+        )

@@ -144,8 +144,11 @@ class PrivateServer(RoundServer):
         self, node: Node, task: Task, clients: Clients, rounds: Rounds, attackers: Sequence[Attackers], privacy: Privacy
     ) -> None:
         super().__init__(node, task, clients, rounds, attackers)
-        noise, clip = privacy.budget(clients.fraction).accountant(task.schedule.last_step).noise, privacy.clip
-        self._mechanism = _Mechanism.of(clip, noise, clients.fraction * node.world_size)
+        accountant = privacy.budget(clients.fraction).accountant(task.schedule.last_step, task.inherited.stages)
+        # Budgets add up only if the noise and the clients are drawn anew, so the rounds of earlier runs count on.
+        self._num_earlier = sum(stage.rounds for stage in accountant.earlier)
+        clip = privacy.clip
+        self._mechanism = _Mechanism.of(clip, accountant.noise, clients.fraction * node.world_size)
         self._bound: Any = np.float32(clip.start if isinstance(clip, AdaptiveClip) else clip)
 
     async def _restore(self) -> None:
@@ -156,7 +159,7 @@ class PrivateServer(RoundServer):
 
     def _choose(self, number: int) -> list[int]:
         """Draw from all clients, so that the loss of one does not change the others' chances."""
-        chances = rng.stream(self._task.seed, "clients", number).random(self._node.world_size)
+        chances = rng.stream(self._task.seed, "clients", self._num_earlier + number).random(self._node.world_size)
         return [client for client in self._present() if chances[client] < self._clients.fraction]
 
     def _num_needed(self, _num_drawn: int) -> int:
@@ -167,7 +170,8 @@ class PrivateServer(RoundServer):
         total = await node.compute(_EMPTY, like)
         for update in updates:
             total = await node.compute(_ADD_CLIPPED, total, update, bound)
-        seed = rng.stream(self._task.seed, "privacy", number).integers(2**32, size=2, dtype=np.uint32)
+        generator = rng.stream(self._task.seed, "privacy", self._num_earlier + number)
+        seed = generator.integers(2**32, size=2, dtype=np.uint32)
         arguments = total, len(senders), bound, like, seed, self._mechanism
         change, self._bound, num_clipped = await node.compute(_RELEASE, *arguments)
         node.record(clip=bound, clipped=num_clipped)

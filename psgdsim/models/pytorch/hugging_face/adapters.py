@@ -11,7 +11,7 @@ from psgdsim.base.io.files import read_text
 from psgdsim.models import weights
 from psgdsim.models.pytorch.hugging_face.loading import Checkpoint, peft, transformers
 from psgdsim.models.pytorch.tensors import torch
-from psgdsim.models.tuning import Lora, listed, matching
+from psgdsim.models.tuning import Lora, listed
 
 _PREFIX: Final = "base_model.model."
 """The start of every name in an adapter's file."""
@@ -40,6 +40,7 @@ class SavedAdapter:
     Attributes:
         settings: the arguments of `LoraConfig` that a scenario has no keys for.
         layers: the adapted layers.
+        folder: where it is.
 
     Raises:
         ValueError: it cannot be read, or has a setting that is not supported.
@@ -47,6 +48,7 @@ class SavedAdapter:
 
     def __init__(self, source: str, file: Path) -> None:
         self._file = file
+        self.folder = file.parent
         try:
             self._config = stored = {**json.loads(read_text(file, 2**24))}
             self._lora = Lora(rank=stored.get("r", 8), alpha=stored.get("lora_alpha", 8), targets=None)
@@ -115,20 +117,33 @@ def targets_of(module: Any, lora: Lora, saved: SavedAdapter | None, new: Collect
     ):
         raise ValueError(f"weights: the adapter is for layers that the checkpoint lacks: {listed(unknown, 3)}")
     matrices = [f"{name}.weight" for name in layers if f"{name}.weight" not in new]
+    linear = [name for name in matrices if _is_inner_and_linear(module, name)]
     if lora.targets:
-        return [name.removesuffix(".weight") for name in matching("lora.targets", lora.targets, matrices)]
+        return [name.removesuffix(".weight") for name in lora.chosen(matrices, linear)]
     if saved is not None and saved.layers:
         return [name for name in layers if name in saved.layers]
-    usual = peft.utils.TRANSFORMERS_MODELS_TO_LORA_TARGET_MODULES_MAPPING.get(module.config.model_type)
-    if usual is None:
+    usual = peft.utils.TRANSFORMERS_MODELS_TO_LORA_TARGET_MODULES_MAPPING.get(module.config.model_type) or ()
+    known = [name for name in matrices if name.split(".")[-2] in usual]
+    if not (known or linear):
         raise ValueError(f"lora.targets: required for this kind of model, such as some of {listed(matrices)}")
-    return [name.removesuffix(".weight") for name in matrices if name.split(".")[-2] in usual]
+    return [name.removesuffix(".weight") for name in known or linear]
+
+
+def _is_inner_and_linear(module: Any, weight: str) -> bool:
+    """Return whether `all-linear` takes a matrix: not one that gives the outputs, nor one that peft fails on."""
+    owner, _, name = weight.removesuffix(".weight").rpartition(".")
+    layer = getattr(module.get_submodule(owner), name)
+    is_linear = isinstance(layer, torch.nn.Linear | transformers.pytorch_utils.Conv1D)
+    is_inner = any(layer is each for each in module.base_model.modules())
+    is_of_mamba = name == "out_proj" and hasattr(module.get_submodule(owner), "conv1d")
+    is_unfit = is_of_mamba or "Router" in type(layer).__name__
+    return is_linear and is_inner and not is_unfit and layer is not module.get_output_embeddings()
 
 
 def adapted(module: Any, lora: Lora, targets: list[str], saved: SavedAdapter | None) -> Any:
     """Add adapters to a module, and return peft's model around it."""
     is_transposed = all(isinstance(module.get_submodule(name), transformers.pytorch_utils.Conv1D) for name in targets)
-    settings = {} if saved is None else saved.settings
+    settings = ({} if saved is None else saved.settings) | ({"lora_dropout": lora.dropout} if lora.dropout else {})
     config = peft.LoraConfig(
         r=lora.rank, lora_alpha=lora.alpha, target_modules=targets, fan_in_fan_out=is_transposed, **settings
     )

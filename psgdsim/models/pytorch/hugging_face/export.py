@@ -14,6 +14,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
 from psgdsim.base.tensors import to_numpy
 from psgdsim.models import hub, weights
+from psgdsim.models.pytorch.hugging_face import heads
 from psgdsim.models.pytorch.hugging_face.adapters import name_in_file
 from psgdsim.models.pytorch.hugging_face.loading import collecting, peft, transformers
 from psgdsim.models.pytorch.hugging_face.tokenizer import check_tokenizer, save_tokenizer
@@ -140,7 +141,9 @@ def _save_inputs(network: Pretrained, folder: Path) -> None:
     if network.problem.has_images:
         network.images.save(folder, network.problem)
     else:
-        save_tokenizer(folder, network.problem, network.module.config, is_classifier=not is_generative)
+        save_tokenizer(
+            folder, network.problem, network.module.config, network.padding_side, is_classifier=not is_generative
+        )
     if is_generative and (file := network.checkpoint.folder / hub.GENERATION).is_file():
         shutil.copyfile(file, folder / hub.GENERATION)
     if is_generative:
@@ -160,13 +163,16 @@ def _stop_after_answers(file: Path, network: Pretrained) -> None:
 def _prepared(network: Pretrained, merge: Callable[[], None]) -> Tensor:
     """Merge adapters, convert the model to its dtype, and return the outputs that the export must have in float32.
 
-    They are those of the unmerged model, plus the effect of rounding the merged matrices and a new head. A comparison
-    in bfloat16 would need a tolerance that hides a missing adapter.
+    They are those of the unmerged model in the target's unit, plus the effect of rounding the merged matrices and a new
+    head. A comparison in bfloat16 would need a tolerance that hides a missing adapter.
     """
     module, dtype = network.module, getattr(torch, network.checkpoint.dtype)
     with _in_float32(module):
         trained = _outputs(network, module)
         merge()
+        if network.formats_with_units and (scale := network.problem.target_scale) is not None:
+            heads.to_units(heads.last_layer(module), scale)
+            trained = trained * scale.spreads[0] + scale.means[0]
         exact = _outputs(network, module)
     for name, parameter in module.named_parameters():
         parameter.data = parameter.data if ".lora_" in name else parameter.data.to(dtype)

@@ -8,14 +8,15 @@ import json
 import logging
 import re
 import warnings
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.errors import closest
 from psgdsim.base.lazy import LazyModule
 from psgdsim.models import hub
 from psgdsim.models.base import Problem
+from psgdsim.models.pytorch.hugging_face import heads
 from psgdsim.models.pytorch.hugging_face.tasks import Task, check_encoder, check_vocabulary
 from psgdsim.models.pytorch.tensors import Tensor, torch
 
@@ -26,6 +27,9 @@ _HANDLED: Final = re.compile(r"LOAD REPORT|fan_in_fan_out|is_decoder=True|tie_wo
 """Warnings about matters that psgdsim settles, or reports in its own words."""
 
 
+Head = Literal["auto", "as_is"]
+
+
 class Checkpoint(NamedTuple):
     """A pretrained model and its task; see `hugging_face` for the rest."""
 
@@ -34,6 +38,7 @@ class Checkpoint(NamedTuple):
     task: Task
     dtype: str
     changes: Mapping[str, Any]
+    head: Head = "auto"
 
     @property
     def folder(self) -> Path:
@@ -58,6 +63,15 @@ class Checkpoint(NamedTuple):
         )
         return module, {*found["missing_keys"], *(each[0] for each in found["mismatched_keys"])}
 
+    def outputs(self, problem: Problem) -> Sequence[str]:
+        """Return the names of a classifier's outputs before the training."""
+        return problem.inherited.classes or [name for _, name in sorted(self.own_config().id2label.items())]
+
+    def order(self, problem: Problem) -> list[int]:
+        """Return the output of each of the data's classes."""
+        is_by_name = self.head == "auto" and self.task.predict == "class"
+        return heads.order_of(_classes(problem), self.outputs(problem) if is_by_name else ())
+
     def own_config(self) -> Any:
         """Return the checkpoint's configuration, unchanged."""
         if "auto_map" in (written := json.loads((self.folder / hub.CONFIG).read_bytes())) and (
@@ -78,7 +92,7 @@ class Checkpoint(NamedTuple):
                 )
             setattr(config, key, float(value) if isinstance(getattr(config, key), float) else value)
         if not self.task.is_generative:
-            _name_outputs(config, problem, is_regression=self.task.predict == "number")
+            _name_outputs(config, _classes(problem), self.order(problem), is_regression=self.task.predict == "number")
         if self.task.name == "SequenceClassification" and getattr(config, "pad_token_id", None) is None:
             end = getattr(config, "eos_token_id", None) or 0  # a decoder finds the last token by the padding after it
             config.pad_token_id = end[0] if isinstance(end, list) else end
@@ -90,10 +104,14 @@ class Checkpoint(NamedTuple):
         return config
 
 
-def _name_outputs(config: Any, problem: Problem, *, is_regression: bool) -> None:
+def _classes(problem: Problem) -> Sequence[str]:
+    is_named = len(problem.class_names) == problem.num_outputs
+    return problem.class_names if is_named else [*map(str, range(problem.num_outputs))]
+
+
+def _name_outputs(config: Any, names: Sequence[str], order: list[int], *, is_regression: bool) -> None:
     """Give a configuration the data's classes; `pipeline` chooses its softmax by `problem_type`."""
-    names = problem.class_names if len(problem.class_names) == problem.num_outputs else range(problem.num_outputs)
-    config.id2label = dict(enumerate(map(str, names)))
+    config.id2label = dict(sorted(zip(order, map(str, names), strict=True)))
     config.label2id = {name: number for number, name in config.id2label.items()}
     config.problem_type = "regression" if is_regression else "single_label_classification" if len(names) > 1 else None
 

@@ -14,7 +14,7 @@ from psgdsim.models import hub
 from psgdsim.models.base import Model, Problem, Setup, StateKept, register_model
 from psgdsim.models.modules import losses_of
 from psgdsim.models.pytorch.building import prepared, unprepared
-from psgdsim.models.pytorch.hugging_face.loading import Checkpoint
+from psgdsim.models.pytorch.hugging_face.loading import Checkpoint, Head
 from psgdsim.models.pytorch.hugging_face.network import Pretrained
 from psgdsim.models.pytorch.hugging_face.tasks import task_of
 
@@ -29,12 +29,13 @@ def hugging_face(
     preprocess: bool = True,
     device: str | None = None,
     revision: Annotated[str, Field(min_length=1)] | None = None,
+    head: Head = "auto",
 ) -> Model:
     """Fine-tune a model of Hugging Face's `transformers` in PyTorch; needs `pip install -e ".[hugging-face]"`.
 
     The data decides the task: data `text` trains a causal language model, a table's `text` column a text classifier,
-    and images an image classifier. A classifier gets a new head unless the checkpoint has one of the right size; with
-    `lora`, that head is trained, too. Only safetensors are read, and no code of the checkpoint is run.
+    and images an image classifier. A classifier gets a new head unless the checkpoint has one of the right size. Only
+    safetensors are read, and no code of the checkpoint is run.
 
     Args:
         name: a folder that `save_pretrained` wrote, or a name on the hub, such as `distilbert/distilgpt2`.
@@ -44,6 +45,8 @@ def hugging_face(
         preprocess: whether to resize images, and normalise them from [0, 1] as `preprocessor_config.json` says.
         device: PyTorch's device, such as `cpu` or `cuda:1`; null for the best that it has.
         revision: a commit, tag or branch on the hub; also for `data.tokenizer`, if that has the same name.
+        head: `auto` gives each class the output with its name, and trains the head beside `lora`, as peft does. `as_is`
+            takes the outputs in the order of the data's classes, and leaves a checkpoint's own head to `trainable`.
     """
 
     def prepare(model: Model, problem: Problem) -> Model:
@@ -58,7 +61,7 @@ def hugging_face(
         model = replace(
             model, loss=loss, is_correct=is_correct, facts=replace(model.facts, is_language=task.is_generative)
         )
-        checkpoint = Checkpoint(name, revision, task, dtype, config or {})
+        checkpoint = Checkpoint(name, revision, task, dtype, config or {}, head)
         create = functools.partial(Pretrained, checkpoint, model.setup.tuning, preprocess=preprocess, device=device)
         return prepared(model, problem, create)
 

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from psgdsim.base import meaning
 from psgdsim.base.wording import for_caller
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Problem
-from psgdsim.models.pytorch.hugging_face import export
+from psgdsim.models.pytorch.hugging_face import export, heads
 from psgdsim.models.pytorch.hugging_face.adapters import SavedAdapter, adapted, own_name, targets_of
 from psgdsim.models.pytorch.hugging_face.images import Images
 from psgdsim.models.pytorch.hugging_face.loading import (
@@ -21,6 +24,8 @@ from psgdsim.models.pytorch.hugging_face.loading import (
     sees_later_tokens,
     untie,
 )
+from psgdsim.models.pytorch.hugging_face.tasks import own_terms, padded_on_the_left
+from psgdsim.models.pytorch.hugging_face.tokenizer import padding_side_of
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, like, to_tensor, torch
 from psgdsim.models.tuning import Lora, Tuning, listed
@@ -33,6 +38,7 @@ class Pretrained(Network):
         new: the parameters that the checkpoint lacks.
         adapted: peft's model around the module; None without adapters.
         targets: the adapted layers.
+        padding_side: where a text classifier's inputs are padded; None for other tasks.
     """
 
     def __init__(
@@ -41,6 +47,9 @@ class Pretrained(Network):
         self.checkpoint, self._tuning = checkpoint, tuning
         self.adapted: Any = None
         self.targets: list[str] = []
+        self.padding_side: str | None = None
+        self._order: list[int] | None = None
+        self._own_terms: Any = None
         source, warnings = tuning.origin or tuning.weights, list[str]()
         file = None if tuning.legacy_loading else weights.adapter_of(source)
         self._adapter = None if file is None else SavedAdapter(str(source), file)
@@ -48,11 +57,15 @@ class Pretrained(Network):
             module, new = self._module(problem, warnings)
             self.images = Images(checkpoint.folder, module.config, is_on=preprocess and problem.has_images)
             super().__init__(module, problem, device)
+            if checkpoint.task.name == "SequenceClassification":
+                self._choose_padding_side()
         self.warnings += warnings
         self.new = [each for each in self.parameters if each in new]
         self.notes += [f"{checkpoint.name} as {type(module).__name__}", *self.images.notes]
         if self.new:
             self.notes.append(f"not in the checkpoint, and so at random: {listed(self.new)}")
+        if not checkpoint.task.is_generative:
+            self._fit_head()
         if checkpoint.task.is_generative and 2 * problem.num_outputs < self.output_shape[-1]:
             self.notes.append(
                 f"warning: it has {self.output_shape[-1]:,} tokens, the data {problem.num_outputs:,}; set "
@@ -80,19 +93,63 @@ class Pretrained(Network):
         keep_in_float32(module, new & dict(module.named_parameters()).keys())
         return module, new
 
+    def _choose_padding_side(self) -> None:
+        """Pad on the tokenizer's side, unless the padding changes a text's outputs only there."""
+        row = to_tensor(self.problem.inputs).max(dim=0).values
+        tokens = row[row >= 0].repeat(2, 1)
+        tokens[0, -1:] = -1
+
+        def change(side: str) -> float:
+            self.padding_side = side
+            with contextlib.suppress(Exception), torch.no_grad():  # a model may need longer texts
+                alone, padded = (self.outputs(each, is_training=False)[0] for each in (tokens[:1], tokens))
+                return float((padded - alone).abs().max() / alone.abs().max())
+            return math.nan
+
+        own = padding_side_of(self.problem)
+        other = "left" if own == "right" else "right"
+        rounding = 1e-4 if self.checkpoint.dtype == "float32" else 0.05
+        is_better = tokens.shape[1] > 1 and change(own) > rounding > change(other)
+        self.padding_side = other if is_better else own
+        if is_better:
+            self.notes.append(f"texts are padded on the {other}; on the tokenizer's side, that changes their outputs")
+
+    def _fit_head(self) -> None:
+        """Give each class its output, and a number the scale of the data's target."""
+        checkpoint, problem = self.checkpoint, self.problem
+        if checkpoint.task.predict == "number":
+            can_scale = problem.target_scale is not None and heads.last_layer(self.module) is not None
+            self.formats_with_units = ("hugging_face", "peft") * can_scale
+            return
+        order, names = checkpoint.order(problem), self.module.config.id2label
+        self.classes = tuple(names.values()) if problem.class_names else ()
+        if order != sorted(order):
+            self._order = order
+            self.notes.append(f"the outputs are matched with the classes by name: {listed([*names.values()])}")
+        is_kept = problem.inherited.classes or not {*heads.parameters_of(self.module)} & {*self.new}
+        if is_kept and (changes := heads.renamed(checkpoint.outputs(problem), [*names.values()])):
+            self.notes.append(f"the head is kept, although its outputs had other names: {listed(changes, 4)}")
+
     def forward(self, inputs: Tensor) -> Any:
         """Call the model on tokens, in which -1 is padding, or on images."""
-        return self.module(**self.arguments(self.module.config, inputs))
+        found = self.module(**self.arguments(self.module.config, inputs))
+        self._own_terms = own_terms(self.module, found) if torch.is_grad_enabled() else None
+        return found if self._order is None else found.logits[:, self._order]
+
+    def with_own_terms(self, loss: Tensor) -> Tensor:
+        """Add the auxiliary loss of a mixture of experts, if the configuration asks for it."""
+        terms, self._own_terms = self._own_terms, None
+        return loss if terms is None else loss + terms
 
     def arguments(self, config: Any, inputs: Tensor) -> dict[str, Any]:
         """Return the arguments for a model with this configuration."""
         arguments = self.checkpoint.task.arguments(config, inputs)
         if self.problem.has_images:
             arguments["pixel_values"] = self.images.prepared(arguments["pixel_values"])
-        return arguments
+        return padded_on_the_left(arguments) if self.padding_side == "left" else arguments
 
     def tune(self, tuning: Tuning) -> None:
-        """Apply a scenario's keys and a saved adapter's settings; adapters alone could not train a random head."""
+        """Apply a scenario's keys and a saved adapter's settings; a classifier's head is trained beside adapters."""
         others = []
         if self._adapter is not None:
             tuning = replace(tuning, lora=self._adapter.lora(tuning.lora))
@@ -101,11 +158,23 @@ class Pretrained(Network):
             shown += [f"it also trains {listed(others, 3)}"] if others else []
             self.notes += [f"from the adapter's settings: {'; '.join(shown)}"] if shown else []
         if tuning.lora is not None:
-            tuning = replace(tuning, trainable=(*(tuning.trainable or ()), *self.new, *others))
+            is_trained = self.checkpoint.head == "auto" and not self.checkpoint.task.is_generative
+            head = heads.parameters_of(self.module) if is_trained else []
+            keep_in_float32(self.module, head)
+            tuning = replace(tuning, trainable=(*(tuning.trainable or ()), *self.new, *head, *others))
+        self._to_data_scale(meaning.in_folder(self.checkpoint.folder))
         # Arrays of the same checkpoint must not lose or gain digits if the earlier run had another dtype.
         inherited = {name: array for name, array in tuning.inherited.items() if not self._has(name, array)}
         self._tuning = replace(self._tuning, inherited={})
         super().tune(replace(tuning, inherited=inherited))
+        if self._adapter is not None:
+            self._to_data_scale(meaning.in_folder(self._adapter.folder))
+
+    def _to_data_scale(self, loaded: meaning.Meaning | None) -> None:
+        """Let the head of an export, which gives the target's own values, give scaled ones if the data has those."""
+        scale, layer = self.problem.target_scale, heads.last_layer(self.module)
+        if loaded is not None and loaded.has_units and scale is not None and layer is not None:
+            heads.from_units(layer, scale)
 
     def _has(self, name: str, array: Any) -> bool:
         """Return whether an array is the module's own, in the precision of either."""

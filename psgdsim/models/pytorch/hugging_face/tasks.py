@@ -65,6 +65,21 @@ def check_vocabulary(config: Any, num: int) -> None:
         raise ValueError(f"it has {known:,} tokens, the data at least {num:,}; set data.tokenizer to the model's")
 
 
+def own_terms(module: Any, outputs: Any) -> Tensor | None:
+    """Return what a mixture of experts adds to its loss in `transformers`, if `output_router_logits` is set."""
+    config = module.config.get_text_config()
+    holders = [(each, key) for each in (module, config) for key in ("router_aux_loss_coef", "aux_loss_coef")]
+    factor = next((getattr(each, key) for each, key in holders if hasattr(each, key)), 0)
+    factors = {"aux_loss": factor, "z_loss": getattr(module, "router_z_loss_coef", 0)}
+    terms = [
+        weight * outputs[part + name].float()
+        for name, weight in factors.items()
+        for part in ("", "encoder_", "decoder_")
+        if weight and hasattr(outputs.get(part + name), "backward")
+    ]
+    return sum(terms[1:], terms[0]) if terms else None
+
+
 def _images(_config: Any, inputs: Tensor) -> dict[str, Any]:
     return {"pixel_values": channels_first(inputs)}
 
@@ -86,6 +101,12 @@ def _text_to_text(config: Any, inputs: Tensor) -> dict[str, Any]:
         starts = (getattr(config, name, None) for name in ("decoder_start_token_id", "bos_token_id"))
         shifted[:, 0] = next((each for each in starts if each is not None), padding)
     return _unpadded(inputs[..., 0], padding) | {"decoder_input_ids": shifted, "use_cache": False}
+
+
+def padded_on_the_left(arguments: dict[str, Any]) -> dict[str, Any]:
+    """Return a text classifier's arguments with the padding before the tokens."""
+    order = arguments["attention_mask"].argsort(dim=1, stable=True)
+    return {name: each.gather(1, order) for name, each in arguments.items()}
 
 
 def _padded_texts(config: Any, inputs: Tensor) -> dict[str, Any]:

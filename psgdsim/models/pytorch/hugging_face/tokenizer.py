@@ -16,10 +16,11 @@ tokenizers: Any = LazyModule("tokenizers")
 _TEXT: Final = "Hello, World! It's 12.5 °C in Zürich.\n  and so on"
 
 
-def save_tokenizer(folder: Path, problem: Problem, config: Any, *, is_classifier: bool) -> None:
+def save_tokenizer(folder: Path, problem: Problem, config: Any, side: str | None, *, is_classifier: bool) -> None:
     """Write the tokenizer that made the data, with its special tokens and its chat template.
 
     It gets the generic class: a model's own class would rebuild it from its vocabulary, by that model's rules.
+    `side` is where it pads; None for where it did.
     """
     if problem.tokenizer is None:
         logger.info("the run had no data.tokenizer, so the exported tokenizer turns a text into its UTF-8 bytes")
@@ -41,6 +42,7 @@ def save_tokenizer(folder: Path, problem: Problem, config: Any, *, is_classifier
     transformers.PreTrainedTokenizerFast(
         tokenizer_object=backend,
         model_max_length=problem.inputs.shape[1] if is_classifier else longest,
+        padding_side=side or getattr(own, "padding_side", "right"),
         model_input_names=["input_ids", "attention_mask"],
         chat_template=None if problem.ignores_template else getattr(own, "chat_template", None),
         **roles,
@@ -62,6 +64,11 @@ def check_tokenizer(folder: Path, problem: Problem) -> None:
                 f"AutoTokenizer reads {text[:40]!r} differently from token {at} on: {got[at : at + 4]} instead of "
                 f"{expected[at : at + 4]}; it applies this kind of model's own rules: train with that model's tokenizer"
             )
+
+
+def padding_side_of(problem: Problem) -> str:
+    """Return where the data's tokenizer pads, `left` or `right`."""
+    return str(getattr(_of_transformers(problem.tokenizer), "padding_side", "right"))
 
 
 def _backend(problem: Problem) -> Any:
@@ -89,5 +96,7 @@ def _of_transformers(name: str | None) -> Any:
         return transformers.AutoTokenizer.from_pretrained(name, trust_remote_code=False)
     except Exception as error:
         reason = str(error).strip().partition("\n")[0]
-        logger.warning(f"the exported tokenizer has no chat template; transformers cannot load {name}: {reason}")
+        logger.warning(
+            f"the tokenizer's settings and chat template are not used; transformers cannot load {name}: {reason}"
+        )
         return None

@@ -1,0 +1,121 @@
+"""What a trained model's numbers mean. Runs and exports keep it, and a run that starts from one of them reads it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import listed
+
+FILE: Final = "meaning.json"
+FORMAT: Final = 1
+
+
+class Scale(NamedTuple):
+    """Some columns of a table, which a model has as `(value - mean) / spread`."""
+
+    names: tuple[str, ...]
+    means: tuple[float, ...]
+    spreads: tuple[float, ...]
+
+
+class Stage(NamedTuple):
+    """A run that has led to a model, as its privacy accountant sees it; `noise` is 0 if it was not private."""
+
+    rounds: int
+    sampling_rate: float = 1.0
+    noise: float = 0.0
+
+    @classmethod
+    def of_run(cls, summary: Mapping[str, Any]) -> Stage:
+        """Return the stage of a run, given its summary."""
+        privacy = summary.get("privacy", {})
+        return cls(summary.get("steps", 1), privacy.get("sampling_rate", 1.0), privacy.get("noise", 0.0))
+
+
+@dataclass(frozen=True)
+class Meaning:
+    """The content of `meaning.json`.
+
+    Attributes:
+        classes: the name of each output.
+        clients: for each rank the names of its groups of samples, if each group is on one rank.
+        inputs: the scale of a table's inputs; one for a word of a column is called `column=word`.
+        target: the scale of its target.
+        has_units: whether the model undoes that scale itself, as an export may.
+        stages: the runs that have trained the model, the first one first.
+    """
+
+    classes: tuple[str, ...] = ()
+    clients: tuple[tuple[str, ...], ...] = ()
+    inputs: Scale | None = None
+    target: Scale | None = None
+    has_units: bool = False
+    stages: tuple[Stage, ...] = ()
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether it says no more than a run's summary does."""
+        return replace(self, stages=()) == Meaning() and not any(stage.noise for stage in self.stages)
+
+    @property
+    def client_names(self) -> list[str]:
+        """The name of each rank's client; those of its groups if it has several."""
+        return [names[0] if len(names) == 1 else listed(names, 3) for names in self.clients]
+
+    def after(self, stage: Stage) -> Meaning:
+        """Return the meaning after another run."""
+        return replace(self, stages=(*self.stages, stage)) if stage.rounds else self
+
+    def as_json(self) -> str:
+        """Return the text of the file."""
+        scales = {key: scale and scale._asdict() for key, scale in (("inputs", self.inputs), ("target", self.target))}
+        stages = [stage._asdict() for stage in self.stages]
+        return json.dumps({"format": FORMAT, **vars(self), **scales, "stages": stages}, ensure_ascii=False) + "\n"
+
+
+def from_json(text: str | bytes, place: object) -> Meaning:
+    """Return the reverse of `Meaning.as_json`.
+
+    Raises:
+        ValueError: it is no such text; the message begins with `place`.
+    """
+    try:
+        data = json.loads(text)
+        if data["format"] != FORMAT:
+            raise ValueError(f"it has format {data['format']!r}")
+        return Meaning(
+            classes=tuple(map(str, data["classes"])),
+            clients=tuple(tuple(map(str, names)) for names in data["clients"]),
+            inputs=_scale(data["inputs"]),
+            target=_scale(data["target"]),
+            has_units=bool(data["has_units"]),
+            stages=tuple(Stage(int(x["rounds"]), float(x["sampling_rate"]), float(x["noise"])) for x in data["stages"]),
+        )
+    except (LookupError, TypeError, ValueError) as error:
+        reason = f"it lacks {error}" if isinstance(error, KeyError) else error
+        raise ValueError(f"{place}: expected format {FORMAT} of {FILE}; {reason}") from None
+
+
+def _scale(data: Mapping[str, Any] | None) -> Scale | None:
+    if data is None:
+        return None
+    columns = zip(map(str, data["names"]), map(float, data["means"]), map(float, data["spreads"]), strict=True)
+    return Scale(*zip(*columns, strict=True))
+
+
+def in_folder(folder: Path) -> Meaning | None:
+    """Return the meaning that a run or an export has kept, if any.
+
+    Raises:
+        ValueError: it cannot be read; the message begins with its path.
+    """
+    try:
+        return from_json((folder / FILE).read_bytes(), folder / FILE)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise ValueError(f"{folder / FILE}: cannot be read: {error.strerror}") from None

@@ -1,0 +1,26 @@
+"""Settings that spend different epsilons are no rivals: more noise always costs accuracy."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from psgdsim.runs.results import RunResult
+
+BUDGET_KEYS: Final = ("strategy.privacy.noise", "strategy.privacy.epsilon")
+
+_ALIKE: Final = 1.1
+"""Epsilons within this factor count as one budget; runs that stop at a target differ by up to a round's."""
+
+
+def epsilon_of(result: RunResult) -> float:
+    """Return the epsilon that a run has spent; infinity without noise."""
+    epsilon = result.summary.get("privacy", {}).get("epsilon")
+    return math.inf if epsilon is None else float(epsilon)
+
+
+def is_trade_off(epsilons: Iterable[float]) -> bool:
+    """Whether some epsilons are different budgets; NaN stands for none, as infinity does."""
+    known = [math.inf if math.isnan(each) else each for each in epsilons]
+    return max(known, default=0) > _ALIKE * min(known, default=0)

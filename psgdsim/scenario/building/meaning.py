@@ -1,0 +1,125 @@
+"""What a scenario's initial weights mean, and its data in their terms."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from psgdsim.base import meaning
+from psgdsim.base.errors import PsgdsimError, listed
+from psgdsim.base.lazy import np
+from psgdsim.base.meaning import Meaning, Scale, Stage
+from psgdsim.core.task import Task
+from psgdsim.data.base import Dataset
+from psgdsim.data.streams import Streamed
+from psgdsim.models import hub, weights
+from psgdsim.scenario.building.earlier_run import is_pretrained
+from psgdsim.scenario.spec import PartSpec
+from psgdsim.scenario.stored import scenario_data
+
+
+def inherited_by(model: PartSpec) -> Meaning:
+    """Return the meaning of a model's `weights`, or else of its checkpoint; an empty one if psgdsim has made neither.
+
+    Raises:
+        ValueError: it cannot be read.
+    """
+    found = _of_weights(model.build().setup.tuning.weights)
+    if found is None and is_pretrained(model):
+        found = meaning.in_folder(hub.folder_of(str(model.parameters["name"]), model.parameters.get("revision")))
+    return found or Meaning()
+
+
+def _of_weights(source: object, later: tuple[Path, ...] = ()) -> Meaning | None:
+    if not isinstance(source, str) or source == weights.ZEROS or not Path(source).exists():
+        return None
+    path = Path(source).absolute()
+    if (found := weights.meaning_in(path)) is not None:
+        return found
+    run = weights.run_around(path)
+    if run is not None and run not in later:
+        return of_run(run, later)
+    return meaning.in_folder(path if path.is_dir() else path.parent)
+
+
+def of_run(folder: Path, later: tuple[Path, ...] = ()) -> Meaning:
+    """Return the meaning of a run; for one that has kept none, what its summary and those of earlier runs say."""
+    if (kept := meaning.in_folder(folder)) is not None:
+        return kept
+    try:
+        summary = json.loads((folder / "summary.json").read_bytes())
+        earlier = _of_weights(scenario_data(folder)["model"].get("weights"), (*later, folder.absolute())) or Meaning()
+        classes = summary.get("data", {}).get("classes", {"count": 0, "names": []})
+        names = classes["names"] if len(classes["names"]) == classes["count"] else ()
+        return Meaning(classes=tuple(names), stages=earlier.stages).after(Stage.of_run(summary))
+    except (OSError, LookupError, TypeError, ValueError, PsgdsimError):
+        return Meaning(stages=(Stage(1),))  # nothing shows that it was private
+
+
+def in_terms_of(start: Meaning, data: Dataset) -> Dataset:
+    """Return a table with the scales that a model was trained with, so that it gives the same answers."""
+    return _with_target(_with_inputs(data, start.inputs), start)
+
+
+def _with_inputs(data: Dataset, scale: Scale | None) -> Dataset:
+    own, source = data.input_scale, data.source
+    if source is None or own is None or scale is None or scale == own:
+        return data
+    if scale.names != own.names:
+        source.warnings.append(f"the initial weights were trained on other inputs: {listed(scale.names)}")
+        return data
+    source.guess("the inputs have the scale that the initial weights were trained with")
+    train, test = (_rescaled(each, own, scale) for each in (data.train_inputs, data.test_inputs))
+    return replace(data, train_inputs=train, test_inputs=test, input_scale=scale)
+
+
+def _with_target(data: Dataset, start: Meaning) -> Dataset:
+    own, source, scale = data.target_scale, data.source, start.target
+    if source is None or scale is None or scale == own:
+        return data
+    if own is None and not start.has_units and data.train_targets.dtype.kind == "f":
+        source.warnings.append("the initial weights predict a scaled target: set scale_target: true")
+    if own is None or own.names != scale.names:
+        return data
+    source.guess("the target has the scale that the initial weights were trained with")
+    train, test = (_rescaled(each, own, scale) for each in (data.train_targets, data.test_targets))
+    return replace(data, train_targets=train, test_targets=test, target_scale=scale)
+
+
+def _rescaled(rows: Any, old: Scale, new: Scale) -> Any:
+    if isinstance(rows, Streamed):
+        return Streamed(lambda ids: _rescaled(rows[ids], old, new), np.arange(len(rows)))
+    factor = np.divide(old.spreads, new.spreads).astype(np.float32)
+    return rows * factor + (np.subtract(old.means, new.means) / new.spreads).astype(np.float32)
+
+
+def meaning_of(task: Task, num_clients: int = 0) -> Meaning:
+    """Return the meaning of a task's model before its first step; `num_clients` if each worker has a block."""
+    data, prepared = task.dataset, task.model.setup.prepared
+    return Meaning(
+        classes=(prepared and prepared.classes) or data.class_names,
+        clients=_clients(task, num_clients),
+        inputs=data.input_scale,
+        target=data.target_scale,
+        stages=task.inherited.stages,
+    )
+
+
+def groups_of_blocks(task: Task, num_blocks: int) -> list[np.ndarray]:
+    """Return the named groups that have samples in each block; nothing if the data has none."""
+    data = task.dataset
+    if not data.group_names or data.train_groups is None:
+        return []
+    return [np.unique(data.train_groups[task.blocks(num_blocks).shard(block)]) for block in range(num_blocks)]
+
+
+def are_whole(groups: list[np.ndarray]) -> bool:
+    """Return whether each group is in only one block."""
+    return bool(groups) and len(np.unique(np.concatenate(groups))) == sum(map(len, groups))
+
+
+def _clients(task: Task, world_size: int) -> tuple[tuple[str, ...], ...]:
+    groups, names = groups_of_blocks(task, world_size), task.dataset.group_names
+    return tuple(tuple(names[each] for each in some) for some in groups) if are_whole(groups) else ()
