@@ -83,7 +83,7 @@ def _of_model(data: Mapping[str, Any]) -> _Meanings:
         yield "model.legacy_loading=true", "with its model loaded as by psgdsim 0.4"
     is_classifier = isinstance(data.get("data"), Mapping) and data["data"].get("kind") not in ("text", "chat")
     if model.get("kind") == "hugging_face" and is_classifier and "head" not in model:
-        yield "model.head=as_is", "with the outputs of its head in the order of the classes"
+        yield 'model.head="as_is"', "with the outputs of its head in the order of the classes"
 
 
 def _of_strategy(strategy: Mapping[str, Any]) -> _Meanings:

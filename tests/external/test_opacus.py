@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from psgdsim.base.meaning import Stage
 from psgdsim.core.privacy import Accountant, Budget
 
 pytestmark = pytest.mark.filterwarnings("ignore:Optimal order is the")
@@ -11,7 +12,8 @@ pytestmark = pytest.mark.filterwarnings("ignore:Optimal order is the")
 
 def of_opacus(accountant, rounds):
     other = pytest.importorskip("opacus.accountants").RDPAccountant()
-    other.history = [(accountant.noise, accountant.sampling_rate, rounds)]
+    stages = *accountant.earlier, Stage(rounds, accountant.sampling_rate, accountant.noise)
+    other.history = [(each.noise, each.sampling_rate, each.rounds) for each in stages]
     return other.get_epsilon(accountant.delta)
 
 
@@ -26,3 +28,8 @@ def test_epsilon_is_that_of_opacus(rate, noise, delta, rounds):
 
 def test_opacus_agrees_that_the_noise_for_an_epsilon_spends_it():
     assert of_opacus(Budget(0.01, 1e-6, epsilon=8).accountant(1000), 1000) == pytest.approx(8, rel=2e-3)
+
+
+def test_the_epsilon_after_an_earlier_run_is_that_of_opacus():
+    accountant = Budget(0.01, 1e-6, epsilon=8).accountant(1000, [Stage(50, 0.1, 1.2)])
+    assert [accountant.epsilon(1000), of_opacus(accountant, 1000)] == pytest.approx([8, 8], rel=2e-3)

@@ -6,6 +6,7 @@ A row's id is its seed, and naming it repeats it: `pytest "FILE::test_a_combinat
 
 from __future__ import annotations
 
+import importlib.util
 import json
 import random
 import shutil
@@ -17,6 +18,7 @@ from typing import Any
 import numpy as np
 import pytest
 from combinations import draw, plain_scenario
+from divided_steps import IN_JAX, IN_PYTORCH, on_chat
 from drawn_jobs import by_group_clock, by_messages
 from ignored_keys import OF_SCENARIO, ignored_keys
 from run_folders import assert_same_results, retimed
@@ -213,6 +215,19 @@ def _check_keys(case: Case) -> None:
     assert ignored_keys({"strategy": strategy}, [*keys[:2], generator.choice([*OF_SCENARIO])]) == []
 
 
+def _check_division(case: Case) -> None:
+    """If a strategy makes the step of one worker on answers of one length, it does so on answers of any lengths."""
+    model = IN_PYTORCH if case.seed % 2 and importlib.util.find_spec("torch") else IN_JAX
+    strategy, world_size = case.scenario["strategy"], case.scenario["world_size"]
+    try:
+        is_exact = on_chat(case.folder, model, strategy, world_size, are_alike=True) < 1e-4
+    except ScenarioError:
+        is_exact = False
+    if not is_exact:
+        strategy = {"kind": "all_reduce", "accumulation": 2}
+    assert on_chat(case.folder, model, strategy, world_size) < 1e-3
+
+
 def _call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, str]:
     handler = signal.getsignal(signal.SIGINT)
     with pytest.raises(SystemExit) as ended:
@@ -270,6 +285,7 @@ def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     _check_retiming(case)
     _check_hook(case)
     _check_keys(case)
+    _check_division(case)
     _check_tools(case, capsys)
     _check_python(case)
 

@@ -47,7 +47,7 @@ class Template:
         self._has_marks = bool(_GENERATION.search(self.text))
         self._has_prompt: dict[str, bool] = {}
         # A tokenizer may have thousands of added tokens, of which its template uses a few.
-        used = f"{self.text}{self._variables}{self._after()}{self._after('user')}"
+        used = f"{self.text}{self._variables}{self._after()}{self._after('user')}{self._after('tool')}"
         added = sorted((each for each in tokenizer.get_added_vocab() if each.strip() and each in used), key=len)
         self._tokens = tuple(reversed(added))
         self._is_open = not any(token in self._after() for token in self._tokens)

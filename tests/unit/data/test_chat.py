@@ -7,6 +7,8 @@ import json
 
 import pytest
 
+from psgdsim.base.tables import json_tables
+from psgdsim.cli.scenarios import check
 from psgdsim.compat.settings import old_overrides
 from psgdsim.data import chat, report, text
 from psgdsim.data.language.messages import messages_in
@@ -39,6 +41,13 @@ def read(row):
         ({"system": "Nod", "messages": [HI, HELLO]}, f"system: Nod\n{TALK[0]}", TALK[1]),
         ({"messages": [HI, HELLO, HI, HELLO]}, f"{TALK[0]}\0{TALK[0]}", 2 * TALK[1]),
         ({"messages": [HI, HELLO | {"weight": 0}, HI, HELLO]}, f"{TALK[0]}\0{TALK[0]}", TALK[1]),
+        ({"messages": [HI, HELLO | {"train": False}, HI, HELLO]}, f"{TALK[0]}\0{TALK[0]}", TALK[1]),
+        ({"messages": [HI, HELLO | {"loss": "false"}, HI, HELLO | {"loss": True}]}, f"{TALK[0]}\0{TALK[0]}", TALK[1]),
+        ({"history": [["Hi", "Hello"]], "instruction": "Hi", "output": "Hello"}, f"{TALK[0]}\0{TALK[0]}", 2 * TALK[1]),
+        ({"history": "[]", "instruction": "Hi", "output": "Hello"}, "Hi\nHello", "Hello\0"),
+        ({"prompt": "?", "completion": '[{"role": "nurse"}]'}, '?\n[{"role": "nurse"}]', '[{"role": "nurse"}]\0'),
+        ({"prompt": "?", "completion": {"from": "Oslo"}}, '?\n{"from": "Oslo"}', '{"from": "Oslo"}\0'),
+        ({"prompt": "?", "completion": json.dumps([HELLO])}, f"?\n{json.dumps([HELLO])}", f"{json.dumps([HELLO])}\0"),
         ({"prompt": [HI, HELLO, HI], "completion": [HELLO]}, f"{TALK[0]}\0{TALK[0]}", TALK[1]),
         (
             {"messages": [CALL]},
@@ -67,12 +76,52 @@ def test_ratings_that_are_not_used_are_named(tmp_path):
     assert "whatever the column label says" in report.warnings(data)[0]
 
 
+def test_columns_that_are_not_used_are_named(tmp_path):
+    row = {"id": 1, "question": "Why?", "history": "A fall in May", "answer": "So"}
+    data = chat(written(tmp_path / "a.jsonl", [row])).load(0)
+    assert report.warnings(data) == ["data: columns that are not used: history; prompt may name several"]
+
+
+@pytest.mark.parametrize(
+    ("content", "inputs"),
+    [
+        ('prompt,completion\n2 + 2 =, 4\n"a:\n","  b"\n# c, "d, e"\n', ["# c\nd, e", "2 + 2 = 4", "a:\n  b"]),
+        ("prompt, completion\n2 + 2 =, 4\n", ["2 + 2 =\n4"]),
+    ],
+)
+def test_blanks_in_csv_are_kept_unless_the_header_has_them_too(content, inputs, tmp_path):
+    (tmp_path / "a.csv").write_text(content, encoding="utf-8")
+    assert sorted(map(read, chat(str(tmp_path / "a.csv"), test_share=0).load(0).train_inputs)) == inputs
+
+
+def test_check_shows_what_is_learnt(tiny, tmp_path, capsys):
+    data = {"kind": "chat", "path": written(tmp_path / "a.jsonl", [{"messages": [HI, HELLO]}] * 30)}
+    scenario = tiny | {"model": {"kind": "transformer", "width": 8, "depth": 1}, "data": data}
+    (tmp_path / "a.yaml").write_text(json.dumps(scenario), encoding="utf-8")
+    check([tmp_path / "a.yaml"])
+    assert r"is learnt: user: Hi\nassistant:« Hello\x00»" in capsys.readouterr().err
+
+
+def test_a_long_array_is_read_in_blocks_and_streamed(tmp_path, monkeypatch):
+    rows = [{"prompt": "p" * (1 + i % 9), "completion": f"{i}]" * (1 + i % 40)} for i in range(50)]
+    (tmp_path / "a.json").write_text(text := json.dumps(rows, indent=1), encoding="utf-8")
+    whole = chat(str(tmp_path / "a.json")).load(0)
+    monkeypatch.setattr(json_tables, "_BLOCK", 37)
+    streamed = chat(str(tmp_path / "a.json"), stream=True).load(0)
+    assert "read batch by batch" in " ".join(report.lines(streamed))
+    assert streamed.train_targets[:].tolist() == whole.train_targets.tolist()
+    (tmp_path / "a.json").write_text(text.replace('"49]', "49]"), encoding="utf-8")
+    with pytest.raises(PsgdsimError, match=r"a\.json:198: expected an object of JSON"):
+        chat(str(tmp_path / "a.json")).load(0)
+
+
 def test_splits_groups_and_formats(tmp_path):
     (tmp_path / "train.csv.gz").write_bytes(gzip.compress(b'who;q;a\nx;"1;\n2";NA\ny;3;007\nx;4;\nx;;5\n'))
     (tmp_path / "test.json").write_text(json.dumps([{"who": "y", "q": "5", "a": "6"}]), encoding="utf-8")
     data = chat(str(tmp_path), prompt="q", completion="a", group="who").load(0)
     assert [*map(read, data.train_inputs), *map(read, data.test_inputs)] == ["1;\n2\nNA", "3\n007", "5\n6"]
     assert (data.train_groups.tolist(), data.test_groups.tolist()) == ([0, 1], [1])
+    assert data.group_names == ["x", "y"]
     assert data.source.dropped == {"no answer": 1, "no prompt": 1}
 
 

@@ -61,7 +61,9 @@ def hugging_face(
         model = replace(
             model, loss=loss, is_correct=is_correct, facts=replace(model.facts, is_language=task.is_generative)
         )
-        checkpoint = Checkpoint(name, revision, task, dtype, config or {}, head)
+        checkpoint = Checkpoint(
+            name, revision, task, dtype, config or {}, "as_is" if model.setup.tuning.legacy_loading else head
+        )
         create = functools.partial(Pretrained, checkpoint, model.setup.tuning, preprocess=preprocess, device=device)
         return prepared(model, problem, create)
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from psgdsim.models.base import Problem
 from psgdsim.models.modules import Predict
-from psgdsim.models.pytorch.tensors import Tensor, channels_first
+from psgdsim.models.pytorch.tensors import Tensor, channels_first, torch
 
 
 class Task(NamedTuple):
@@ -67,17 +67,11 @@ def check_vocabulary(config: Any, num: int) -> None:
 
 def own_terms(module: Any, outputs: Any) -> Tensor | None:
     """Return what a mixture of experts adds to its loss in `transformers`, if `output_router_logits` is set."""
-    config = module.config.get_text_config()
-    holders = [(each, key) for each in (module, config) for key in ("router_aux_loss_coef", "aux_loss_coef")]
-    factor = next((getattr(each, key) for each, key in holders if hasattr(each, key)), 0)
-    factors = {"aux_loss": factor, "z_loss": getattr(module, "router_z_loss_coef", 0)}
-    terms = [
-        weight * outputs[part + name].float()
-        for name, weight in factors.items()
-        for part in ("", "encoder_", "decoder_")
-        if weight and hasattr(outputs.get(part + name), "backward")
-    ]
-    return sum(terms[1:], terms[0]) if terms else None
+    holders = module, module.config.get_text_config()
+    keys = "router_aux_loss_coef", "aux_loss_coef"
+    factor = next((getattr(each, key) for each in holders for key in keys if hasattr(each, key)), 0)
+    term = getattr(outputs, "aux_loss", None)
+    return factor * term.float() if factor and isinstance(term, torch.Tensor) else None
 
 
 def _images(_config: Any, inputs: Tensor) -> dict[str, Any]:
