@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -66,6 +66,11 @@ class Meaning:
         """The name of each rank's client; those of its groups if it has several."""
         return [names[0] if len(names) == 1 else listed(names, 3) for names in self.clients]
 
+    @property
+    def ranks(self) -> dict[str, int]:
+        """The rank of each group by its name."""
+        return {name: rank for rank, names in enumerate(self.clients) for name in names}
+
     def after(self, stage: Stage) -> Meaning:
         """Return the meaning after another run."""
         return replace(self, stages=(*self.stages, stage)) if stage.rounds else self
@@ -119,3 +124,32 @@ def in_folder(folder: Path) -> Meaning | None:
         return None
     except OSError as error:
         raise ValueError(f"{folder / FILE}: cannot be read: {error.strerror}") from None
+
+
+def order_of(classes: Sequence[str], outputs: Sequence[str]) -> list[int]:
+    """Return for each class of the data its place among a model's outputs: that of its name, or else the next free one.
+
+    Example:
+        >>> order_of(["bad", "good", "mixed"], ["GOOD", "BAD", "NEUTRAL"])
+        [1, 0, 2]
+    """
+    if len(classes) != len(outputs):
+        return list(range(len(classes)))
+    places: dict[int, int] = {}
+    for spelling in (str, _loosely):
+        free = {spelling(name): place for place, name in enumerate(outputs) if place not in places.values()}
+        for number, name in enumerate(classes):
+            if number not in places and spelling(name) in free:
+                places[number] = free.pop(spelling(name))
+    rest = iter(sorted({*range(len(outputs))} - {*places.values()}))
+    return [places[number] if number in places else next(rest) for number in range(len(classes))]
+
+
+def _loosely(name: str) -> str:
+    return " ".join(name.casefold().replace("_", " ").replace("-", " ").split())
+
+
+def renamed(old: Sequence[str], new: Sequence[str]) -> list[str]:
+    """Return `old → new` for each output whose own name gives way to another; a number is no name."""
+    pairs = zip(old, new, strict=True) if len(old) == len(new) else ()
+    return [f"{a} → {b}" for a, b in pairs if _loosely(a) != _loosely(b) and not a.removeprefix("LABEL_").isdigit()]

@@ -7,7 +7,7 @@ from typing import Final
 
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.runs.results import RunResult
-from psgdsim.scenario.stored import scenario_data
+from psgdsim.scenario.stored import has_personal_models
 
 OF_CLIENTS: Final = {name: name + SUFFIXES[0] for name in ("test_accuracy", "test_loss")}
 """The columns of the server's model, and those with the means over the clients."""
@@ -15,8 +15,7 @@ OF_CLIENTS: Final = {name: name + SUFFIXES[0] for name in ("test_accuracy", "tes
 
 def is_personal(result: RunResult) -> bool:
     """Whether a run's clients have models of their own."""
-    strategy = scenario_data(result.folder).get("strategy") if (result.folder / "scenario.yaml").exists() else None
-    return isinstance(strategy, dict) and bool(strategy.get("local_parameters"))
+    return has_personal_models(result.folder)
 
 
 def _has_scores(result: RunResult) -> bool:

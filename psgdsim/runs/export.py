@@ -112,10 +112,14 @@ def save_model(
         raise ScenarioError(
             f"{path}: exists; an export never overwrites: choose another {for_caller('--out', 'out=')} or remove it"
         )
+    if client is not None and best:
+        raise ScenarioError("expected either the best model or a client's; a run keeps only the last personal models")
     with messages_to(announce):
-        client = None if client is None else _name_or_rank(run, str(client))
-        params = _chosen_params(run, client, best=best)
+        params = _shared_params(run, best=best) if client is None else run.params
     task = task_of(run.folder, objects_for(folder, model, data), needs_data=to != "safetensors")
+    if client is not None:
+        with messages_to(announce):
+            params = _personal_params(run, task, str(client))
     prepared = task.model.setup.prepared
     writers = {"safetensors": lambda arrays, file: weights.save(file, arrays)} if prepared is None else prepared.writers
     if to not in writers:
@@ -130,20 +134,19 @@ def save_model(
         raise PsgdsimError(f"{path}: cannot be written: {getattr(error, 'strerror', None) or error}") from None
 
 
-def _name_or_rank(run: RunResult, client: str) -> int | str:
-    """Return a client as `client_params` takes it, and say who that is."""
-    ranks = {str(rank): rank for rank in range(run.summary["world_size"])}
-    if client in run.clients:
-        rank = run.clients[client]
-    elif run.clients.keys() & ranks.keys():
-        raise ScenarioError(f"{run.folder}: client: no client is called {client!r}; {nearest(client, run.clients)}")
-    elif client in ranks:
-        rank = ranks[client]
-    else:
-        return int(client) if client.lstrip("-").isdecimal() else client
-    if names := [name for name, own in run.clients.items() if own == rank]:
-        logger.info(f"the personal model of rank {rank}, which has the data of {listed(names)}")
-    return client if client in run.clients else rank
+def _personal_params(run: RunResult, task: Task, client: str) -> Params:
+    """Return the parameters of a client, given its name or its rank, and say who that is."""
+    world_size = run.summary["world_size"]
+    named = run.clients or meaning_of(task, world_size).ranks  # runs of 0.13 and earlier have kept no names
+    ranks = {str(rank): rank for rank in range(world_size)}
+    known = named if named.keys() & ranks.keys() else named | ranks
+    if client not in known and named:
+        raise ScenarioError(f"{run.folder}: client: no client is called {client!r}; {nearest(client, named)}")
+    if client not in known:
+        raise ScenarioError(f"{run.folder}: client: expected a rank of 0 to {world_size - 1}; got {client}")
+    if names := [name for name, rank in named.items() if rank == known[client]]:
+        logger.info(f"the personal model of rank {known[client]}, which has the data of {listed(names)}")
+    return run.client_params(client if client in run.clients else known[client])
 
 
 def _meaning(run: RunResult, task: Task, to: str, client: int | str | None) -> Meaning:
@@ -159,8 +162,6 @@ def _meaning(run: RunResult, task: Task, to: str, client: int | str | None) -> M
 
 def _keep_meaning(path: Path, kept: Meaning) -> None:
     """Add a meaning to an export, and say what it takes to use the model."""
-    if kept.is_plain:
-        return
     if path.is_dir():
         (path / meaning.FILE).write_text(kept.as_json(), encoding="utf-8")
     else:
@@ -173,12 +174,8 @@ def _keep_meaning(path: Path, kept: Meaning) -> None:
         logger.warning(scaled_outputs(kept.target))
 
 
-def _chosen_params(run: RunResult, client: int | str | None, *, best: bool) -> Params:
-    """Return the parameters to export."""
-    if client is not None and best:
-        raise ScenarioError("expected either the best model or a client's; a run keeps only the last personal models")
-    if client is not None:
-        return run.client_params(client)
+def _shared_params(run: RunResult, *, best: bool) -> Params:
+    """Return the last or the best parameters."""
     if (file := run.folder / personal.FILE).exists() and personal.parameters_of(personal.read(file)):
         client_flag = for_caller("--client", "client=")
         logger.warning(

@@ -144,9 +144,28 @@ def _resume(
     if mode == "real":
         loss = describe_loss(before.summary["status"], state, reached, resolved.num_ranks)
         start = start._replace(losses=(*earlier_losses(path), loss), rows=_earlier_rows(before))
-    start = start._replace(state=state, spared=spared)
-    execute = partial(execute_prepared, prepared, path, start, machines, shown.progress, shown.stage)
-    return replace(_attempt(path, start, execute), _objects=objects_of(resolved))
+
+    def attempt(first: RunState | None) -> RunResult:
+        begin = start._replace(state=first, spared=spared)
+        execute = partial(execute_prepared, prepared, path, begin, machines, shown.progress, shown.stage)
+        return replace(_attempt(path, begin, execute), _objects=objects_of(resolved))
+
+    return _under_corrections(attempt, state, before)
+
+
+def _under_corrections(
+    attempt: Callable[[RunState | None], RunResult], state: RunState | None, run: RunResult
+) -> RunResult:
+    """Continue from a state; from the beginning if a correction of results has changed the steps that led to it."""
+    from psgdsim.sim.recovery.rank_values import ASTRAY
+
+    try:
+        return attempt(state)
+    except ScenarioError as error:
+        if ASTRAY not in str(error) or not is_outdated(run):
+            raise
+    logger.info(f"{run.folder}: its checkpoint does not fit the corrected rules; the run starts from the beginning")
+    return attempt(None)
 
 
 def _is_completed_as(run: RunResult, wanted: Identity | None) -> bool:

@@ -266,7 +266,7 @@ def build(
         scenario: the scenario.
         clock: returns the time [s], for a compute model that is measured on this machine.
         is_timed: whether the compute model is needed. If not, nothing is computed and no accelerator is started.
-        trained: the meaning of a finished run of it, whose scales hold even if its data has changed since.
+        trained: the meaning of a finished run of it, whose classes and scales hold even if its data has changed since.
 
     Returns:
         The experiment. In its scenario, a machine-dependent compute model is replaced by the constant that was found.

@@ -24,6 +24,14 @@ def has_script(folder: Path) -> bool:
     return False
 
 
+def has_personal_models(folder: Path) -> bool:
+    """Return whether a folder is that of a run with `strategy.local_parameters`."""
+    with suppress(OSError, UnicodeError, PsgdsimError):
+        strategy = scenario_data(folder).get("strategy")
+        return isinstance(strategy, Mapping) and bool(strategy.get("local_parameters"))
+    return False
+
+
 @lru_cache(maxsize=10_000)
 def _parsed(text: str) -> Mapping[str, Any]:
     return dict(parse(text, "scenario.yaml").data)

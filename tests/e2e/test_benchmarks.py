@@ -12,9 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from psgdsim.models import hub
 from psgdsim.real.launchers import namespaces
 
 FOLDER = Path(__file__).parents[2] / "benchmarks"
+INSTRUCTIONS = Path(__file__).parents[1] / "support" / "instructions.json"
 SCRIPTS = sorted(
     file.relative_to(FOLDER).as_posix()
     for file in FOLDER.rglob("*.py")
@@ -27,6 +29,10 @@ AS_SCRIPT = (
     "runpy.run_path(sys.argv[0], run_name='__main__')"
 )
 """`python FILE` as a command for `-c`, because only those are forked."""
+
+
+def chat_data(results):
+    assert list(results) == ["psgdsim", "from the cache", "transformers"]
 
 
 def collectives(rows):
@@ -138,6 +144,7 @@ def ten_thousand(results):
 
 
 TINY = {
+    "chat_data.py": (f"{shlex.quote(str(INSTRUCTIONS))} --rows 9", chat_data),
     "collectives.py": (
         "--workers 3 --strategies diloco --models sized --computes random --ways direct --seconds 0",
         collectives,
@@ -177,7 +184,14 @@ REAL = {
     "script_fidelity.py",
     *(script for script in SCRIPTS if script.startswith("real/")),
 }
-WITH_PYTORCH = {"large_script.py", "script_cost.py", "pytorch_loop.py", "real/run.py", "script_fidelity.py"}
+WITH_PYTORCH = {
+    "chat_data.py",
+    "large_script.py",
+    "script_cost.py",
+    "pytorch_loop.py",
+    "real/run.py",
+    "script_fidelity.py",
+}
 
 
 def row_of(script):
@@ -199,6 +213,11 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
             pytest.skip(f"needs {environment['TORCH'][0]}, which the benchmark would download")
     if script == "script_fidelity.py" and (missing := namespaces.missing()):
         pytest.skip(f"needs {missing}")
+    if script == "chat_data.py":
+        try:
+            hub.tokenizer_of("HuggingFaceTB/SmolLM2-135M-Instruct", "main")
+        except ValueError as error:
+            pytest.skip(str(error))
     arguments, check = TINY[script]
     command = [bin_folder / "python", "-c", AS_SCRIPT, FOLDER / script, *shlex.split(arguments)]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)

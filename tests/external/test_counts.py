@@ -79,3 +79,12 @@ def test_a_count_must_count_something(tmp_path):
         one_step(tmp_path, IN_PARTS | {"world_size": 1, "batch_size": 2}, model=model, data=texts())
     with pytest.raises(ValueError, match="count: expected loss="):
         from_torch(make, count=count)
+
+
+def test_labels_that_transformers_would_shift_again_get_a_warning(tmp_path):
+    transformers = pytest.importorskip("transformers")
+    config = transformers.GPT2Config(vocab_size=256, n_embd=4, n_layer=1, n_head=1, bos_token_id=0, eos_token_id=0)
+    model = from_torch(lambda: transformers.GPT2LMHeadModel(config), loss=lambda net, x: net(x[0], labels=x[1]).loss)
+    data, said = {"kind": "chat", "path": chat_file(tmp_path, 4), "test_share": 0}, []
+    one_step(tmp_path, IN_PARTS | {"data": data, "world_size": 1, "batch_size": 4}, model=model, announce=said.append)
+    assert any("transformers shifts `labels` again" in line for line in said)

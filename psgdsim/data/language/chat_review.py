@@ -7,7 +7,7 @@ from typing import Final
 
 from psgdsim.base.errors import listed
 from psgdsim.data.language.chat_tokens import Encoder, Sample
-from psgdsim.data.language.messages import READ_KEYS, Conversation
+from psgdsim.data.language.messages import READ_KEYS, Conversation, has_weight
 from psgdsim.data.source import Source
 
 _SHOWN: Final = 160
@@ -24,12 +24,14 @@ class Review:
         self._encoder = encoder
         self._unknown = encoder.unknown
         self._keys: set[str] = set()
+        self._has_weights = False
         self._example = ""
         self._num_samples = self._num_cut = self._num_unknown_answers = self._num_unknown_prompts = 0
 
     def note_keys(self, conversation: Conversation) -> None:
         """Take note of the keys of a conversation's messages."""
         self._keys.update(*conversation.messages)
+        self._has_weights |= any(has_weight(each) for each in conversation.messages if len(each) > 2)
 
     def note(self, sample: Sample) -> None:
         """Take note of a sample that is kept."""
@@ -55,6 +57,8 @@ class Review:
         text = "" if template is None else template.text
         if unused := sorted(key for key in self._keys - READ_KEYS if key not in text):
             warn(f"keys of messages that are not used: {listed(unused)}")
+        if self._has_weights:
+            warn("a message's weight other than 0 counts as 1")
         for kind, num in () if template is None else (+template.num_dropped).items():
             warn(f"the chat template leaves out the text of {num:,} {kind}; template: false uses none")
         if "strftime_now" in text:

@@ -111,12 +111,19 @@ def conversations(file: TableFile, columns: Columns, source: Source) -> Iterator
             conversation = _conversation(record, columns, has_lists=has_lists)
         except ValueError as error:
             raise ValueError(f"{file}: row {number}: {error}") from None
+        if isinstance(cell := record[str(columns.completion)], list) and cell[1:] and isinstance(cell[0], str):
+            source.guess("an answer that is a list of texts is learnt as their lines, not as JSON")
         if not conversation.answers:
             source.drop("no answer", 1)
-        elif conversation.is_pair and conversation.answers == [0]:
+        elif _lacks_prompt(conversation, columns):
             source.drop("no prompt", 1)
         else:
             yield number, conversation, str(record.get(columns.group or "")).strip()
+
+
+def _lacks_prompt(conversation: Conversation, columns: Columns) -> bool:
+    roles = [each["role"] for each in conversation.messages[-2:]]
+    return roles == ["assistant"] if conversation.is_pair else bool(columns.history) and roles == ["assistant"] * 2
 
 
 def _records(file: TableFile, columns: Columns, source: Source) -> Iterator[Record]:
@@ -178,8 +185,15 @@ def _history(record: Record, columns: Columns) -> list[Message]:
 
 
 def _written(cell: Any) -> str:
-    """Return a prompt or a completion as a text; objects that are no parts of one are written as JSON."""
-    objects = [each for each in (cell if isinstance(cell, list) else [cell]) if isinstance(each, dict)]
-    if all(isinstance(each.get("text"), str) and each.keys() <= {"type", "text"} for each in objects):
+    """Return a prompt or a completion as a text; a list that has other things than parts of one is written as JSON."""
+
+    def is_part(each: Any) -> bool:
+        if not isinstance(each, dict):
+            return isinstance(each, str)
+        return (
+            isinstance(each.get("text"), str) and each.keys() <= {"type", "text"} and each.get("type") in (None, "text")
+        )
+
+    if not isinstance(cell, list | dict) or all(map(is_part, cell if isinstance(cell, list) else [cell])):
         return text_of(cell)
     return text_of(json.dumps(cell, ensure_ascii=False, default=str))

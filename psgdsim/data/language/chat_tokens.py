@@ -13,11 +13,8 @@ from psgdsim.data.language import chat_forms
 from psgdsim.data.language.chat_template import Span, Template
 from psgdsim.data.language.messages import Conversation
 from psgdsim.data.language.tokenizer_files import load_with_settings
-from psgdsim.data.language.tokens import Vocabulary
+from psgdsim.data.language.tokens import TOKEN_CHARACTERS, Vocabulary, most_characters
 from psgdsim.data.source import Source
-
-TOKEN_CHARACTERS: Final = 32
-"""A text is cut before it is tokenized, as if its tokens were this long; about 4 is usual [character]."""
 
 MAX_MESSAGES: Final = 2000
 """The most messages within `length`; a template is applied several times for each answer."""
@@ -72,7 +69,7 @@ class Encoder:
     ) -> None:
         self._vocabulary = Vocabulary(name, source)
         self._length = length
-        self._limit = TOKEN_CHARACTERS * (length + TOKEN_CHARACTERS)
+        self._limit = most_characters(length)
         self._source = source
         self._tokenizer, has_encoder = load_with_settings(name, self._vocabulary.tokenizer)
         self.size = max(self._vocabulary.size, 0 if name is None else len(self._tokenizer))

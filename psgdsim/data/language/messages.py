@@ -78,6 +78,11 @@ def is_learnt(message: Message) -> bool:
     return message["role"] == "assistant" and not (is_empty or is_off)
 
 
+def has_weight(message: Message) -> bool:
+    """Return whether a message is to count more or less than others."""
+    return any(isinstance(weight := message.get(key), int | float) and weight not in (0, 1) for key in _SWITCHES)
+
+
 def messages_in(cell: Any) -> list[Message] | None:
     """Return the messages in a cell; None if it holds something else.
 
@@ -138,6 +143,6 @@ def text_of(value: Any) -> str:
     if isinstance(value, dict) and value.get("type") == "text" and isinstance(value.get("value"), str):
         return text_of(value["value"])
     if isinstance(value, dict | bytes):
-        raise ValueError(f"expected a text, or messages with role and content; got {shown(str(value))}")
+        raise ValueError(f"expected a text; got {shown(str(value))}: images and other kinds of parts are not read")
     is_missing = value is None or (isinstance(value, float) and math.isnan(value))
     return "" if is_missing else str(value).encode().decode()  # refuses half of a surrogate pair

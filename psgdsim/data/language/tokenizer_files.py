@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib.metadata
 import json
 import re
@@ -113,9 +114,11 @@ def _read(name: str) -> Any:
         return _from_file(Path(hf_hub_download(name, FILE)))
     except errors.LocalEntryNotFoundError:  # the hub cannot be reached, but the cache may have older files
         cached = (try_to_load_from_cache(name, file) for file in ("config.json", "tokenizer_config.json"))
-        if (found := next((each for each in cached if isinstance(each, str)), None)) is None:
-            raise
-        return _converted(str(Path(found).parent))
+        folders = {str(Path(each).parent) for each in cached if isinstance(each, str)}
+        for place in (*folders, name):  # a mirror may answer so for a file that the model lacks
+            with contextlib.suppress(OSError, ValueError):
+                return _converted(place)
+        raise
     except errors.EntryNotFoundError:
         return _converted(name)
 

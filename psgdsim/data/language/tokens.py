@@ -22,11 +22,19 @@ OVERLAP: Final = 256
 
 _MAX_CHUNKS: Final = 16
 
+TOKEN_CHARACTERS: Final = 32
+"""A generous mean length of tokens; about 4 is usual [character]."""
+
 PADDING: Final = -1
 """Fills a row after the end of its text; a model puts in its own padding token."""
 
 END_OF_TEXT: Final = ("<|endoftext|>", "<|end_of_text|>", "</s>", "<eos>", "[SEP]")
 """The end-of-text tokens of GPT-2, Llama 3, Llama 2 and T5, Gemma, and BERT."""
+
+
+def most_characters(length: int) -> int:
+    """Return where a text is cut before it is tokenized, if only its first tokens are needed."""
+    return TOKEN_CHARACTERS * (length + TOKEN_CHARACTERS)
 
 
 class Vocabulary:
@@ -62,10 +70,11 @@ class Vocabulary:
         if self.tokenizer is not None:
             self.tokenizer.enable_truncation(length)
         for row, text in zip(rows, texts, strict=True):
-            whole = None if self.tokenizer is None else self._encoded(text)
-            tokens = list(text.encode()) if whole is None else whole.ids
+            start = text[: most_characters(length)]
+            whole = None if self.tokenizer is None else self._encoded(start)
+            tokens = list(start.encode()) if whole is None else whole.ids
             row[: len(tokens)] = tokens[:length]
-            num_cut += len(tokens) > length or bool(whole and whole.overflowing)
+            num_cut += len(tokens) > length or len(start) < len(text) or bool(whole and whole.overflowing)
         if num_cut:
             self._source.guesses.append(f"{num_cut:,} of {len(texts):,} different texts are cut to length: {length}")
         return rows

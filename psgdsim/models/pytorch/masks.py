@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import contextlib
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.lazy import np
+from psgdsim.base.tensors import to_numpy
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 if TYPE_CHECKING:
     from psgdsim.models.pytorch.network import Network
+
+SHIFTED: Final = (
+    "the targets are the next tokens already, but transformers shifts `labels` again; use "
+    "cross_entropy(net(batch[0]).logits.transpose(1, 2), batch[1])"
+)
 
 
 def counted_logits(network: Network, inputs: Tensor, counts: Tensor, *, is_training: bool) -> Tensor:
@@ -33,6 +42,25 @@ def counted_logits(network: Network, inputs: Tensor, counts: Tensor, *, is_train
             hook.remove()
     logits = getattr(found, "logits", found)
     return (logits[0] if selected else logits[counts[:, : logits.shape[1]]]).float()
+
+
+@contextlib.contextmanager
+def watching_labels(network: Network) -> Iterator[None]:
+    """Warn if a block gives psgdsim's next tokens to a causal model of `transformers`, which would shift them again."""
+    inputs, targets = network.problem.inputs, network.problem.targets
+
+    def look(_module: Any, _arguments: Any, keywords: dict[str, Any]) -> None:
+        labels = keywords.get("labels")
+        if torch.is_tensor(labels) and "shift_labels" not in keywords and SHIFTED not in network.warnings:
+            are_ours = np.array_equal(to_numpy(labels).clip(min=-1), targets)
+            network.warnings += [SHIFTED] * are_ours
+
+    with contextlib.ExitStack() as hooks:
+        is_next_token = network.problem.reader is None and inputs.shape == targets.shape
+        for each in network.module.modules() if is_next_token else ():
+            if type(each).__name__.endswith(("ForCausalLM", "LMHeadModel")):
+                hooks.enter_context(each.register_forward_pre_hook(look, with_kwargs=True))
+        yield
 
 
 def with_weight(loss: Tensor, weight: float) -> Tensor:

@@ -18,7 +18,7 @@ from psgdsim.models.pytorch.calls import ROWS, SPLIT_SCORES
 from psgdsim.models.pytorch.changes import swapped
 from psgdsim.models.pytorch.counts import Counting
 from psgdsim.models.pytorch.losses import IGNORED
-from psgdsim.models.pytorch.masks import with_weight
+from psgdsim.models.pytorch.masks import watching_labels, with_weight
 from psgdsim.models.pytorch.network import Network
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, number_of, to_tensor, torch
 from psgdsim.models.pytorch.worker import Batches, lent
@@ -91,7 +91,8 @@ class WithOwnLoss(Network):
         return [each for each in self.module.buffers() if not _is_lazy(each)]
 
     def _examine_loss(self) -> list[str]:
-        names = self._names_of_loss()
+        with watching_labels(self):
+            names = self._names_of_loss()
         if any(each.grad is not None for each in self.module.parameters()):
             raise ValueError("loss: expected it to return the loss; remove its call of backward()")
         if self._needs_training:

@@ -166,7 +166,7 @@ class RunResult(Displayed):
         from psgdsim.runs.results.trained import kept_meaning
 
         kept = kept_meaning(self.folder)
-        return {name: rank for rank, names in enumerate(kept.clients if kept else ()) for name in names}
+        return {} if kept is None else kept.ranks
 
     def client_params(self, client: int | str) -> dict[str, np.ndarray]:
         """Return a client's personal model by name: `params`, with its own values of `strategy.local_parameters`.

@@ -16,6 +16,7 @@ from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.runs.results.identity import OBJECT, Identity, read_identity
 from psgdsim.runs.results.inputs import content_hash, input_files
+from psgdsim.scenario.building.meaning import of_run
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.parts.local_code import holding_code
@@ -51,7 +52,7 @@ def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task
     for key, given in objects_of(resolved).items():
         if began is not None and not began.inputs.get(f"{OBJECT}{key}", given.digest).endswith(given.digest):
             logger.warning(f"{folder}: {OBJECT}{key} has changed since the run began")
-    return build(resolved, is_timed=False, trained=kept_meaning(folder)).task
+    return build(resolved, is_timed=False, trained=kept_meaning(folder) or of_run(folder)).task
 
 
 def kept_meaning(folder: Path) -> Meaning | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -59,18 +60,35 @@ def of_run(folder: Path, later: tuple[Path, ...] = ()) -> Meaning:
 
 
 def in_terms_of(start: Meaning, data: Dataset) -> Dataset:
-    """Return a table with the scales that a model was trained with, so that it gives the same answers."""
-    return _with_target(_with_inputs(data, start.inputs), start)
+    """Return data with the classes, columns and scales that a model was trained with, for the same answers."""
+    if start.is_plain:
+        return data
+    data = replace(data, source=copy.deepcopy(data.source))  # a plugin may return the same data again
+    return _with_target(_with_inputs(_with_classes(data, start.classes), start.inputs), start)
+
+
+def _with_classes(data: Dataset, outputs: tuple[str, ...]) -> Dataset:
+    source, order = data.source, meaning.order_of(data.class_names, outputs)
+    if source is None or len(outputs) != len(order):
+        return data
+    source.classes = [name for _, name in sorted(zip(order, data.class_names, strict=True))]
+    if changes := meaning.renamed(outputs, source.classes):
+        source.warnings.append(f"outputs of the initial weights get other classes: {listed(changes, 4)}")
+    if order == sorted(order):
+        return data
+    source.guess("the classes are in the order of the initial weights' outputs")
+    train, test = (np.array(order, np.int32)[each[:]] for each in (data.train_targets, data.test_targets))
+    return replace(data, train_targets=train, test_targets=test)
 
 
 def _with_inputs(data: Dataset, scale: Scale | None) -> Dataset:
     own, source = data.input_scale, data.source
-    if source is None or own is None or scale is None or scale == own:
+    if source is None or scale is None or scale == own:
         return data
-    if scale.names != own.names:
-        source.warnings.append(f"the initial weights were trained on other inputs: {listed(scale.names)}")
+    if own is None or sorted(scale.names) != sorted(own.names):
+        source.warnings.append(f"the initial weights were trained on these standardized inputs: {listed(scale.names)}")
         return data
-    source.guess("the inputs have the scale that the initial weights were trained with")
+    source.guess("the inputs have the order and the scale that the initial weights were trained with")
     train, test = (_rescaled(each, own, scale) for each in (data.train_inputs, data.test_inputs))
     return replace(data, train_inputs=train, test_inputs=test, input_scale=scale)
 
@@ -91,8 +109,12 @@ def _with_target(data: Dataset, start: Meaning) -> Dataset:
 def _rescaled(rows: Any, old: Scale, new: Scale) -> Any:
     if isinstance(rows, Streamed):
         return Streamed(lambda ids: _rescaled(rows[ids], old, new), np.arange(len(rows)))
-    factor = np.divide(old.spreads, new.spreads).astype(np.float32)
-    return rows * factor + (np.subtract(old.means, new.means) / new.spreads).astype(np.float32)
+    places = {name: place for place, name in enumerate(old.names)}
+    order = [places[name] for name in new.names]
+    factor = np.take(old.spreads, order) / new.spreads
+    offset = (np.take(old.means, order) - new.means) / new.spreads
+    columns = rows if rows.ndim == 1 else rows.take(order, axis=-1)
+    return columns * factor.astype(np.float32) + offset.astype(np.float32)
 
 
 def meaning_of(task: Task, num_clients: int = 0) -> Meaning:

@@ -62,8 +62,9 @@ def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
     """Return the scenario's partition; data that comes divided, or users with privacy, replace the default."""
     spec = scenario.data.partition
     given: Partition = spec.build()
-    if spec.kind == "iid" and dataset.group_names and scenario.strategy.build().updates.privacy is not None:
-        return _by_user(scenario, dataset)
+    if spec.kind == "iid" and dataset.source is not None and _needs_users_whole(scenario, dataset):
+        dataset.source.guess("each group stays on one client, as strategy.privacy needs (partition: by_group)")
+        return by_group()
     if not dataset.has_worker_groups or given.keeps_groups:
         return given
     if spec.kind != "iid":
@@ -76,16 +77,11 @@ def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
     return partition
 
 
-def _by_user(scenario: Scenario, dataset: Dataset) -> Partition:
-    """Return the partition for which the epsilon of a client can be that of a user."""
-    assert dataset.source is not None
-    if (num := len(np.unique(np.asarray(dataset.train_groups)))) < scenario.world_size:
-        raise ScenarioError(
-            f"scenario {scenario.name!r}: world_size: expected at most the {num} groups of the data, because "
-            f"strategy.privacy keeps each on one client; got {scenario.world_size}"
-        )
-    dataset.source.guess("each group stays on one client, as strategy.privacy needs (partition: by_group)")
-    return by_group()
+def _needs_users_whole(scenario: Scenario, dataset: Dataset) -> bool:
+    """Return whether the epsilon of a client can be that of a user, if none is divided."""
+    if not dataset.group_names or scenario.strategy.build().updates.privacy is None:
+        return False
+    return len(np.unique(np.asarray(dataset.train_groups))) >= scenario.world_size
 
 
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:

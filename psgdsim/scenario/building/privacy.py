@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.lazy import np
 from psgdsim.core.privacy import EPSILON, Accountant, Budget
 from psgdsim.core.task import Task
 from psgdsim.scenario.building.meaning import are_whole, groups_of_blocks
@@ -99,7 +100,10 @@ def _of_users(scenario: Scenario, task: Task) -> Iterator[str]:
     """Yield why the epsilon of a client is not that of a group in the data."""
     groups = groups_of_blocks(task, scenario.world_size)
     if groups and not are_whole(groups):
-        yield "data.partition: epsilon holds for a client, but not for a group that is on several; use by_group"
+        yield (
+            "data.partition: epsilon holds for a client, but not for a group that is on several; use by_group, with "
+            f"world_size: {len({*np.concatenate(groups)})}"
+        )
     elif any(len(each) > 1 for each in groups):
         yield (
             "world_size: epsilon holds for a client as a whole, but not for one of several groups on it, which can "

@@ -21,6 +21,7 @@ from psgdsim.core.trace import Outcome
 from psgdsim.data.report import warnings
 from psgdsim.models import tuning
 from psgdsim.models.base import split_state
+from psgdsim.models.weights import run_of
 from psgdsim.scenario.building.own_training import idle_optimizer_keys
 from psgdsim.scenario.building.privacy import privacy_warnings
 from psgdsim.scenario.codec_facts import kinds_for_matrices, own_facts
@@ -28,6 +29,7 @@ from psgdsim.scenario.disturbances.fault_kinds import Byzantine
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
+from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings.idle_keys import idle_keys
 from psgdsim.scenario.warnings.learning import has_batches_of_one, has_not_learnt
@@ -304,6 +306,14 @@ def _divided_island(experiment: Experiment) -> str | None:
     return None
 
 
+def _without_personal_models(experiment: Experiment) -> str | None:
+    """Warn that a run as `weights` brings only its server's model."""
+    folder = run_of(experiment.task.model.setup.tuning.weights)
+    if folder is None or not has_personal_models(folder):
+        return None
+    return f"model.weights: the personal models of {folder} are not loaded; its local_parameters start untrained"
+
+
 CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
     _names_almost_alike,
     _steps_by_hand,
@@ -323,6 +333,7 @@ CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
     _exceeds_device,
     _single_group,
     _divided_island,
+    _without_personal_models,
 )
 """Checks before a run. Each returns a warning that names the key and the fix, or None."""
 

@@ -16,6 +16,7 @@ from psgdsim.errors import PsgdsimError
 
 HI, HELLO = {"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}
 CALL = {"role": "assistant", "content": None, "tool_calls": [{"function": {"name": "f", "arguments": '{"a": 1}'}}]}
+ENTITIES = '[{"type": "PER", "text": "A"}]'
 TALK = "user: Hi\nassistant: Hello", " Hello\0"
 
 
@@ -46,6 +47,9 @@ def read(row):
         ({"history": [["Hi", "Hello"]], "instruction": "Hi", "output": "Hello"}, f"{TALK[0]}\0{TALK[0]}", 2 * TALK[1]),
         ({"history": "[]", "instruction": "Hi", "output": "Hello"}, "Hi\nHello", "Hello\0"),
         ({"prompt": "?", "completion": '[{"role": "nurse"}]'}, '?\n[{"role": "nurse"}]', '[{"role": "nurse"}]\0'),
+        ({"prompt": "?", "completion": [{"type": "PER", "text": "A"}]}, f"?\n{ENTITIES}", f"{ENTITIES}\0"),
+        ({"prompt": "?", "completion": [1, 2]}, "?\n[1, 2]", "[1, 2]\0"),
+        ({"prompt": "?", "completion": ["a", "b"]}, "?\na\nb", "a\nb\0"),
         ({"prompt": "?", "completion": {"from": "Oslo"}}, '?\n{"from": "Oslo"}', '{"from": "Oslo"}\0'),
         ({"prompt": "?", "completion": json.dumps([HELLO])}, f"?\n{json.dumps([HELLO])}", f"{json.dumps([HELLO])}\0"),
         ({"prompt": [HI, HELLO, HI], "completion": [HELLO]}, f"{TALK[0]}\0{TALK[0]}", TALK[1]),

@@ -1,41 +1,11 @@
-"""The head of a classifier: which output is which class, and in which unit a number is."""
+"""The head of a classifier: its parameters, and the unit of its number."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 from psgdsim.base.meaning import Scale
 from psgdsim.models.pytorch.tensors import torch
-
-
-def order_of(classes: Sequence[str], outputs: Sequence[str]) -> list[int]:
-    """Return for each class of the data its place among a head's outputs: that of its name, or else the next free one.
-
-    Example:
-        >>> order_of(["bad", "good", "mixed"], ["GOOD", "BAD", "NEUTRAL"])
-        [1, 0, 2]
-    """
-    if len(classes) != len(outputs):
-        return list(range(len(classes)))
-    places: dict[int, int] = {}
-    for spelling in (str, _loosely):
-        free = {spelling(name): place for place, name in enumerate(outputs) if place not in places.values()}
-        for number, name in enumerate(classes):
-            if number not in places and spelling(name) in free:
-                places[number] = free.pop(spelling(name))
-    rest = iter(sorted({*range(len(outputs))} - {*places.values()}))
-    return [places[number] if number in places else next(rest) for number in range(len(classes))]
-
-
-def _loosely(name: str) -> str:
-    return " ".join(name.casefold().replace("_", " ").replace("-", " ").split())
-
-
-def renamed(old: Sequence[str], new: Sequence[str]) -> list[str]:
-    """Return `old → new` for each output whose own name gives way to another; a number is no name."""
-    pairs = zip(old, new, strict=True) if len(old) == len(new) else ()
-    return [f"{a} → {b}" for a, b in pairs if _loosely(a) != _loosely(b) and not a.removeprefix("LABEL_").isdigit()]
 
 
 def parameters_of(module: Any) -> list[str]:

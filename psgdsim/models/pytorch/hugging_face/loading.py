@@ -14,9 +14,9 @@ from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.errors import closest
 from psgdsim.base.lazy import LazyModule
+from psgdsim.base.meaning import order_of
 from psgdsim.models import hub
 from psgdsim.models.base import Problem
-from psgdsim.models.pytorch.hugging_face import heads
 from psgdsim.models.pytorch.hugging_face.tasks import Task, check_encoder, check_vocabulary
 from psgdsim.models.pytorch.tensors import Tensor, torch
 
@@ -70,7 +70,7 @@ class Checkpoint(NamedTuple):
     def order(self, problem: Problem) -> list[int]:
         """Return the output of each of the data's classes."""
         is_by_name = self.head == "auto" and self.task.predict == "class"
-        return heads.order_of(_classes(problem), self.outputs(problem) if is_by_name else ())
+        return order_of(_classes(problem), self.outputs(problem) if is_by_name else ())
 
     def own_config(self) -> Any:
         """Return the checkpoint's configuration, unchanged."""

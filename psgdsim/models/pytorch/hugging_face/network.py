@@ -62,8 +62,6 @@ class Pretrained(Network):
         self.warnings += warnings
         self.new = [each for each in self.parameters if each in new]
         self.notes += [f"{checkpoint.name} as {type(module).__name__}", *self.images.notes]
-        if self.new:
-            self.notes.append(f"not in the checkpoint, and so at random: {listed(self.new)}")
         if not checkpoint.task.is_generative:
             self._fit_head()
         if checkpoint.task.is_generative and 2 * problem.num_outputs < self.output_shape[-1]:
@@ -126,9 +124,12 @@ class Pretrained(Network):
         if order != sorted(order):
             self._order = order
             self.notes.append(f"the outputs are matched with the classes by name: {listed([*names.values()])}")
-        is_kept = problem.inherited.classes or not {*heads.parameters_of(self.module)} & {*self.new}
-        if is_kept and (changes := heads.renamed(checkpoint.outputs(problem), [*names.values()])):
-            self.notes.append(f"the head is kept, although its outputs had other names: {listed(changes, 4)}")
+        is_kept = not (problem.inherited.classes or {*heads.parameters_of(self.module)} & {*self.new})
+        if is_kept and (changes := meaning.renamed(checkpoint.outputs(problem), [*names.values()])):
+            self.notes.append(
+                f"the head is kept, although its outputs had other names: {listed(changes, 4)}; if these do not "
+                "belong together, give the data's classes the checkpoint's names"
+            )
 
     def forward(self, inputs: Tensor) -> Any:
         """Call the model on tokens, in which -1 is padding, or on images."""
@@ -167,6 +168,8 @@ class Pretrained(Network):
         inherited = {name: array for name, array in tuning.inherited.items() if not self._has(name, array)}
         self._tuning = replace(self._tuning, inherited={})
         super().tune(replace(tuning, inherited=inherited))
+        if drawn := [name for name in self.new if name not in self.loaded]:
+            self.notes.append(f"not in the checkpoint, and so at random: {listed(drawn)}")
         if self._adapter is not None:
             self._to_data_scale(meaning.in_folder(self._adapter.folder))
 
