@@ -137,19 +137,22 @@ def against_epsilon(found: Sequence[Group], metric: str | None) -> Iterator[Plot
     """Yield the final score over the epsilon, if the settings differ in that; one without noise is a level line."""
     if metric in (None, EPSILON) or not is_trade_off(epsilon_of(group.runs[0]) for group in found):
         return
-    label = in_words(label_of(str(metric)))
-    figure = new_figure("epsilon", as_text(label), showlegend=False)
+    label, factor = in_words(label_of(str(metric))), 100 if str(metric).startswith("test_accuracy") else 1
+    figure = new_figure("epsilon", as_text(label) + " [%]" * (factor > 1), showlegend=False)
     methods = groups(runs_of(found), *BUDGET_KEYS)[:MAX_CURVES]
     styles = styles_of(methods)
+    spent = sorted(filter(math.isfinite, (epsilon_of(group.runs[0]) for group in found)))
     for method in methods:
         scores: dict[float, list[float]] = {}
         for run in sorted(method.runs, key=epsilon_of):
-            scores.setdefault(epsilon_of(run), []).append(value_of(run, str(metric)))
+            scores.setdefault(epsilon_of(run), []).append(factor * value_of(run, str(metric)))
         means = {epsilon: interval(values).mean for epsilon, values in scores.items()}
-        if math.isfinite(level := means.pop(math.inf, math.nan)):
-            line = {"dash": "dot", "color": styles[method.name]["color"]}
-            figure.add_hline(level, line=line, annotation_text="without privacy", annotation_position="bottom left")
-        figure.add_scatter(x=[*means], y=[*means.values()], **curve(styles[method.name], method.name))
+        level, style = means.pop(math.inf, math.nan), styles[method.name]
+        figure.add_scatter(x=[*means], y=[*means.values()], **curve(style, method.name))
+        figure.add_scatter(
+            x=[spent[0] / 1.2, spent[-1] * 1.2], y=[level, level], mode="lines+text", text=["without privacy", ""],
+            textposition="bottom right", line={"dash": "dot", "color": style["color"]}, name="without privacy",
+        )  # fmt: skip
     figure.update_xaxes(type="log", tickvals=_ROUND, tickformat="~g")
     yield Plot(f"{as_text(label.capitalize())} against epsilon", figure, styles if len(styles) > 1 else None)
 
