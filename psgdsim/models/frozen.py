@@ -77,7 +77,9 @@ class _Parts:
     """The arrays of a model by name, divided into trained and frozen ones; shared state counts as trained."""
 
     def __init__(self, model: Model, problem: Problem) -> None:
-        self._model, self._problem, tuning = model, problem, model.setup.tuning
+        self._model = model
+        self._problem = problem
+        tuning = model.setup.tuning
         like = jax.eval_shape(lambda: self._init(jax.random.key(0)))
         self._structure, self._own = jax.tree.structure(like), dict(trees.named_leaves(like))
         params, self.state = (self._own, {}) if model.stateful_apply is None else split_state(self._own)
@@ -176,7 +178,9 @@ class _Parts:
         lora: Any = self._model.setup.tuning.lora
         for target in self._targets:
             a, b = (arrays.pop(f"{target}/{name}") for name in FACTORS)
-            change, shape, axis = lora.scale * a @ b, arrays[target].shape, self._model.layout.axis(target)
+            change = lora.scale * a @ b
+            shape = arrays[target].shape
+            axis = self._model.layout.axis(target)
             arrays[target] = arrays[target] + (change.reshape(shape) if axis == 0 else from_matrix(change, shape, axis))
         return self.tree(arrays) if self._model.stateful_apply is None else arrays
 

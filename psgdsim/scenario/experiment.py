@@ -467,7 +467,9 @@ def _schedule(scenario: Scenario, model: Model, rows: int) -> Schedule:
         math.inf if scenario.max_steps is None else scenario.max_steps,
     ]
     saved = None if scenario.checkpoint is None else scenario.checkpoint.every
-    goals, target, best = goals_of(scenario, model), scenario.target, scenario.evaluate.keep_best
+    goals = goals_of(scenario, model)
+    target = scenario.target
+    best = scenario.evaluate.keep_best
     aim = None
     if target is not None:
         aim = Target(Criterion(target.metric, goals[target.metric]), target.value, target.patience)

@@ -120,8 +120,11 @@ def test_an_exported_regression_gives_prices_and_can_be_trained_on(to):
     with torch.no_grad():
         expected = scale["means"][0] + scale["spreads"][0] * run.module()(**batch).logits
         np.testing.assert_allclose(exported(**batch).logits, expected, rtol=1e-5)
-    later = scenario("bert", PRICES, weights="export") if to == "peft" else scenario("export", PRICES)
-    assert psgdsim.run(later, out="later").evals["test_loss"][0] == pytest.approx(run.evals["test_loss"][-1], rel=1e-4)
+    second = scenario("bert", PRICES, weights="export")
+    third = scenario("bert", PRICES, weights="run0", lora={"rank": 2}) if to == "peft" else scenario("export", PRICES)
+    for number, later in enumerate((second, third)):
+        start = psgdsim.run(later | {"max_steps": 0}, out=f"run{number}").summary["final"]["test_loss"]
+        assert start == pytest.approx(run.evals["test_loss"][-1], rel=1e-4)
 
 
 @pytest.mark.parametrize(

@@ -126,7 +126,9 @@ def _check_commas(head: list[Row]) -> None:
 
 def _body(rows: Iterable[Row], titles: list[str], options: Options) -> Iterator[list[str]]:
     """Yield full rows, without repeated headers, and without the last one if it alone is called a total."""
-    width, num_totals, last = len(titles), 0, None
+    width = len(titles)
+    num_totals = 0
+    last = None
     has_words = width > 1 and not all(title.isdigit() for title in titles if title)
     for row in rows:
         if len(row.cells) > width:

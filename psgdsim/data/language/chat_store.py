@@ -78,7 +78,9 @@ class Store:
 
     def inputs(self, ids: np.ndarray) -> Any:
         """Return the padded inputs of some samples."""
-        starts, sizes, width = self._starts[ids], self.sizes[ids], self.widths[0]
+        starts = self._starts[ids]
+        sizes = self.sizes[ids]
+        width = self.widths[0]
         if not self.is_text_to_text:
             return self._padded(starts, sizes - 1, width) >> 1
         prompts = self._padded(starts, sizes - self.num_learnt[ids], width)

@@ -108,7 +108,9 @@ def _in_chunks(encode: Callable[[str], Any], source: Source, pieces: Iterable[st
     A tokenizer treats the beginning and the end of a text specially, so chunks overlap, and are joined in the middle
     of a stretch for which both give the same tokens.
     """
-    text, num_done, length = "", 0, CHUNK
+    text = ""
+    num_done = 0
+    length = CHUNK
     for part in (piece[at : at + CHUNK] for piece in pieces for at in range(0, len(piece), CHUNK)):
         text += part
         if len(text) < length:
@@ -120,9 +122,13 @@ def _in_chunks(encode: Callable[[str], Any], source: Source, pieces: Iterable[st
             again, half = encode(rest).ids, OVERLAP // 2
             if again[-half - 1 :] == ids[-half - 1 :]:
                 yield np.array(ids[num_done:-half], np.int64)
-                text, num_done, length = rest, len(again) - half, len(rest) + CHUNK
+                text = rest
+                num_done = len(again) - half
+                length = len(rest) + CHUNK
         if len(text) > _MAX_CHUNKS * CHUNK:
             source.guesses.append(f"the text is cut for the tokenizer after {_MAX_CHUNKS * CHUNK:,} characters")
             yield np.array(ids[num_done:], np.int64)
-            text, num_done, length = "", 0, CHUNK
+            text = ""
+            num_done = 0
+            length = CHUNK
     yield np.array(encode(text).ids[num_done:], np.int64)

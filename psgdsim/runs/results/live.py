@@ -88,7 +88,9 @@ class Live:
         self._begin = monotonic()
         self._next = self._begin + INTERVAL
         self._row_seconds, self._num_rows = 100 * ROW_SECONDS, 100
-        self._num_evals, self._has_warned, self._has_restarted = 0, False, False
+        self._num_evals = 0
+        self._has_warned = False
+        self._has_restarted = False
         self._folder.mkdir()
         self._files: dict[str, GrowingFile] = {"log.txt": GrowingFile(self._folder / "log.txt")}
         self._steps, self._evals = self._new_tables()

@@ -161,7 +161,9 @@ def _error(error: Exception) -> dict[str, Any]:
 
 def _recovery(experiment: Experiment, outcome: Outcome, steps: int, samples: int) -> dict[str, Any]:
     """Return what faults and checkpoints have cost, and how traces were read."""
-    history, calm, found = outcome.membership, outcome.calm, dict[str, Any]()
+    history = outcome.membership
+    calm = outcome.calm
+    found = dict[str, Any]()
     if history is not None:
         rows = experiment.task.rows(experiment.world_size)
         found["membership"] = membership = history.summary(rows)

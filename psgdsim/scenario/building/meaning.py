@@ -94,7 +94,9 @@ def _with_inputs(data: Dataset, scale: Scale | None) -> Dataset:
 
 
 def _with_target(data: Dataset, start: Meaning) -> Dataset:
-    own, source, scale = data.target_scale, data.source, start.target
+    own = data.target_scale
+    source = data.source
+    scale = start.target
     if source is None or scale is None or scale == own:
         return data
     if own is None and not start.has_units and data.train_targets.dtype.kind == "f":

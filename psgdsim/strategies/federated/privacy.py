@@ -166,7 +166,9 @@ class PrivateServer(RoundServer):
         return 0
 
     async def _apply(self, senders: Sequence[int], updates: Sequence[PyTree], number: int) -> None:
-        node, like, bound = self._node, self._model.params, self._bound
+        node = self._node
+        like = self._model.params
+        bound = self._bound
         total = await node.compute(_EMPTY, like)
         for update in updates:
             total = await node.compute(_ADD_CLIPPED, total, update, bound)

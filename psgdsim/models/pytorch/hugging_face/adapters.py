@@ -40,7 +40,6 @@ class SavedAdapter:
     Attributes:
         settings: the arguments of `LoraConfig` that a scenario has no keys for.
         layers: the adapted layers.
-        folder: where it is.
 
     Raises:
         ValueError: it cannot be read, or has a setting that is not supported.
@@ -48,7 +47,6 @@ class SavedAdapter:
 
     def __init__(self, source: str, file: Path) -> None:
         self._file = file
-        self.folder = file.parent
         try:
             self._config = stored = {**json.loads(read_text(file, 2**24))}
             self._lora = Lora(rank=stored.get("r", 8), alpha=stored.get("lora_alpha", 8), targets=None)

@@ -114,7 +114,9 @@ def _save_settings(
 ) -> None:
     checkpoint, kind = network.checkpoint, type(network.module)
     config = copy.copy(network.adapted.peft_config["default"])
-    config.target_modules, config.modules_to_save, config.inference_mode = targets, layers or None, True
+    config.target_modules = targets
+    config.modules_to_save = layers or None
+    config.inference_mode = True
     config.bias = "lora_only" if has_biases and config.bias == "none" else config.bias
     is_local = Path(checkpoint.name).is_dir()
     config.base_model_name_or_path = str(Path(checkpoint.name).resolve()) if is_local else checkpoint.name

@@ -163,20 +163,20 @@ class Pretrained(Network):
             head = heads.parameters_of(self.module) if is_trained else []
             keep_in_float32(self.module, head)
             tuning = replace(tuning, trainable=(*(tuning.trainable or ()), *self.new, *head, *others))
-        self._to_data_scale(meaning.in_folder(self.checkpoint.folder))
+        self._to_data_scale(self.checkpoint.folder)
         # Arrays of the same checkpoint must not lose or gain digits if the earlier run had another dtype.
         inherited = {name: array for name, array in tuning.inherited.items() if not self._has(name, array)}
         self._tuning = replace(self._tuning, inherited={})
         super().tune(replace(tuning, inherited=inherited))
         if drawn := [name for name in self.new if name not in self.loaded]:
             self.notes.append(f"not in the checkpoint, and so at random: {listed(drawn)}")
-        if self._adapter is not None:
-            self._to_data_scale(meaning.in_folder(self._adapter.folder))
+        if tuning.weights not in (None, weights.ZEROS):
+            self._to_data_scale(weights.weight_files(str(tuning.weights))[0].parent)
 
-    def _to_data_scale(self, loaded: meaning.Meaning | None) -> None:
+    def _to_data_scale(self, folder: Path) -> None:
         """Let the head of an export, which gives the target's own values, give scaled ones if the data has those."""
         scale, layer = self.problem.target_scale, heads.last_layer(self.module)
-        if loaded is not None and loaded.has_units and scale is not None and layer is not None:
+        if scale is not None and layer is not None and (kept := meaning.in_folder(folder)) and kept.has_units:
             heads.from_units(layer, scale)
 
     def _has(self, name: str, array: Any) -> bool:
