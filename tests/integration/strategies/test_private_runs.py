@@ -80,7 +80,7 @@ def test_a_target_ends_the_run_within_its_budget_and_can_be_raised(tmp_path):
     said, saved = [], {"checkpoint": {"every": "2 steps"}}
     short = psgdsim.run(scenario(**budget(5), **saved), out=tmp_path / "short", announce=said.append).summary
     accountant = privacy.Accountant(sampling_rate=1.0, noise=2, delta=1e-6)
-    assert short["privacy"] == vars(accountant) | {"epsilon": accountant.epsilon(3)}
+    assert short["privacy"] == {"sampling_rate": 1.0, "noise": 2, "delta": 1e-6, "epsilon": accountant.epsilon(3)}
     assert (short["steps"], short["ended_by"]) == (3, "target")
     assert short["final"]["epsilon"] == accountant.epsilon(3) <= 5 < accountant.epsilon(4)
     assert any("protects no real data" in line for line in said)
