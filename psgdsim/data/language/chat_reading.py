@@ -144,7 +144,7 @@ class _Reader:
                 kept = [each for each in itertools.islice(found, len(row.drafts)) if each.is_learnt.any()]
                 self._source.drop("no token of an answer within length", len(row.drafts) - len(kept))
                 for sample in kept:
-                    self._review.note(sample)
+                    self._review.add_sample(sample)
                     yield sample, self._num_rows, self._groups.setdefault(row.group, len(self._groups))
                 self._num_rows += bool(kept)
 
@@ -153,7 +153,7 @@ class _Reader:
         for number, conversation, group in conversations(file, self._columns, self._source):
             if number % PROGRESS_ROWS == 0:
                 log_progress(f"data: {file}: {number:,} rows are tokenized")
-            self._review.note_keys(conversation)
+            self._review.add_conversation(conversation)
             try:
                 drafts = self._encoder.drafts(conversation)
             except ValueError as error:

@@ -28,13 +28,13 @@ class Review:
         self._example = ""
         self._num_samples = self._num_cut = self._num_unknown_answers = self._num_unknown_prompts = 0
 
-    def note_keys(self, conversation: Conversation) -> None:
-        """Take note of the keys of a conversation's messages."""
+    def add_conversation(self, conversation: Conversation) -> None:
+        """Record the keys of a conversation's messages."""
         self._keys.update(*conversation.messages)
         self._has_weights |= any(has_weight(each) for each in conversation.messages if len(each) > 2)
 
-    def note(self, sample: Sample) -> None:
-        """Take note of a sample that is kept."""
+    def add_sample(self, sample: Sample) -> None:
+        """Count a sample that is kept."""
         self._example = self._example or self._marked(sample)
         self._num_samples += 1
         self._num_cut += sample.is_cut

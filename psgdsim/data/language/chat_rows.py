@@ -13,6 +13,7 @@ from psgdsim.base.tables.cells import Options, as_texts
 from psgdsim.base.tables.formats import format_of
 from psgdsim.base.tables.reading import check_column, read_pieces
 from psgdsim.data.language.messages import (
+    ANY_LIST,
     Conversation,
     Message,
     are_messages,
@@ -81,7 +82,7 @@ def chosen(file: TableFile, given: Columns, source: Source) -> Columns:
                 f"{listed([*cells])}: set messages, or prompt and completion"
             )
     has_history = "history" in free and all(
-        not each or isinstance(parsed(each), list) for each in cells[free["history"]]
+        not each or isinstance(parsed(each, ANY_LIST), list) for each in cells[free["history"]]
     )
     history, system = "".join(first(["history"] * has_history)), "".join(first(_SYSTEMS))
     _warn_of_others(free, source)
@@ -157,7 +158,7 @@ def _conversation(record: Record, columns: Columns, *, has_lists: bool) -> Conve
     messages = top + history + before + turns
     given = range(len(top + history), len(messages) - len(turns))
     answers = [place for place, message in enumerate(messages) if place not in given and is_learnt(message)]
-    tools = without_nulls(parsed(record.get("tools")))
+    tools = without_nulls(parsed(record.get("tools"), ANY_LIST))
     has_tools = tools.strip() if isinstance(tools, str) else tools
     return Conversation(messages, answers, tools if has_tools else None, is_pair)
 
@@ -175,7 +176,7 @@ def _turns(record: Record, columns: Columns, *, may_be_written: bool) -> list[Me
 
 def _history(record: Record, columns: Columns) -> list[Message]:
     """Return the earlier turns, which Alpaca's format has as pairs of a prompt and an answer."""
-    cell = parsed(record.get(columns.history or "")) or []
+    cell = parsed(record.get(columns.history or ""), ANY_LIST) or []
     if (messages := messages_in(cell)) is not None:
         return messages
     if not isinstance(cell, list) or not all(isinstance(pair, list | tuple) and len(pair) == 2 for pair in cell):

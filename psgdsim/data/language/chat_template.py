@@ -47,10 +47,11 @@ class Template:
         self._has_marks = bool(_GENERATION.search(self.text))
         self._has_prompt: dict[str, bool] = {}
         # A tokenizer may have thousands of added tokens, of which its template uses a few.
-        used = f"{self.text}{self._variables}{self._after()}{self._after('user')}{self._after('tool')}"
+        closing = self._after()
+        used = f"{self.text}{self._variables}{closing}{self._after('user')}{self._after('tool')}"
         added = sorted((each for each in tokenizer.get_added_vocab() if each.strip() and each in used), key=len)
         self._tokens = tuple(reversed(added))
-        self._is_open = not any(token in self._after() for token in self._tokens)
+        self._is_open = not any(token in closing for token in self._tokens)
         with contextlib.suppress(ValueError):  # the end of a turn is needed even if all answers are cut
             self.written(Conversation([_ASKED, _MARKED], [1]), 2**20)
         self.num_dropped.clear()

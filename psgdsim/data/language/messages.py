@@ -19,7 +19,8 @@ _ROLES: Final = {
     **dict.fromkeys(("assistant", "gpt", "chatgpt", "model", "bot", "function_call"), "assistant"),
     **dict.fromkeys(("tool", "function", "observation", "function_response", "ipython"), "tool"),
 }
-_WRITTEN: Final = re.compile(r"""\s*\[\s*([{\[(]\s*["']|\]\s*$)""")
+_OBJECTS: Final = re.compile(r"""\s*\[\s*\{\s*["']""")
+ANY_LIST: Final = re.compile(r"\s*\[")
 _CONTENTS: Final = ("content", "value", "text", "parts")
 _SWITCHES: Final = ("train", "training", "loss", "weight", "loss_weight")
 """The keys with which OpenAI, Axolotl, ms-swift and LLaMA-Factory say that a turn is not to be learnt."""
@@ -44,9 +45,9 @@ class Conversation(NamedTuple):
     is_pair: bool = False
 
 
-def parsed(cell: Any) -> Any:
-    """Return the list of objects or pairs that a cell holds as JSON or in Python's syntax, or else the cell."""
-    if isinstance(cell, str) and _WRITTEN.match(cell):
+def parsed(cell: Any, start: re.Pattern[str] = _OBJECTS) -> Any:
+    """Return the list that a cell with such a `start` holds as JSON or in Python's syntax, or else the cell."""
+    if isinstance(cell, str) and start.match(cell):
         for parse in (json.loads, ast.literal_eval):
             with contextlib.suppress(ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
                 return parse(cell.strip())

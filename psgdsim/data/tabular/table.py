@@ -108,23 +108,15 @@ def table(
             order, sources = _windows(2 * groups + is_held_out, window)
         else:
             order, sources = _single_rows(len(targets), in_order=in_order or bool(is_held_out.any()))
-        if is_held_out.any():
-            train, test = order[~is_held_out[order]], order[is_held_out[order]]
-        else:
-            train, test = np.split(order, [len(order) - round(test_share * len(order))])
+        train, test = _split(order, is_held_out, test_share)
         if not len(train):
             rows = f"more than {window} rows" if window else "rows"
             raise found.error(f"expected {rows} with a value in the column {shown(found.target.name)}")
-        if num_outputs == 1 and targets.dtype == np.int32:
-            raise found.error(
-                f"{found.target.name}: expected two classes or more; all rows have the same one, or none: in CSV, "
-                "cells such as -, ? and NA are missing values, unless the column is in as_text"
-            )
+        _check_classes(found, targets, num_outputs)
         input_scale = target_scale = None
         if targets.dtype != np.int32:
             targets, target_scale = _regression_targets(targets, train, found, is_scaled=scale_target)
-        seen = [each for each in found.columns if (window if each is found.target else each is not found.group)]
-        seen = [each for each in seen if not each.is_left_out]
+        seen = _seen(found, has_window=bool(window))
         if text is None:
             inputs, input_scale = _inputs(found, seen, kept[np.sort(train)], is_scaled=standardize)
         else:
@@ -146,6 +138,27 @@ def _check_text(text: str | None, tokenizer: str | None, window: int | None, tak
         raise ValueError("tokenizer: expected a column to tokenize, such as `text: sentence`")
     if text is not None and (window is not None or text in taken):
         raise ValueError(f"text: expected a column that is not target, group or left out, and no window; got {text!r}")
+
+
+def _split(order: np.ndarray, is_held_out: np.ndarray, test_share: float) -> list[np.ndarray]:
+    """Return the rows to train on, and those to test with: the data's test split, or else the last ones."""
+    if is_held_out.any():
+        return [order[~is_held_out[order]], order[is_held_out[order]]]
+    return np.split(order, [len(order) - round(test_share * len(order))])
+
+
+def _check_classes(found: Table, targets: np.ndarray, num_outputs: int) -> None:
+    if num_outputs == 1 and targets.dtype == np.int32:
+        raise found.error(
+            f"{found.target.name}: expected two classes or more; all rows have the same one, or none: in CSV, "
+            "cells such as -, ? and NA are missing values, unless the column is in as_text"
+        )
+
+
+def _seen(found: Table, *, has_window: bool) -> list[Column]:
+    """Return the columns that the model sees; a window has the earlier targets."""
+    seen = [each for each in found.columns if (has_window if each is found.target else each is not found.group)]
+    return [each for each in seen if not each.is_left_out]
 
 
 def _record(found: Table, seen: Sequence[Column], num_rows: int) -> None:

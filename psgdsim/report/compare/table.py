@@ -244,7 +244,7 @@ def compare_runs(
 def _trade_offs(parts: Sequence[Sequence[Group]]) -> Iterator[str]:
     if any(is_trade_off(epsilon_of(group.runs[0]) for group in part) for part in parts):
         plot = for_caller("`psgdsim plot --x epsilon`", 'plot(x="epsilon")')
-        yield f"the settings spend different epsilons, so the first is not the best; see {plot}"
+        yield f"the settings spend different epsilons, so the first need not be the best; see {plot}"
 
 
 def _scaling(runs: Sequence[Run]) -> dict[str, Measure]:

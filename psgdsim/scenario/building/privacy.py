@@ -107,5 +107,5 @@ def _of_users(scenario: Scenario, task: Task) -> Iterator[str]:
     elif any(len(each) > 1 for each in groups):
         yield (
             "world_size: epsilon holds for a client as a whole, but not for one of several groups on it, which can "
-            f"move its update by twice the clip; {sum(map(len, groups)):,} clients have one each"
+            f"move its update by twice the clip; world_size: {sum(map(len, groups))} gives each its own"
         )

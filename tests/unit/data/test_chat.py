@@ -80,6 +80,17 @@ def test_ratings_that_are_not_used_are_named(tmp_path):
     assert "whatever the column label says" in report.warnings(data)[0]
 
 
+def test_a_row_with_a_history_still_needs_a_prompt(tmp_path):
+    rows = [{"history": '[["Hi", "Hello"]]', "instruction": each, "output": "Yes"} for each in ("Nod", "")]
+    assert chat(written(tmp_path / "a.jsonl", rows)).load(0).source.dropped == {"no prompt": 1}
+
+
+@pytest.mark.parametrize("cell", ["[]", '[["Hi", "Hello"]]'])
+def test_data_text_keeps_a_cell_that_only_looks_like_a_history(tmp_path, cell):
+    data = text(written(tmp_path / "a.jsonl", [{"c": cell}] * 2), len(cell), 0, "c").load(0)
+    assert read(data.train_inputs[0]) == cell
+
+
 def test_columns_that_are_not_used_are_named(tmp_path):
     row = {"id": 1, "question": "Why?", "history": "A fall in May", "answer": "So"}
     data = chat(written(tmp_path / "a.jsonl", [row])).load(0)
