@@ -10,7 +10,7 @@ import contextlib
 import json
 from collections.abc import Iterable, Iterator
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from combinations import LARGE, with_value
 from drawn_parts import schema_of
@@ -51,6 +51,7 @@ SITUATIONS: list[dict[str, Any]] = [
     {"topology": {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "1 us"}, "compute": FAST},  # within any timeout
     {"world_size": 8, "compute": {"kind": "fixed_slow_set", "time": "1 ms", "delay": "50 ms", "ranks": [1]}},
     *({"timed_as": LARGE, "world_size": size, **CRASH} for size in (4, 6, 12)),  # the loss of a group
+    {"timed_as": LARGE | {"parameters": 1_000_003}},  # a sparse message of several chunks
 ]
 VALUES: dict[str, list[Any]] = {
     "boolean": [False, True],
@@ -76,6 +77,12 @@ OF_SCENARIO: dict[str, list[Any]] = {
 THRESHOLDS = {"strategy.history", "strategy.max_lead", "strategy.max_staleness", "strategy.xi"}
 """Keys that decide only near a limit, which these short runs need not reach; their strategies' tests reach it."""
 
+OUT_OF_REACH = {
+    "strategy.local_state": "local_parameters",  # it then acts on running means
+    "strategy.quorum": "client_fraction",  # it then needs the loss of one of several drawn clients
+}
+"""Keys that, beside another one, act on something that these runs need not have."""
+
 
 def _values(field: dict[str, Any]) -> list[Any]:
     if "anyOf" in field:
@@ -90,19 +97,24 @@ def values_by_key(kind: str) -> dict[str, list[Any]]:
     return {f"strategy.{name}": _values(field) for name, field in fields.items()} | OF_SCENARIO
 
 
+class _Run(NamedTuple):
+    """All that a scenario's run comes to."""
+
+    results: str
+    warnings: list[str]
+    is_complete: bool
+
+
 @cache
-def _run(text: str) -> tuple[str, list[str]]:
-    """Return all that a scenario's run comes to, and its warnings."""
+def _run(text: str) -> _Run:
     experiment = build(from_dict(json.loads(text)))
     outcome = run_sim(experiment)
     results = [(each.digest, each.sent_nbytes, each.rows, len(each.events)) for each in outcome.reports]
-    return repr((outcome.time, outcome.error, results)), [
-        *warnings_before(experiment),
-        *warnings_after(experiment, outcome),
-    ]
+    warnings = [*warnings_before(experiment), *warnings_after(experiment, outcome)]
+    return _Run(repr((outcome.time, outcome.error, results)), warnings, outcome.error is None)
 
 
-def _runs(scenario: dict[str, Any], key: str, values: list[Any]) -> Iterator[tuple[str, list[str]]]:
+def _runs(scenario: dict[str, Any], key: str, values: list[Any]) -> Iterator[_Run]:
     """Yield the runs without a key and with each value that is accepted, and is not its default."""
     variants: dict[str, Scenario] = {}
     for changed in (with_value(scenario, key, value) for value in [None, *values]):
@@ -120,17 +132,18 @@ def is_ignored(settings: dict[str, Any], key: str, values: list[Any]) -> bool:
     """Return whether a key is accepted and ignored beside some settings, which have at least a strategy."""
     is_accepted = False
     for situation in SITUATIONS:
-        first = None
-        for results, warnings in _runs(PROBLEM | situation | settings, key, values):
-            if results != (first or results) or any(
-                line.startswith((f"{key}:", f"{key} has no effect")) for line in warnings
-            ):
+        runs: list[_Run] = []
+        for run in _runs(PROBLEM | situation | settings, key, values):
+            runs.append(run)
+            is_named = any(line.startswith((f"{key}:", f"{key} has no effect")) for line in run.warnings)
+            if is_named or run.results != runs[0].results:
                 return False
-            is_accepted, first = is_accepted or first is not None, results
+        is_accepted |= len(runs) > 1 and runs[0].is_complete  # a run may fail before the key matters
     return is_accepted
 
 
 def ignored_keys(settings: dict[str, Any], keys: Iterable[str]) -> list[str]:
     """Return those of some keys that are accepted and ignored beside a strategy and a codec."""
     values = values_by_key(settings["strategy"]["kind"])
-    return [key for key in keys if key not in THRESHOLDS and is_ignored(settings, key, values[key])]
+    untried = THRESHOLDS | {key for key, other in OUT_OF_REACH.items() if other in settings["strategy"]}
+    return [key for key in keys if key not in untried and is_ignored(settings, key, values[key])]
