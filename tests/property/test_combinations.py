@@ -309,8 +309,14 @@ def test_one_worker_keeps_every_law(tmp_path, monkeypatch, capsys):
     [
         ({"kind": "all_reduce", "bucket_size": "200 B"}, "strategy.chunk"),
         ({"kind": "all_reduce", "double_buffer": True}, "strategy.chunk"),
+        ({"kind": "all_reduce", "algorithm": "direct", "shard": {"group": 1}}, "strategy.chunk"),
+        (
+            {"kind": "diloco", "period": 4, "algorithm": "tree", "shard": {"group": 1}, "chunk": 200},
+            "strategy.channels",
+        ),
         ({"kind": "all_reduce", "on_peer_loss": "wait"}, "strategy.min_workers"),
         ({"kind": "all_reduce"}, "strategy.assignment"),
+        ({"kind": "decoupled_diloco", "period": 4, "max_lead": 1}, "strategy.period"),
         ({"kind": "d_psgd"}, "strategy.graph_seed"),
         ({"kind": "gradient_coding", "stragglers": 1, "code": "stochastic"}, "strategy.code_seed"),
         ({"kind": "demo", "chunk": 2}, "strategy.decay"),

@@ -16,9 +16,20 @@ def idle_keys(scenario: Scenario) -> Iterator[str]:
         field = parameters_model(strategy.part).model_fields.get(name)  # a user's strategy may wrap another
         if field is not None and strategy.parameters[name] != field.default:
             yield f"strategy.{name} has no effect {reason}"
+    yield from _of_rings(scenario)
     if not has_servers:
         given = {"server_rate": scenario.server_rate is not None, "hosts.servers": hosts.servers != "own"}
         yield from (f"{key} has no effect with {strategy.kind}, which has no server" for key in given if given[key])
     shares_hosts = hosts.ranks_per_host > 1 or (has_servers and hosts.servers == "beside")
     if hosts.loopback != Loopback() and not shares_hosts:
         yield "hosts.loopback has no effect with one rank per host: set hosts.ranks_per_host"
+
+
+def _of_rings(scenario: Scenario) -> Iterator[str]:
+    """Yield the keys of rings where there is none. Beside `shard`, any algorithm accepts them for its groups."""
+    parameters, shard = scenario.strategy.parameters, scenario.strategy.build().models.shard
+    if shard is None or shard.group_size(scenario.world_size) > 1 or parameters.get("replicas", 1) > 1:
+        return
+    if (algorithm := parameters.get("algorithm", "ring")) != "ring":
+        given = [key for key in ("chunk", "channels") if parameters.get(key) is not None]
+        yield from (f"strategy.{key} has no effect with algorithm {algorithm} and groups of one rank" for key in given)

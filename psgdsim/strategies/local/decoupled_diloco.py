@@ -21,7 +21,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Steps, Updates
+from psgdsim.strategies.capabilities import Needs, Steps, Updates
 from psgdsim.strategies.common.async_protocol import (
     CALL,
     CHANGE,
@@ -83,7 +83,7 @@ def decoupled_diloco(
 
     Args:
         period: local steps between two merges of a fragment, H; more if the network is too slow for that.
-        fragments: P.
+        fragments: P; H / P is rounded down to whole steps.
         quorum: number of workers that a merge needs, K; all remaining workers if fewer are left.
         grace: how long the server waits for further replies after K; null for half of the time remaining in H / P
             steps.
@@ -117,7 +117,9 @@ def decoupled_diloco(
         await _Syncer(node, task, plan, Workers(node, task, tolerated)).run()
 
     updates = Updates(is_encoded=False, fragments=fragments)
-    return driven_by_server(worker, server, check, tolerated, steps=Steps(period=period), updates=updates)
+    rounded = f"beyond {period - period % fragments} on the merges: period / fragments is rounded down to whole steps"
+    needs = Needs(idle_keys={"period": rounded} if period % fragments else {})
+    return driven_by_server(worker, server, check, tolerated, steps=Steps(period=period), updates=updates, needs=needs)
 
 
 @dataclass(frozen=True)
