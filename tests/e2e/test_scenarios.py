@@ -98,6 +98,7 @@ def test_scenario_runs(path: Path, tmp_path: Path) -> None:
     has_values = load(path).model.build().has_values
     files = FILES | ({"worker_evals.csv"} if load(path).evaluate.per_worker else set())
     files |= {"checkpoints"} if load(path).checkpoint else set()
+    files |= {"meaning.json"} if load(path).strategy.parameters.get("privacy") else set()
     assert {file.name for file in result.folder.iterdir()} == files - (set() if has_values else {"params.npz"})
     assert summary.keys() >= SUMMARY
     assert (summary["status"], summary["mode"], summary["steps"]) == ("completed", "sim", 2)
