@@ -314,6 +314,17 @@ def _without_personal_models(experiment: Experiment) -> str | None:
     return f"model.weights: the personal models of {folder} are not loaded; its local_parameters start untrained"
 
 
+def _rounded_period(experiment: Experiment) -> str | None:
+    """Warn that `decoupled_diloco` waits a whole number of steps between two fragments."""
+    if experiment.scenario.strategy.kind != "decoupled_diloco":
+        return None
+    period = experiment.scenario.strategy.parameters["period"]
+    num = min(experiment.strategy.updates.fragments, len(experiment.task.backward.leaf_nbytes))
+    if period % num == 0:
+        return None
+    return f"strategy.period: {period} is rounded down to {period - period % num}, a multiple of the {num} fragments"
+
+
 CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
     _names_almost_alike,
     _steps_by_hand,
@@ -334,6 +345,7 @@ CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
     _single_group,
     _divided_island,
     _without_personal_models,
+    _rounded_period,
 )
 """Checks before a run. Each returns a warning that names the key and the fix, or None."""
 

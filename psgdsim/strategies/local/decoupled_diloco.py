@@ -21,7 +21,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Needs, Steps, Updates
+from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.async_protocol import (
     CALL,
     CHANGE,
@@ -117,9 +117,7 @@ def decoupled_diloco(
         await _Syncer(node, task, plan, Workers(node, task, tolerated)).run()
 
     updates = Updates(is_encoded=False, fragments=fragments)
-    rounded = f"beyond {period - period % fragments} on the merges: period / fragments is rounded down to whole steps"
-    needs = Needs(idle_keys={"period": rounded} if period % fragments else {})
-    return driven_by_server(worker, server, check, tolerated, steps=Steps(period=period), updates=updates, needs=needs)
+    return driven_by_server(worker, server, check, tolerated, steps=Steps(period=period), updates=updates)
 
 
 @dataclass(frozen=True)
@@ -171,7 +169,10 @@ class _Learner:
     """The program of a worker."""
 
     def __init__(self, node: Node, task: Task, plan: _Plan) -> None:
-        self._node, self._task, self._plan, self._member = node, task, plan, Member(node)
+        self._node = node
+        self._task = task
+        self._plan = plan
+        self._member = Member(node)
         self._call: int | None = None  # the number of the merge that waits for this worker
 
     async def run(self) -> None:
@@ -213,7 +214,8 @@ class _Learner:
         """Send the requested fragment, once it has changed."""
         if self._call is None or not self._ages[fragment := self._call % self._own.num]:
             return
-        node, number, self._call = self._node, self._call, None
+        node = self._node
+        number, self._call = self._call, None
         change = await node.compute(DIFFERENCE, self._own[fragment], self._shared[fragment])
         encode = self._own.codings[fragment].encode, change, self._encoders[fragment], node.rank, number + 1
         payload, self._encoders[fragment] = await node.compute(*encode)
@@ -234,7 +236,10 @@ class _Syncer(Stateful):
     kept = saved_as(workers="_counts", model="_model", momenta="_momenta", number="_number", dropped="_dropped")
 
     def __init__(self, node: Node, task: Task, plan: _Plan, workers: Workers) -> None:
-        self._node, self._task, self._plan, self._workers = node, task, plan, workers
+        self._node = node
+        self._task = task
+        self._plan = plan
+        self._workers = workers
         self._counts = StepCounts(node, task, workers.ranks)
         self._number = self._dropped = 0
         self._steps: Counter[int] = Counter()  # by worker, since the last call
@@ -244,7 +249,9 @@ class _Syncer(Stateful):
 
     async def run(self) -> None:
         """Merge fragments until the run ends."""
-        node, task, plan, workers = self._node, self._task, self._plan, self._workers
+        node, task = self._node, self._task
+        plan = self._plan
+        workers = self._workers
         model = self._model = _Fragmented(task, (await node.compute(task.init, 0, None)).params, plan.fragments)
         self._momenta = [await plan.outer.start(node, model[fragment]) for fragment in range(model.num)]
         self._fresh = await model.codec_states(node)
@@ -268,8 +275,12 @@ class _Syncer(Stateful):
 
     async def _collect(self, gap: float) -> None:
         """Request a fragment, then wait for the quorum and the grace period. The next is due after `gap` steps."""
-        node, grace, begin = self._node, self._plan.grace, self._node.now
-        self._called, self._answers, self._steps = set(self._workers.joined), {}, Counter()
+        node = self._node
+        grace = self._plan.grace
+        begin = node.now
+        self._called = set(self._workers.joined)
+        self._answers = {}
+        self._steps = Counter()
         for worker in sorted(self._called):
             post(node, worker, CALL, self._number)
         while self._called and len(self._answers) < self._plan.quorum:
@@ -302,7 +313,9 @@ class _Syncer(Stateful):
 
     async def _take(self, worker: int, number: int, payload: Payload, steps: int, seconds: float) -> None:
         """Decode an update, even a late one, because the worker's codec state already counts it as sent."""
-        node, fragment, decoders = self._node, number % self._model.num, self._decoders[worker]
+        node = self._node
+        fragment = number % self._model.num
+        decoders = self._decoders[worker]
         decode = self._model.codings[fragment].decode, payload, decoders[fragment], self._model[fragment]
         change, decoders[fragment] = await node.compute(*decode)
         if number == self._number:

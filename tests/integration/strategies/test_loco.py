@@ -11,6 +11,8 @@ from loco_runs import NBYTES, SCENARIO, WORKERS, run
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.scenario import from_dict
+from psgdsim.scenario.experiment import build
+from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.strategies.local.async_diloco import Pace
 from psgdsim.strategies.local.chunked_top_k import TopOfChunks, pack_places, unpack_places
 
@@ -35,6 +37,14 @@ from psgdsim.strategies.local.chunked_top_k import TopOfChunks, pack_places, unp
 def test_what_does_not_fit_is_refused(kind, settings, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**SCENARIO, "strategy": {"kind": kind, **settings}, "codec": {"kind": "cast"}})
+
+
+@pytest.mark.parametrize(("hidden", "period", "used"), [([4], 4, 3), ([4], 6, None), ([], 4, None), ([], 3, 2)])
+def test_a_period_that_the_models_fragments_do_not_divide_is_named(hidden, period, used):
+    strategy = {"kind": "decoupled_diloco", "period": period, "fragments": 3}
+    experiment = build(from_dict({**SCENARIO, "model": {"kind": "mlp", "hidden": hidden}, "strategy": strategy}))
+    said = [line.split(",")[0] for line in warnings_before(experiment) if line.startswith("strategy.period")]
+    assert said == ([f"strategy.period: {period} is rounded down to {used}"] if used else [])
 
 
 @pytest.mark.parametrize(("rounded", "steps"), [(math.floor, [8, 8, 4, 2, 1]), (math.ceil, [8, 8, 4, 3, 1])])
