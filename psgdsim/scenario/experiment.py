@@ -27,12 +27,13 @@ from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
+from psgdsim.scenario.building.flops import compute_by_size
 from psgdsim.scenario.building.meaning import in_terms_of, meaning_of
 from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, inherited_meaning, load_data, partition_of
 from psgdsim.scenario.building.own_training import optimizer_of, own_training_lines
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
-from psgdsim.scenario.building.timed_as import LargeModel, compute_by_size, describe, describe_compression, large_model
+from psgdsim.scenario.building.timed_as import LargeModel, describe, describe_compression, large_model
 from psgdsim.scenario.checks import goals_of, measures_of
 from psgdsim.scenario.disturbances.changes import Change
 from psgdsim.scenario.disturbances.faults import Fault, with_faults

@@ -1,4 +1,4 @@
-"""Large models: the one whose clock a small model runs on (`timed_as`), and the time of a gradient by size."""
+"""The large model whose clock a small model runs on (`timed_as`)."""
 
 from __future__ import annotations
 
@@ -19,12 +19,6 @@ from psgdsim.scenario.codec_facts import has_rank, with_rank_times
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec, read_spec
-
-FLOPS_PER_TOKEN: Final = 6
-"""The operations of a gradient per parameter and token (Kaplan et al., arXiv 2001.08361, section 2.1)."""
-
-FLOPS_OF_ATTENTION: Final = 12
-"""Those of attention per block, unit of width and pair of tokens (Chowdhery et al., arXiv 2204.02311, appendix B)."""
 
 UNLIKE: Final = 3
 """A codec that compresses one model this many times more than the other gets a warning."""
@@ -127,45 +121,3 @@ def describe_compression(scenario: Scenario, task: Task, large: LargeModel) -> s
     if scenario.timed_as is not None and scenario.timed_as.scale_rank:
         return f"{line}; timed_as.scale_rank has no effect, because the codec has no parameter that its rank_key names"
     return line
-
-
-def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) -> tuple[Scenario, str | None]:
-    """Replace `compute: flops` by a constant where XLA cannot count, or tokens are given; say how it was found."""
-    compute = scenario.compute.build()
-    is_by_size = compute.tokens or compute.context or large or not task.model.facts.has_values
-    if compute.flop_rate is None or not is_by_size:
-        return scenario, None
-    rows = compute.rows or max(1, round(task.global_rows / scenario.world_size))
-    has_tokens = task.model.facts.is_language or task.model.facts.classifies_texts
-    tokens = compute.tokens or rows * (compute.context or (task.dataset.input_shape[0] if has_tokens else 1))
-    parameters = _num_parameters(task) if large is None else large.parameters
-    attention, of_attention = _attention(compute.context, parameters, task, large)
-    seconds = (FLOPS_PER_TOKEN * parameters + attention) * tokens / compute.flop_rate
-    constant = read_spec(FAMILIES["compute"], compute.as_constant(seconds, rows))
-    assumed = "" if compute.tokens else " (as in this scenario's batch; set compute.tokens)"
-    line = (
-        f"compute: a batch takes {seconds:.3g} s: {FLOPS_PER_TOKEN} operations for each of {parameters:,} parameters "
-        f"and {tokens:,} tokens{assumed}, {of_attention}, at {compute.flop_rate / 1e12:.3g} TFLOP/s"
-    )
-    return scenario.model_copy(update={"compute": constant}), line
-
-
-def _attention(context: int | None, parameters: int, task: Task, large: LargeModel | None) -> tuple[int, str]:
-    """Return the operations of attention per token, and the words for them."""
-    if context is None:
-        return 0, "without attention (set compute.context)"
-    given = task.model.facts.blocks if large is None else (large.layers, large.width)
-    layers, width = given or transformer_shape(parameters)
-    is_sized = large is not None or not task.model.facts.has_values
-    if is_sized and not 0.25 <= 12 * layers * width**2 / parameters <= 2:  # its layers are arrays, but not blocks
-        layers = max(1, round(parameters / (12 * width**2)))
-    operations = FLOPS_OF_ATTENTION * layers * width * context
-    share = operations / (FLOPS_PER_TOKEN * parameters)
-    fix = "; set its layers and width" if is_sized else ""
-    assumed = "" if (layers, width) == given else f" (assumed, as in a transformer of this size{fix})"
-    return operations, f"and {share:.0%} more for attention in {layers} blocks of width {width}{assumed}"
-
-
-def _num_parameters(task: Task) -> int:
-    frozen = 0 if task.model.setup.prepared is None else task.model.setup.prepared.num_frozen
-    return frozen + sum(int(leaf.size) for leaf in jax.tree.leaves(task.backward.shapes))
