@@ -265,6 +265,7 @@ class Facts:
         blocks: the number and the width of its transformer blocks, from which the cost of attention follows.
         of_optimizer: the keys of the scenario's `optimizer` that its own training code uses; None if it has no such
             code.
+        active_parameters: the number of parameters that each token uses, if not all.
     """
 
     expected_loss: Callable[[Params], jax.Array] | None = None
@@ -280,6 +281,7 @@ class Facts:
     classifies_texts: bool = False
     blocks: tuple[int, int] | None = None
     of_optimizer: tuple[str, ...] | None = None
+    active_parameters: int | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

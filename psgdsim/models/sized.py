@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.settings import Count
+from psgdsim.base.settings import Count, Section
 from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 
 Parameters = Annotated[int, Field(ge=1, le=10**13)]
 Dtype = Literal["float32", "bfloat16", "float16"]
 Layers = Annotated[int, Field(ge=1, le=10_000)]
+_Shape = Annotated[tuple[Parameters, ...], Field(strict=False, min_length=1)]
 
 CHUNK: Final = 64
 """Matrices of uneven sizes have a multiple of this many rows, so that `demo` can cut them into its square chunks."""
@@ -25,14 +27,31 @@ MIN_LAYERS: Final = 12
 """The blocks of GPT-2 small; they can be divided evenly into 2, 3, 4 or 6 fragments."""
 
 
+class Block(Section):
+    """The arrays of one part of a model, which FSDP gathers together."""
+
+    shapes: Annotated[tuple[_Shape, ...], Field(strict=False, min_length=1)] = Field(
+        description="the shape of each array; a matrix is [inputs, outputs]"
+    )
+    repeat: Layers = Field(default=1, description="the number of such blocks in a row")
+
+    @property
+    def parameters(self) -> int:
+        """The number of values in all repeats."""
+        return self.repeat * sum(map(math.prod, self.shapes))
+
+
 @register_model("sized")
 def sized(
     parameters: Parameters = 1_000_000_000,
     dtype: Dtype = "float32",
     layers: Layers = 1,
     width: Count | None = None,
+    *,
+    blocks: Sequence[Block] | None = None,
+    active_parameters: Parameters | None = None,
 ) -> Model:
-    """Simulate the time and the bytes of a model without its values; needs `data: {kind: none}`.
+    """Simulate the time and the bytes of a model without its values; it needs no `data` and no `optimizer`.
 
     Nothing is computed: the results contain no losses, accuracy or parameters, and the model takes no memory. It runs
     only in simulations, where `compute` sets the time of a gradient. It does not support codecs whose message size
@@ -44,27 +63,48 @@ def sized(
         layers: number of arrays, of sizes as equal as possible. It matters for `bucket_size` and for per-array codecs.
         width: makes each array a matrix with this many columns, as `demo`, `sparse_loco` and `power_sgd` expect; null
             for vectors. Parameters that do not fill the layers evenly form up to two further small arrays.
+        blocks: the real arrays in the order of their use, such as `[{shapes: [[768, 3072], [3072]], repeat: 12}]`, in
+            place of equal layers; `psgdsim estimate` writes them. `layers` and `width` then only count attention.
+        active_parameters: those that each token uses, for `flops`, as in a mixture of experts; null for all.
     """
-    if layers > parameters:
-        raise ValueError(f"layers: expected at most one per parameter, {parameters}; got {layers}")
-    if width is not None and parameters < layers * width:
-        raise ValueError(f"parameters: expected at least layers x width, {layers * width}; got {parameters}")
-    shapes = [(size,) for size in _split(parameters, layers)] if width is None else _matrices(parameters, layers, width)
+    if active_parameters is not None and active_parameters > parameters:
+        raise ValueError(f"active_parameters: expected at most parameters, {parameters}; got {active_parameters}")
+    shapes = _equal_layers(parameters, layers, width) if blocks is None else _of_blocks(parameters, blocks)
+
+    def zeros(shape: Any) -> Any:
+        return [zeros(each) for each in shape] if isinstance(shape, list) else jnp.zeros(shape, dtype)
 
     def init(_key: jax.Array, _input_shape: tuple[int, ...], _num_outputs: int) -> dict[str, Any]:
-        return {"layers": [jnp.zeros(shape, dtype) for shape in shapes]}
+        return {"layers": zeros(shapes)}
 
-    def use(params: jax.Array, inputs: jax.Array) -> jax.Array:
-        return inputs + params.sum(dtype="float32")
+    def use(params: Any, inputs: jax.Array) -> jax.Array:
+        return sum((array.sum(dtype="float32") for array in jax.tree.leaves(params)), inputs)
 
     stages = tuple(Stage(("layers", i), use) for i in range(len(shapes)))
-    return Model(
-        init,
-        compose(stages),
-        loss=lambda outputs, _targets: outputs,
-        stages=stages,
-        facts=Facts(has_values=False, targets="none", blocks=None if width is None else (layers, width)),
+    facts = Facts(
+        has_values=False,
+        targets="none",
+        blocks=None if width is None else (layers, width),
+        active_parameters=active_parameters,
     )
+    return Model(init, compose(stages), loss=lambda outputs, _targets: outputs, stages=stages, facts=facts)
+
+
+def _equal_layers(parameters: int, layers: int, width: int | None) -> list[tuple[int, ...]]:
+    if layers > parameters:
+        raise ValueError(f"layers: expected at most one per parameter, {parameters}; got {layers}")
+    if width is None:
+        return [(size,) for size in _split(parameters, layers)]
+    if parameters < layers * width:
+        raise ValueError(f"parameters: expected at least layers x width, {layers * width}; got {parameters}")
+    return _matrices(parameters, layers, width)
+
+
+def _of_blocks(parameters: int, blocks: Sequence[Block]) -> list[list[tuple[int, ...]]]:
+    total = sum(block.parameters for block in blocks)
+    if total != parameters:
+        raise ValueError(f"parameters: expected the number of values in blocks, {total}; got {parameters}")
+    return [list(block.shapes) for block in blocks for _ in range(block.repeat)]
 
 
 def _split(num: int, parts: int) -> list[int]:

@@ -293,14 +293,23 @@ class RealMode(Section):
 DEFAULT_OPTIMIZER: Final[dict[str, Any]] = {"kind": "sgd", "learning_rate": 0.001}
 """The `optimizer` of a scenario whose model brings its own; PyTorch has the same default learning rate."""
 
+WITHOUT_VALUES: Final[dict[str, Any]] = {
+    "data": {"kind": "none"},
+    "optimizer": {"kind": "adamw", "learning_rate": 0.001},
+}
+"""The defaults of a scenario whose model has no values; the optimizer sets only the memory."""
 
-def _with_optimizer(data: Any) -> Any:
-    """Complete the raw data of a scenario whose model brings its own optimizer."""
-    if not isinstance(data, Mapping) or "optimizer" in data:
+
+def _with_defaults_of_model(data: Any) -> Any:
+    """Complete the raw data of a scenario whose model brings its own optimizer, or has no values."""
+    if not isinstance(data, Mapping) or data.keys() >= WITHOUT_VALUES.keys():
         return data
     with contextlib.suppress(ValueError, PsgdsimError):  # the model's own field reports it
-        if read_spec(FAMILIES["models"], data.get("model")).build().facts.of_optimizer is not None:
-            return {**data, "optimizer": DEFAULT_OPTIMIZER}
+        facts = read_spec(FAMILIES["models"], data.get("model")).build().facts
+        if not facts.has_values:
+            return {**WITHOUT_VALUES, **data}
+        if facts.of_optimizer is not None:
+            return {"optimizer": DEFAULT_OPTIMIZER, **data}
     return data
 
 
@@ -477,7 +486,7 @@ class Scenario(Section):
     @model_validator(mode="before")
     @classmethod
     def _completed(cls, data: Any) -> Any:
-        return _with_optimizer(with_stand_ins(data))
+        return _with_defaults_of_model(with_stand_ins(data))
 
     @model_serializer(mode="wrap")
     def _as_written(self, write_all: SerializerFunctionWrapHandler) -> dict[str, Any]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Sequence, Sized
 from itertools import permutations
-from typing import Annotated, TypeVar
+from typing import Annotated, Final
 
 from pydantic import Field
 
@@ -14,18 +14,26 @@ from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_
 from psgdsim.topologies.wiring import Path, Wiring, capacity, room
 
 Count = Annotated[int, Field(ge=1, le=10_000)]
-Entry = TypeVar("Entry")
+_Matrix = Sequence[Sequence[float | None]]
+_Values = _Matrix | float | None
+_Links = dict[tuple[str, str], tuple[float, float]]
+"""The bandwidth and the latency of each link, by the switches at its ends."""
+
+MAX_SITES: Final = 100
+BACKBONE: Final = "backbone"
 
 
 @register_topology("wan")
 def wan(
-    sites: Annotated[Sequence[str], Field(min_length=1, max_length=100)],
+    sites: Annotated[Sequence[str], Field(min_length=1, max_length=MAX_SITES)] | Count,
     hosts_per_site: Count | Sequence[Count],
-    bandwidth: Sequence[Sequence[Bandwidth | None]],
-    latency: Sequence[Sequence[Duration | None]],
+    bandwidth: Sequence[Sequence[Bandwidth | None]] | Bandwidth | None,
+    latency: Sequence[Sequence[Duration | None]] | Duration,
     local_bandwidth: Bandwidth | None,
     local_latency: Duration,
     multicast: Multicast = "unicast",
+    *,
+    per_site: bool = False,
 ) -> TopologyPart:
     """Connect sites by a link between every two of them; each site is a star of hosts around a router.
 
@@ -33,30 +41,54 @@ def wan(
     relay is in the first site's router.
 
     Args:
-        sites: names of the sites.
+        sites: names of the sites, or their number.
         hosts_per_site: one number for all sites, or one per site.
-        bandwidth: matrix with the bandwidth from site i to site j in entry [i][j]; null for no limit. The diagonal is
-            ignored.
-        latency: matrix with the one-way latency from site i to site j in entry [i][j]. The diagonal is ignored.
+        bandwidth: that of all links between sites, or a matrix with the bandwidth from site i to site j in entry
+            [i][j]; null for no limit. The diagonal is ignored.
+        latency: the one-way latency between any two sites, or a matrix like that of `bandwidth`.
         local_bandwidth: bandwidth of each host's link, per direction; null for no limit.
         local_latency: one-way latency of each host's link.
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
+        per_site: whether each site has a single link, which its traffic with all other sites shares, as with access to
+            the internet. It needs one `bandwidth` and one `latency`.
     """
-    names = _names(sites)
+    names = _names([f"site{i}" for i in range(sites)] if isinstance(sites, int) else sites)
     counts = (hosts_per_site,) * len(names) if isinstance(hosts_per_site, int) else tuple(hosts_per_site)
     if len(counts) != len(names):
         raise ValueError(f"hosts_per_site: expected one number for each of {len(names)} sites; got {len(counts)}")
     num_hosts = room(sum(counts), "hosts_per_site")
-    rates, delays = _matrix("bandwidth", bandwidth, len(names)), _matrix("latency", latency, len(names))
-    links: dict[tuple[int, int], tuple[float, float]] = {}
-    for i, j in permutations(range(len(names)), 2):
+    links = (_to_backbone if per_site else _in_pairs)(names, bandwidth, latency)
+    local = (capacity(local_bandwidth, "local_bandwidth"), local_latency)
+    between = (BACKBONE,) if per_site else ()
+    return TopologyPart(lambda _: _wan(names, counts, links, between, local, multicast), multicast, num_hosts)
+
+
+def _router(site: str) -> str:
+    return f"{site}.router"
+
+
+def _in_pairs(sites: Sequence[str], bandwidth: _Values, latency: _Values) -> _Links:
+    """Return a link from each site to each other one."""
+    if len(sites) > MAX_SITES:
+        raise ValueError(f"sites: expected at most {MAX_SITES}, or per_site: true; got {len(sites)}")
+    rates = _matrix("bandwidth", bandwidth, len(sites))
+    delays = _matrix("latency", latency, len(sites))
+    links: _Links = {}
+    for i, j in permutations(range(len(sites)), 2):
         delay = delays[i][j]
         if delay is None:
-            raise ValueError(f"latency: expected a time from site {names[i]!r} to {names[j]!r}; got null")
-        links[i, j] = (capacity(rates[i][j], "bandwidth"), delay)
-    local = (capacity(local_bandwidth, "local_bandwidth"), local_latency)
-    return TopologyPart(lambda _num_hosts: _wan(names, counts, links, local, multicast), multicast, num_hosts)
+            raise ValueError(f"latency: expected a time from site {sites[i]!r} to {sites[j]!r}; got null")
+        links[_router(sites[i]), _router(sites[j])] = (capacity(rates[i][j]), delay)
+    return links
+
+
+def _to_backbone(sites: Sequence[str], bandwidth: _Values, latency: _Values) -> _Links:
+    """Return the links from each site to a switch between all, and back."""
+    if isinstance(bandwidth, Sized) or isinstance(latency, Sized) or latency is None:
+        raise ValueError("per_site: expected one bandwidth and one latency beside it; got a matrix")
+    link = (capacity(bandwidth), latency / 2)
+    return {ends: link for router in map(_router, sites) for ends in ((router, BACKBONE), (BACKBONE, router))}
 
 
 def _names(sites: Sequence[str]) -> tuple[str, ...]:
@@ -69,8 +101,10 @@ def _names(sites: Sequence[str]) -> tuple[str, ...]:
     return tuple(sites)
 
 
-def _matrix(name: str, rows: Sequence[Sequence[Entry]], size: int) -> Sequence[Sequence[Entry]]:
-    """Check that a matrix is `size` by `size`, and return it."""
+def _matrix(name: str, rows: _Values, size: int) -> _Matrix:
+    """Return a matrix of `size` by `size`; a single value fills it."""
+    if not isinstance(rows, Sized):
+        return [[rows] * size] * size
     lengths = [len(row) for row in rows]
     if lengths != [size] * size:
         raise ValueError(f"{name}: expected {size} rows of {size}, one for each site; got rows of {lengths}")
@@ -80,24 +114,28 @@ def _matrix(name: str, rows: Sequence[Sequence[Entry]], size: int) -> Sequence[S
 def _wan(
     sites: tuple[str, ...],
     counts: tuple[int, ...],
-    links: dict[tuple[int, int], tuple[float, float]],
+    links: _Links,
+    between: tuple[str, ...],
     local: tuple[float, float],
     multicast: Multicast,
 ) -> Topology:
-    """Return the network; `links` has (bandwidth, latency) by (from, to) site, and `local` those within a site."""
+    """Return the network; routes between sites pass the switches `between`, and `local` is each host's link."""
     hosts = tuple(f"{site}.host{i}" for site, count in zip(sites, counts, strict=True) for i in range(count))
-    routers = [f"{site}.router" for site in sites]
+    routers = [_router(site) for site in sites]
     home = [router for router, count in zip(routers, counts, strict=True) for _ in range(count)]
     wiring = Wiring()
     for host, router in zip(hosts, home, strict=True):
         wiring.join(host, router, *local)
-    for (i, j), (rate, delay) in links.items():
-        wiring.connect(routers[i], routers[j], rate, delay)
+    for ends, link in links.items():
+        wiring.connect(*ends, *link)
+
+    def across(first: str, last: str) -> Path:
+        return (first,) if first == last else (first, *between, last)
 
     def path(src: int, dst: int) -> Path:
-        return (hosts[src], *dict.fromkeys((home[src], home[dst])), hosts[dst])
+        return (hosts[src], *across(home[src], home[dst]), hosts[dst])
 
     def relay_path(host: int) -> Path:
-        return (hosts[host], *dict.fromkeys((home[host], routers[0])))
+        return (hosts[host], *across(home[host], routers[0]))
 
-    return wiring.topology(hosts, tuple(routers), path, multicast, relay_path)
+    return wiring.topology(hosts, (*routers, *between), path, multicast, relay_path)
