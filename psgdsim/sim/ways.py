@@ -38,9 +38,9 @@ class Way:
     purpose: str
     conditions: tuple[Condition, ...]
 
-    def applies(self, experiment: Experiment) -> bool:
-        """Return whether an experiment meets all conditions that are known before it runs."""
-        return all(each.holds(experiment) for each in self.conditions if each.holds is not None)
+    def applies(self, experiment: Experiment, *, but: Condition | None = None) -> bool:
+        """Return whether an experiment meets all conditions that are known before it runs, except `but`."""
+        return all(each.holds(experiment) for each in self.conditions if each.holds is not None and each is not but)
 
     def obstacle(self, experiment: Experiment) -> str:
         """Return the first scenario key that rules this way out; empty if no condition names one."""
@@ -139,7 +139,8 @@ FEW_STEPS: Final = 2_000
 """A small run keeps every message on its timeline up to this many steps of all workers together."""
 
 
-def _is_symmetric(experiment: Experiment) -> bool:
+def is_symmetric(experiment: Experiment) -> bool:
+    """Return whether all ranks are workers that make the same calls, in lock step."""
     strategy = experiment.strategy
     return isinstance(strategy.worker, Symmetric) and strategy.is_lock_step and not strategy.num_servers
 
@@ -167,6 +168,7 @@ def _repeats(experiment: Experiment) -> bool:
 
 # --- the table ----------------------------------------------------------------------------------------------------
 
+SIZED: Final = Condition("the model `sized`", lambda run: not run.task.model.facts.has_values and run.large is None)
 _OWN_CLOCK: Final = Condition("no `timed_as`", lambda run: run.large is None)
 _MAY_ROUND: Final = Condition("no `Models.is_bitwise`", lambda run: not run.strategy.models.is_bitwise)
 _STEADY_LINKS: Final = Condition("no `changes`, and no fault that cuts links", has_steady_links)
@@ -238,8 +240,8 @@ GROUP_CLOCK: Final = Way(
     "group clock",
     "runs the first worker's program for all, with their clocks as arrays, and prices each collective once",
     (
-        Condition("the model `sized`", lambda run: not run.task.model.facts.has_values and run.large is None),
-        Condition("a `Symmetric` program in lock step", _is_symmetric, "strategy"),
+        SIZED,
+        Condition("a `Symmetric` program in lock step", is_symmetric, "strategy"),
         Condition("`trace: full` is not written", _has_no_timeline, "trace: full"),
         Condition("no link is down for `real.heartbeat_timeout`"),
         Condition("with `fifo` or CPU time per message, a collective's messages meet in no queue"),

@@ -39,12 +39,12 @@ class Census:
 class Cluster:
     """The machines, links and faults of an experiment, and its records. `env` has the time of the slowest worker."""
 
-    def __init__(self, experiment: Experiment, on_estimate: OnEstimate) -> None:
+    def __init__(self, experiment: Experiment, on_estimate: OnEstimate, shapes: Shapes | None = None) -> None:
         num = experiment.world_size
         self.experiment = experiment
         self.on_estimate = on_estimate
         self.census = Census()
-        self.shapes = Shapes()
+        self.shapes = shapes or Shapes()
         self.env = Clock()
         self.topology = experiment.topology.build(num)
         self.links = Links(experiment, self.topology)

@@ -28,6 +28,7 @@ from psgdsim.sim.node.outcome import RUN_OUT
 from psgdsim.sim.ranks.coroutines import Running
 from psgdsim.sim.ranks.failure import Failure
 from psgdsim.sim.recovery.resuming import without_state
+from psgdsim.sim.values.shapes import Shapes
 
 FEW_IN_ALL_TO_ALL: Final = 64
 """Estimates of all-to-alls are the least accurate, so up to this many workers send their messages instead."""
@@ -52,11 +53,12 @@ class ArrayRun:
         journal: Journal | None = None,
         *,
         on_estimate: OnEstimate | None = None,
+        shapes: Shapes | None = None,
     ) -> None:
         self._experiment = experiment
         self._progress = progress
         self._journal = journal
-        self._cluster = Cluster(experiment, on_estimate or self._on_estimate)
+        self._cluster = Cluster(experiment, on_estimate or self._on_estimate, shapes)
         self.census = self._cluster.census
         self._has_estimates = False
         self._began = monotonic()

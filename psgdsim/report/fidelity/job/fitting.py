@@ -16,7 +16,7 @@ from psgdsim.report.fidelity.job.notes import notes
 from psgdsim.report.fidelity.job.result import FittedRow, StepFit
 from psgdsim.report.fidelity.job.solver import Solver
 from psgdsim.report.fidelity.job.steps import Steps, read_steps
-from psgdsim.report.fidelity.job.timing import UNDISTURBED, StepTimer, Values, as_written, overrides_of
+from psgdsim.report.fidelity.job.timing import UNDISTURBED, RowTimer, Values, as_written, overrides_of
 from psgdsim.report.fidelity.job.unknowns import Unknown
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import build
@@ -38,7 +38,7 @@ GAIN: Final = 3
 class _Fit:
     """The best values of one choice of unknowns."""
 
-    timer: StepTimer
+    timer: RowTimer
     rows: Mapping[int, float]
     solver: Solver
     values: Values
@@ -90,7 +90,7 @@ def fit_steps(source: Source, steps: Steps, *, overrides: Sequence[str] = (), le
     given = scenario.read(source, overrides)
     refuse_script(given)
     changes = [*overrides, *_with_stated_compute(given)]
-    timer = StepTimer(source, changes)
+    timer = RowTimer(source, changes)
     fit = _best(timer, rows, scenario.read(source, changes))
     fitted = [*changes, *overrides_of(fit.values)]
     written = as_written(source, fitted)
@@ -113,7 +113,7 @@ def _with_stated_compute(given: Scenario) -> list[str]:
     return [f"compute={write_flow({key: value for key, value in constant.items() if value is not None})}"]
 
 
-def _best(timer: StepTimer, rows: Mapping[int, float], resolved: Scenario) -> _Fit:
+def _best(timer: RowTimer, rows: Mapping[int, float], resolved: Scenario) -> _Fit:
     shortest = min(rows.values())
     compute, loopback = unknowns.compute_time(resolved, shortest), unknowns.loopback(resolved)
     links = [each for each in (unknowns.bandwidth(resolved), loopback) if each is not None]
@@ -132,7 +132,7 @@ def _best(timer: StepTimer, rows: Mapping[int, float], resolved: Scenario) -> _F
     return min((each for each in wider if each and each.beats(fit)), key=lambda each: each.error, default=fit)
 
 
-def _slowed(timer: StepTimer, rows: Mapping[int, float], values: Values, link: Unknown) -> dict[Unknown, float]:
+def _slowed(timer: RowTimer, rows: Mapping[int, float], values: Values, link: Unknown) -> dict[Unknown, float]:
     """Return a bandwidth that limits the largest row; nothing if none does. A hidden one would have no slope."""
     workers, pace = max(rows), max(link.start, link.small)
     at_first = timer(workers, {**values, link: pace})
@@ -143,13 +143,13 @@ def _slowed(timer: StepTimer, rows: Mapping[int, float], values: Values, link: U
     return {}
 
 
-def _solved(timer: StepTimer, rows: Mapping[int, float], start: Values, *, is_unique: bool = True) -> _Fit | None:
+def _solved(timer: RowTimer, rows: Mapping[int, float], start: Values, *, is_unique: bool = True) -> _Fit | None:
     solver = Solver(timer, start)
     values = solver.solve(rows, is_unique=is_unique)
     return None if values is None else _Fit(timer, rows, solver, values)
 
 
-def _one_unknown(timer: StepTimer, rows: Mapping[int, float], compute: Unknown, slow: Values) -> _Fit:
+def _one_unknown(timer: RowTimer, rows: Mapping[int, float], compute: Unknown, slow: Values) -> _Fit:
     """Fit the bandwidth if the scenario's compute time leaves time for the network, and otherwise the compute time."""
     fastest = {each: each.lowest for each in slow}
     has_room = bool(slow and compute.start) and all(timer(row, fastest) < rows[row] for row in rows)

@@ -1,0 +1,185 @@
+"""The time of a step in a long, undisturbed run, from a few steps without values."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import statistics
+import time
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from psgdsim.base.errors import Interrupted
+from psgdsim.base.per_rank import Parted
+from psgdsim.core.evaluation import Measures
+from psgdsim.core.stop_rules import Schedule
+from psgdsim.core.task import Task
+from psgdsim.core.trace import Outcome
+from psgdsim.scenario.experiment import MAX_FULL, Experiment, build, with_clock
+from psgdsim.scenario.schema import NO_EFFECT, TIME_KEYS, Scenario
+from psgdsim.sim import ways
+from psgdsim.sim.arrays.run import ESTIMATED, ArrayRun
+from psgdsim.sim.refusals import check_simulated
+from psgdsim.sim.run import run_sim
+from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.values.shapes import Shapes
+
+RANDOM_STEPS: Final = 32
+"""The least number of steps that are averaged if their times differ."""
+
+SETTLED: Final = 0.01
+SETTLING_ROUNDS: Final = 6
+"""The rounds that are averaged if the first two differ by more than the share `SETTLED`."""
+
+_UNDISTURBED: Final = {"faults": (), "changes": (), "checkpoint": None}
+_OF_TASK: Final = tuple(key for key in Scenario.model_fields if key not in TIME_KEYS | NO_EFFECT)
+
+
+class SteadyStep(NamedTuple):
+    """The mean step of a long run.
+
+    Attributes:
+        seconds: its time, with its share of the exchanges of a round [s].
+        utilisation: the share of that time in which a worker computes, in the mean over the workers.
+        is_estimate: whether the group clock has estimated a collective, as it does in a run.
+    """
+
+    seconds: float
+    utilisation: float
+    is_estimate: bool = False
+
+
+class _Window(NamedTuple):
+    """The steps between whose ends the time is taken, which span whole rounds, and the steps to simulate."""
+
+    first: int
+    last: int
+    num_steps: int
+
+
+class _Built(NamedTuple):
+    """What scenarios share that differ only in their clock; `task` is the one that takes the time."""
+
+    experiment: Experiment
+    task: Task
+    shapes: Shapes
+
+
+class StepTimer:
+    """Times scenarios, leaving out their faults, changes, checkpoints, evaluations and stop rules.
+
+    Scenarios that differ only in network and compute times (`TIME_KEYS`) are built and traced once. The timer keeps
+    each task, with its data, for as long as it lives.
+    """
+
+    def __init__(self) -> None:
+        self._built: list[_Built] = []
+
+    def __call__(self, scenario: Scenario) -> SteadyStep:
+        """Return the steady step of a scenario; it is trained for a few steps only if its times depend on values.
+
+        Raises:
+            PsgdsimError: the scenario cannot be built, or its run fails.
+        """
+        experiment, built = self._build(scenario)
+        window = _window(experiment)
+        outcome = _run(experiment, built, window)
+        if not _has_settled(experiment, outcome):
+            window = _window(experiment, SETTLING_ROUNDS)
+            outcome = _run(experiment, built, window)
+        seconds = _seconds(experiment, outcome, window)
+        return SteadyStep(seconds, _utilisation(experiment, outcome, seconds), ESTIMATED in outcome.warnings)
+
+    def experiment(self, scenario: Scenario) -> Experiment:
+        """Return the experiment that is timed, for its memory and assumptions, without building it twice."""
+        return self._build(scenario)[0]
+
+    def _build(self, given: Scenario) -> tuple[Experiment, _Built]:
+        scenario = given.model_copy(update=_UNDISTURBED)
+        for built in self._built:
+            if all(getattr(scenario, key) == getattr(built.experiment.scenario, key) for key in _OF_TASK):
+                return with_clock(built.experiment, scenario, time.perf_counter), built
+        experiment = build(scenario, time.perf_counter)
+        # Metrics take no time, but a program that computes some would need values. Tasks share only the kernels of
+        # their origin, so this one becomes an origin, and needs the data to deal its own blocks.
+        task = replace(experiment.clock_task, measures=Measures(), dataset=experiment.task.dataset, origin=None)
+        self._built.append(_Built(experiment, task, Shapes()))
+        return experiment, self._built[-1]
+
+
+def _window(experiment: Experiment, rounds: int = 1) -> _Window:
+    strategy = experiment.strategy
+    period = strategy.steps.period
+    length = rounds * period if _is_regular(experiment) else period * math.ceil(RANDOM_STEPS / period)
+    if strategy.steps.repeats_from is None:
+        # The first round fills the pipeline, and the last step waits for all that is in flight.
+        first = period * math.ceil(rounds / 2)
+        return _Window(first, first + length, first + length + 1)
+    first = strategy.steps.repeats_from - 1
+    tcp = experiment.scenario.network.tcp_model
+    if tcp is not None and tcp.slow_start:  # the first round opens the windows
+        first += period
+    return _Window(first, first + length, first + length)
+
+
+def _has_settled(experiment: Experiment, outcome: Outcome) -> bool:
+    """Return whether the first two rounds of a pipeline end alike; exchanges that overlap each other need more."""
+    steps = experiment.strategy.steps
+    if steps.repeats_from is not None or not _is_regular(experiment):
+        return True
+    ends = [0.0, *(row["time"] for row in outcome.reports[experiment.counting_ranks[0]].rows)]
+    rounds = [after - before for before, after in zip(ends, ends[steps.period : 2 * steps.period + 1], strict=False)]
+    return all(math.isclose(each, rounds[-1], rel_tol=SETTLED) for each in rounds[(steps.period + 2) // 3 :])
+
+
+def _is_regular(experiment: Experiment) -> bool:
+    return experiment.compute.is_steady and experiment.strategy.is_lock_step
+
+
+def _run(experiment: Experiment, built: _Built, window: _Window) -> Outcome:
+    of_clock = replace(experiment, task=built.task, large=None)
+    outcome = _without_values(_shortened(of_clock, window), built.shapes)
+    if experiment.task.model.facts.has_values and not isinstance(outcome.error, Interrupted | None):
+        outcome = run_sim(_shortened(experiment, window))
+    if outcome.error is not None:
+        raise outcome.error
+    return outcome
+
+
+def _shortened(experiment: Experiment, window: _Window) -> Experiment:
+    """Return the experiment for the steps of a window, without evaluations or a timeline."""
+    # The rows of many workers take longer than their simulation; in lock step, the first one keeps the pace of all.
+    is_many = experiment.world_size > MAX_FULL and ways.is_symmetric(experiment)
+    scenario = experiment.scenario.model_copy(update={"trace": "off" if is_many else "steps"})
+    schedule = Schedule(experiment.task.schedule.steps_per_epoch, window.num_steps)
+    return replace(experiment, scenario=scenario, task=experiment.task.derived(schedule=schedule))
+
+
+def _without_values(experiment: Experiment, shapes: Shapes) -> Outcome:
+    check_simulated(experiment)
+    if ways.GROUP_CLOCK.applies(experiment, but=ways.SIZED):
+        with contextlib.suppress(Parted):
+            return ArrayRun(experiment, shapes=shapes).run(keeps_series=False)
+    simulation = Simulation(experiment, values=shapes)
+    simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
+    return simulation.run()
+
+
+def _seconds(experiment: Experiment, outcome: Outcome, window: _Window) -> float:
+    """Return the mean time of a step in the window; that of all steps if a program has no rows at its ends."""
+    spans = []
+    for rank in experiment.counting_ranks:
+        ends = {0: 0.0} | {row["step"]: row["time"] for row in outcome.reports[rank].rows}
+        if window.first in ends and window.last in ends:
+            spans.append((ends[window.first], ends[window.last]))
+    if not spans:
+        return outcome.time / experiment.num_steps(outcome.rows)
+    start, end = map(max, zip(*spans, strict=True))
+    return float(end - start) / (window.last - window.first)
+
+
+def _utilisation(experiment: Experiment, outcome: Outcome, seconds: float) -> float:
+    workers = outcome.reports[: experiment.world_size]
+    computing = statistics.fmean(report.seconds["compute"] for report in workers)
+    whole = seconds * experiment.num_steps(outcome.rows) if experiment.strategy.is_lock_step else outcome.time
+    return min(1.0, computing / whole) if whole else 0.0
