@@ -32,11 +32,13 @@ class Backward:
 
     Args:
         train_rows: returns the training inputs and targets in the form that the kernels use.
+        accumulation: the number of micro-batches; gradients are `ready` only in the backward pass of the last one.
     """
 
     model: Model
     dataset: Dataset
     train_rows: Callable[[], tuple[Any, Any]]
+    accumulation: int = 1
 
     @property
     def has_stages(self) -> bool:
@@ -185,11 +187,16 @@ class Backward:
         traced = jax.make_jaxpr(self.model.train_loss)(self.shapes, *batch)
         return multiplications(traced.jaxpr, [leaf.size for leaf in jax.tree.leaves(self.shapes)])
 
+    @property
+    def early_share(self) -> float:
+        """The share of a gradient's time that passes before its last backward pass."""
+        return (self.accumulation - 1 + FORWARD_SHARE) / self.accumulation
+
     def ready(self, leaves: tuple[int, ...]) -> Kernel:
-        """Return `(gradient) -> (gradient,)`, which takes these leaves' share of the time of the backward pass."""
+        """Return `(gradient) -> (gradient,)`, which takes these leaves' share of the time of the last backward pass."""
         if leaves not in self._ready:
             work = self.leaf_work
-            share = (1 - FORWARD_SHARE) * (sum(work[i] for i in leaves) / (sum(work.values()) or 1))
+            share = (1 - self.early_share) * (sum(work[i] for i in leaves) / (sum(work.values()) or 1))
             self._ready[leaves] = Kernel(
                 f"back {len(self._ready)}",
                 lambda gradient: (gradient,),

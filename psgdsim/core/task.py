@@ -23,7 +23,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.codecs.oriented import for_layout
 from psgdsim.compat.arguments import with_last_ended
 from psgdsim.core.accumulation import accumulating
-from psgdsim.core.backward import FORWARD_SHARE, Backward
+from psgdsim.core.backward import Backward
 from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
 from psgdsim.core.direct import direct_gradient
 from psgdsim.core.evaluation import Evaluator, Measures
@@ -261,8 +261,9 @@ class Task:
 
     @_shared
     def early_gradients(self) -> Kernel:
-        """`gradients` in the simulated time of the forward pass; the kernels of `Backward.ready` take the rest."""
-        return replace(self.gradients, share=lambda *_: FORWARD_SHARE)
+        """`gradients` in the simulated time before the last backward pass, which `Backward.ready` takes."""
+        share = self.backward.early_share
+        return replace(self.gradients, share=lambda *_: share)
 
     def training_kernel(
         self,
@@ -334,7 +335,7 @@ class Task:
     @_shared
     def backward(self) -> Backward:
         """The backward pass of one block, split into several kernels."""
-        return Backward(self.model, self.dataset, lambda: self._train_rows)
+        return Backward(self.model, self.dataset, lambda: self._train_rows, self.accumulation)
 
     @_shared
     def apply(self) -> Kernel:

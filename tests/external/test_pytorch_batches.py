@@ -66,6 +66,13 @@ def test_local_sgd_accumulates_as_a_plain_loop(torch, modules, dense, tmp_path):
     assert result.params["state/norm.num_batches_tracked"] == 9
 
 
+def test_buckets_accumulate_as_a_plain_loop(torch, modules, dense, tmp_path):
+    scenario = dense | {"batch_size": 14, "strategy": BUCKETS | {"accumulation": 3}}
+    task, result = build(from_dict(scenario)).task, psgdsim.run(scenario, out=tmp_path / "run")
+    models = [trained(torch, modules, task, [task.blocks(2).ids(1, rank)], 3) for rank in range(2)]
+    assert_is_mean(result.params, models, [1, 1])
+
+
 @pytest.mark.parametrize(("batch_size", "drop_last", "accumulation"), [(359, True, 1), (100, True, 3), (100, False, 3)])
 def test_fedavg_has_the_batches_of_a_data_loader(torch, modules, dense, tmp_path, batch_size, drop_last, accumulation):
     strategy = FEDAVG | {"drop_last": drop_last, "accumulation": accumulation}

@@ -56,7 +56,8 @@ def all_reduce(
     With `bucket_size`, communication overlaps with the backward pass. A third of the compute time goes to the forward
     pass; the rest is divided among the model's stages by their number of multiplications, from the last stage to the
     first. The sum of a bucket starts once its layers are done and the previous sum has finished. A codec keeps a
-    separate state for each bucket.
+    separate state for each bucket. With `accumulation`, only the backward pass of the last micro-batch overlaps, as
+    with `no_sync` in PyTorch's DDP.
 
     With `double_buffer`, a step takes the longer of computing and summing, and gradients are applied one step late:
     w_{t+1} = w_t - eta g(w_{t-1}). The first step has no gradient to apply, so T steps make T - 1 updates; `staleness`
@@ -70,9 +71,9 @@ def all_reduce(
 
     Note:
         With `bucket_size`, the backward pass of a stage computes the stage's activations again from its inputs, but no
-        matrix product twice. A PyTorch module, and any model with dropout, state or augmentation, computes its gradient
-        in one call. The simulated clock then releases its arrays in reverse order of use, or of registration as in
-        PyTorch's DDP; real mode sends the same buckets after that call, without overlap.
+        matrix product twice. A PyTorch module, and any model with dropout, state, augmentation or `accumulation`,
+        computes its gradient in one call. The simulated clock then releases its arrays in reverse order of use, or of
+        registration as in PyTorch's DDP; real mode sends the same buckets after that call, without overlap.
 
     Args:
         algorithm: `auto`, `ring` if the codec's payloads can be summed and `broadcast` otherwise; the run's
@@ -163,10 +164,10 @@ class _Plan:
         if self.sharding is not None:
             num_groups = self._check_shard(self.sharding, world_size, codec)
         self.reducer.check(num_groups, codec)
-        exclusive = {"redundancy": self.redundancy, "accumulation": self.accumulation, "bucket_size": self.bucket_size}
-        used = [name for name, value in exclusive.items() if value not in (1, None)]
-        if len(used) > 1:
-            raise ValueError(f"{used[1]}: expected at most one of {', '.join(exclusive)}; got {' and '.join(used)}")
+        if self.redundancy > 1 and self.accumulation > 1:
+            raise ValueError(f"accumulation: expected 1 with redundancy; got {self.accumulation}")
+        if self.redundancy > 1 and self.bucket_size is not None:
+            raise ValueError(f"redundancy: expected 1 with bucket_size; got {self.redundancy}")
         if self.double_buffer and self.bucket_size is not None:
             raise ValueError("double_buffer: expected false with bucket_size; got true")
         if self.bucket_size is not None:

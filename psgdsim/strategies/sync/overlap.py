@@ -124,8 +124,8 @@ class DoubleBuffer(MeanGradient):
 class Buckets(MeanGradient):
     """Averages the gradient in buckets of layers. Later layers are in flight while earlier ones are computed.
 
-    Buckets are added up one after the other, in the order in which backpropagation fills them. A model without stages
-    computes its gradient in one call; only a simulated or emulated clock then spreads the buckets over its time.
+    Buckets are added up one after the other, in the order in which backpropagation fills them. Without stages, or in
+    micro-batches, a gradient takes one call; only a simulated or emulated clock then spreads the buckets over its time.
     """
 
     kept = saved_as(channels="_channels")

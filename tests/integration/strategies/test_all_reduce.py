@@ -54,9 +54,9 @@ def test_all_algorithms_train_the_same_model(algorithm, tiny, tmp_path):
         (
             {"accumulation": 2, "redundancy": 2},
             "strategy.accumulation",
-            "expected at most one of redundancy, accumulation, bucket_size; got redundancy and accumulation",
+            "expected 1 with redundancy; got 2",
         ),
-        ({"bucket_size": "1 KiB", "accumulation": 2}, "strategy.bucket_size", "got accumulation and bucket_size"),
+        ({"bucket_size": "1 KiB", "redundancy": 2}, "strategy.redundancy", "expected 1 with bucket_size; got 2"),
         ({"bucket_size": "0 B"}, "strategy.bucket_size", "expected more than 0; got '0 B'"),
         ({"bucket_size": 1024}, "strategy.bucket_size", "expected a size with its unit, such as '25 MiB'"),
         (
