@@ -65,7 +65,8 @@ class Shard(Settings):
     """The division of a model among neighbouring ranks, as in ZeRO, FSDP and HSDP."""
 
     stage: Annotated[
-        Literal[2, 3], Field(description="2 divides gradients and optimizer state; 3 also the parameters")
+        Literal[1, 2, 3],
+        Field(description="1 divides the optimizer state; 2 also the gradients; 3 also the parameters"),
     ] = 3
     group: Annotated[Count | None, Field(description="the ranks that share one model; null for all")] = None
 

@@ -50,7 +50,7 @@ def sent(result: Any) -> float:
     return pytest.approx(result.summary["bytes"]["sent"][0] / NBYTES, rel=1e-3)
 
 
-@pytest.mark.parametrize(("stage", "volume"), [(2, 2), (3, 3)])
+@pytest.mark.parametrize(("stage", "volume"), [(1, 2), (2, 2), (3, 3)])
 def test_zero_sends_as_much_as_all_reduce_or_half_as_much_again(stage, volume, run):
     """Rajbhandari et al., arXiv 1910.02054, section 7.2; a rank sends all parts of each pass but its own."""
     result = run(strategy=all_reduce(stage))
@@ -58,8 +58,8 @@ def test_zero_sends_as_much_as_all_reduce_or_half_as_much_again(stage, volume, r
     assert result.summary["time_s"] == pytest.approx(volume * 7 / 8 * NBYTES / BYTES_PER_S, rel=1e-3)
 
 
-@pytest.mark.parametrize(("stage", "volume"), [(2, 1 + 2), (3, 2 * 3)])
-def test_micro_batches_are_scattered_one_by_one_and_leave_the_group_once(stage, volume, run):
+@pytest.mark.parametrize(("stage", "volume"), [(1, 2), (2, 1 + 2), (3, 2 * 3)])
+def test_micro_batches_are_scattered_from_stage_2_on_and_leave_the_group_once(stage, volume, run):
     assert sent(run(strategy=all_reduce(stage, 4, accumulation=2))) == volume * 3 / 4 + 1 / 4
 
 
@@ -132,7 +132,7 @@ def test_timed_as_has_the_clock_of_sized_and_the_values_of_no_shards(strategy, p
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"strategy": all_reduce(1)}, "strategy.shard.stage"),
+        ({"strategy": all_reduce(4)}, "strategy.shard.stage"),
         ({"strategy": all_reduce(3, 3)}, r"shard.group: expected a divisor of world_size \(8\); got 3"),
         ({"strategy": all_reduce(3, bucket_size="1 MiB")}, "bucket_size: expected none beside shard"),
         ({"strategy": all_reduce(3, on_peer_loss="drop")}, "on_peer_loss: expected fail, or a shard.group"),

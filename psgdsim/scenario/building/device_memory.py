@@ -37,10 +37,14 @@ def device_memory(task: Task, shard: Shard | None, world_size: int) -> DeviceMem
     if (prepared := task.model.setup.prepared) is not None:
         parameters += prepared.num_frozen * min(leaf.dtype.itemsize for leaf in trained)
     optimizer = sum(map(in_float32, masters(state) + moments(state)))
-    num = 1 if shard is None else shard.group_size(world_size)
-    if shard is not None and shard.stage == 3:
-        parameters = _part(parameters, num)
-    return DeviceMemory(parameters, _part(gradients, num), _part(optimizer, num))
+    if shard is None:
+        return DeviceMemory(parameters, gradients, optimizer)
+    num = shard.group_size(world_size)
+    return DeviceMemory(
+        _part(parameters, num) if shard.stage == 3 else parameters,
+        _part(gradients, num) if shard.stage >= 2 else gradients,
+        _part(optimizer, num),
+    )
 
 
 def state_nbytes(state: PyTree) -> int:

@@ -1,6 +1,6 @@
 """The time and the traffic of a gradient whose model is divided among a group of ranks, for a model without values.
 
-Each array is one unit, as a block is in FSDP. A unit's parameters are gathered while the unit before it is computed:
+A unit is a part of the model, as a block is in FSDP. Its parameters are gathered while the unit before it is computed:
 in the forward pass, and with stage 3 again in the backward pass. Its gradient is then reduce-scattered within the
 group, and each shard is averaged with those of other groups. A group performs one collective at a time.
 
@@ -12,13 +12,12 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params
-from psgdsim.core.backward import FORWARD_SHARE
 from psgdsim.core.collectives.base import Group
 from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Job, Kernel, Node
@@ -30,6 +29,7 @@ from psgdsim.strategies.common.ops import placeholder
 from psgdsim.strategies.common.summable_payloads import Coder
 from psgdsim.strategies.sync.means import MeanGradient
 from psgdsim.strategies.sync.overlap import Channel
+from psgdsim.strategies.sync.shard_units import Unit, passes, shards_kernel, units_of
 
 
 @dataclass(frozen=True)
@@ -59,7 +59,7 @@ class Sharding:
         """Return the result of `Task.init`, for one shard of each array if the model is divided."""
         state: TrainState = await node.compute(task.init, *arguments)
         if self.divides(task):
-            shards = await node.compute(_SHARDS, state.params, self.shard.group_size(node.world_size))
+            shards = await node.compute(shards_kernel(task), state.params, self.shard.group_size(node.world_size))
             state = await node.compute(task.start, shards)
         return state
 
@@ -70,15 +70,6 @@ class Sharding:
         if self.divides(task):
             return _ShardedMean(node, task, reducer, self)
         return whole(node, task)
-
-
-class _Work(NamedTuple):
-    """One unit's part of a pass through the model."""
-
-    is_back: bool
-    unit: int
-    share: float
-    needs_gather: bool
 
 
 class ShardedGradient:
@@ -96,63 +87,50 @@ class ShardedGradient:
         self, node: Node, task: Task, sharding: Sharding, peers: range, coder: Callable[[Node], Coder]
     ) -> None:
         self._node = node
-        self._task = task
         self._stage = sharding.shard.stage
         group = sharding.shard.group_size(node.world_size)
         first = node.rank - node.rank % group
         self._group = Group(node, range(first, first + group))
         self._chunk = sharding.chunk or math.inf
-        self._leaves = jax.tree.leaves(task.backward.shapes)
-        prepared = task.model.setup.prepared
-        self._frozen = 0 if prepared is None else prepared.num_frozen // len(self._leaves)  # per unit
+        self._units = units_of(task)
         self._channels: list[Channel] = []  # by unit; none if there is only one group
         if len(peers) > 1:
             between = Members(node, peers)
-            self._channels = [Channel(between, coder(between), f"shard {unit}") for unit in range(len(self._leaves))]
-        self._plan = list(self._passes())
+            self._channels = [Channel(between, coder(between), f"shard {i}") for i in range(len(self._units))]
+        self._plan = list(passes(self._units, self._stage, task.accumulation))
         self._queued: Job | None = None
-
-    def _passes(self) -> Iterator[_Work]:
-        """Yield the forward and the backward pass of each micro-batch, unit by unit."""
-        sizes = [leaf.size + self._frozen for leaf in self._leaves]
-        num = self._task.accumulation
-        shares = list(enumerate(size / (num * sum(sizes)) for size in sizes))
-        # Stage 2 keeps the parameters once they are gathered; stage 3 frees them after each use.
-        is_freed = self._stage == 3
-        for i in range(num):
-            for unit, share in shares:
-                yield _Work(False, unit, FORWARD_SHARE * share, is_freed or i == 0)
-            for unit, share in reversed(shares):
-                yield _Work(True, unit, (1 - FORWARD_SHARE) * share, is_freed)
 
     async def start(self, shards: Params) -> None:
         """Make the vectors that stand for the units, and initialize the codec states."""
         node = self._node
-        frozen = self._frozen if self._stage == 3 else 0  # otherwise each rank has all frozen parameters
-        self._gradients = [await node.compute(_VECTOR, leaf.size, leaf.dtype.name) for leaf in self._leaves]
-        self._params = [await node.compute(_VECTOR, leaf.size + frozen, leaf.dtype.name) for leaf in self._leaves]
-        for channel, shard in zip(self._channels, jax.tree.leaves(shards), strict=False):
-            await channel.start([shard])
+        self._gradients = [await node.compute(_VECTOR, unit.trained, unit.dtype) for unit in self._units]
+        self._params = [await node.compute(_VECTOR, self._num_gathered(unit), unit.dtype) for unit in self._units]
+        leaves = jax.tree.leaves(shards)
+        for channel, unit in zip(self._channels, self._units, strict=False):
+            await channel.start(unit.own(leaves))
+
+    def _num_gathered(self, unit: Unit) -> int:
+        """Return the length of a unit's all-gather; below stage 3, each rank has all frozen parameters."""
+        return unit.trained + (unit.frozen if self._stage == 3 else 0)
 
     async def __call__(self, shards: Params, ids: Array, step: int) -> tuple[Array, Params]:
         """Return a loss and a gradient without values."""
         node = self._node
         leaves = jax.tree.leaves(shards)
-        last_backward = len(self._plan) - len(leaves)
+        last_backward = len(self._plan) - len(self._units)
         loss = await node.compute(_BEGIN, ids)
         gathering = self._gather(0, step)
         averaging = None
         for i, work in enumerate(self._plan):
             await _after(gathering)
             gathering = self._gather(i + 1, step)
-            direction = "back" if work.is_back else "forward"
-            await node.compute(_part(f"{direction} {work.unit}"), work.share)
-            if not work.is_back:
+            await node.compute(_part(work.name), work.share)
+            if (unit := work.scattered) is None:
                 continue
-            scattering = self._queue(self._gradients[work.unit], f"scatter {step}.{i}")
+            scattering = self._queue(self._gradients[unit], f"scatter {step}.{i}")
             if self._channels and i >= last_backward:  # only the last micro-batch leaves the group
-                channel = self._channels[work.unit]
-                await channel.begin([leaves[work.unit]], step, node.spawn(_after(scattering, averaging)))
+                channel = self._channels[unit]
+                await channel.begin(self._units[unit].own(leaves), step, node.spawn(_after(scattering, averaging)))
                 averaging = channel.job
         await _after(self._queued)
         for channel in reversed(self._channels):
@@ -160,9 +138,9 @@ class ShardedGradient:
         return loss, shards
 
     def _gather(self, i: int, step: int) -> Job | None:
-        if i == len(self._plan) or not self._plan[i].needs_gather:
+        if i == len(self._plan) or (unit := self._plan[i].gathered) is None:
             return None
-        return self._queue(self._params[self._plan[i].unit], f"gather {step}.{i}")
+        return self._queue(self._params[unit], f"gather {step}.{i}")
 
     def _queue(self, vector: Array, tag: str) -> Job:
         """Pass a vector once around the group's ring, after the collectives that were queued before."""
@@ -206,10 +184,6 @@ async def _after(*jobs: Job | None) -> None:
             await job.wait()
 
 
-def _shards(params: Params, group: int) -> Params:
-    return jax.tree.map(lambda leaf: leaf[: -(-len(leaf) // group)], params)
-
-
 def _vector(size: int, dtype: str) -> Array:
     return jnp.zeros(size, dtype)
 
@@ -220,7 +194,6 @@ def _part(name: str) -> Kernel:
     return replace(placeholder(name), kind="gradient", rows=lambda _: 0, share=float, continues=True)
 
 
-_SHARDS: Final = Kernel("shards", _shards)
 _VECTOR: Final = Kernel("zeros", _vector)
 _BEGIN: Final = Kernel("gradients", lambda _ids: jnp.zeros(()), "gradient", len, share=lambda _ids: 0.0)
 """Draws the time of the whole gradient, of which each `_part` takes its share."""

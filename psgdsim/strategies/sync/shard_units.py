@@ -1,0 +1,103 @@
+"""The units in which a sharded model is gathered and reduce-scattered, and the order of a step's work on them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from psgdsim.base.lazy import jax
+from psgdsim.base.types import Array, Params
+from psgdsim.core.backward import FORWARD_SHARE
+from psgdsim.core.node import Kernel
+from psgdsim.core.task import Task
+
+
+class Unit(NamedTuple):
+    """The arrays of one collective: their indices among the model's leaves, and their numbers of parameters."""
+
+    leaves: tuple[int, ...]
+    trained: int
+    frozen: int
+    dtype: str
+
+    def own(self, leaves: Sequence[Array]) -> list[Array]:
+        """Return its arrays among those of the model."""
+        return [leaves[i] for i in self.leaves]
+
+
+class Work(NamedTuple):
+    """A share of a gradient's time, with the unit that is gathered before it and the one reduce-scattered after it."""
+
+    name: str
+    share: float
+    gathered: int | None = None
+    scattered: int | None = None
+
+
+def leaves_of_units(task: Task) -> list[tuple[int, ...]]:
+    """Return the leaves of each stage. A model with frozen parameters has no stages, and a unit per trained array."""
+    if task.model.stages:
+        return [leaves for leaves in task.backward.leaves if leaves]
+    return [(i,) for i in range(len(task.backward.leaf_nbytes))]
+
+
+def units_of(task: Task) -> list[Unit]:
+    """Return a model's units from inputs to outputs, each with an equal share of the frozen parameters."""
+    shapes = jax.tree.leaves(task.backward.shapes)
+    units = leaves_of_units(task)
+    prepared = task.model.setup.prepared
+    frozen = 0 if prepared is None else prepared.num_frozen // len(units)
+    return [Unit(leaves, sum(shapes[i].size for i in leaves), frozen, shapes[leaves[0]].dtype.name) for leaves in units]
+
+
+def passes(units: Sequence[Unit], stage: int, accumulation: int) -> Iterator[Work]:
+    """Yield the forward and the backward pass of each micro-batch, unit by unit, for a stage of ZeRO."""
+    sizes = [unit.trained + unit.frozen for unit in units]
+    total = accumulation * sum(sizes)
+    shares = list(enumerate(size / total for size in sizes))
+    is_freed = stage == 3  # the other stages keep the parameters once they are gathered
+
+    def forward(*, is_gathered: bool) -> Iterator[Work]:
+        for unit, share in shares:
+            yield Work(f"forward {unit}", FORWARD_SHARE * share, unit if is_gathered else None)
+
+    def back() -> Iterator[Work]:
+        for unit, share in reversed(shares):
+            yield Work(f"back {unit}", (1 - FORWARD_SHARE) * share, unit if is_freed else None, unit)
+
+    yield from forward(is_gathered=True)
+    if stage > 1:
+        for _ in range(accumulation - 1):
+            yield from back()
+            yield from forward(is_gathered=is_freed)
+    elif accumulation > 1:  # whole gradients accumulate without messages
+        yield Work("micro-batches", (accumulation - 1) / accumulation)
+    yield from back()
+
+
+def shards_kernel(task: Task) -> Kernel:
+    """Return `(params, group) -> shards`, the first rank's part of each array."""
+    has_blocks = any(len(leaves) > 1 for leaves in leaves_of_units(task))
+    return _EVEN_SHARDS if has_blocks else _ROWS
+
+
+def _rows(params: Params, group: int) -> Params:
+    return jax.tree.map(lambda leaf: _first_part(leaf, group, 0), params)
+
+
+def _even_shards(params: Params, group: int) -> Params:
+    """Cut each array along the axis with the least padding, because those of a block may have fewer rows than ranks."""
+
+    def shard(leaf: Array) -> Array:
+        paddings = [-length % group / length for length in leaf.shape]
+        return _first_part(leaf, group, paddings.index(min(paddings))) if paddings else leaf
+
+    return jax.tree.map(shard, params)
+
+
+def _first_part(array: Array, num: int, axis: int) -> Array:
+    return jax.lax.slice_in_dim(array, 0, -(-array.shape[axis] // num), axis=axis)
+
+
+_ROWS: Final = Kernel("shards", _rows)
+_EVEN_SHARDS: Final = Kernel("shards", _even_shards)
