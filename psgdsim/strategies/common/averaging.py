@@ -19,6 +19,7 @@ from psgdsim.core.codec_kernels import Coding
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
+from psgdsim.strategies.common.coded_groups import CodedGroups
 from psgdsim.strategies.common.coded_parts import CodedParts
 from psgdsim.strategies.common.state import Stateful, saved_as
 from psgdsim.strategies.common.summable_payloads import Coder, Gathered, Reduced, SummableCodec
@@ -63,6 +64,9 @@ SUMS: Final[dict[str, Sum]] = {
 """The collective for each algorithm that sums payloads in transit."""
 
 _GROUPED: Final = ("hierarchical", "leaders")
+
+_RECODING: Final = ("direct", "hierarchical")
+"""The algorithms that decode payloads which cannot be summed, and encode their mean again."""
 
 
 @dataclass(frozen=True)
@@ -133,19 +137,19 @@ class Reducer:
                 "chunk: expected a codec whose payloads a ring can add, such as identity, cast or power_sgd; for this "
                 "one, leave chunk out and use algorithm 'direct' or 'broadcast'"
             )
-        must_add = self.algorithm not in ("broadcast", "direct") and not codec.is_summable
+        must_add = self.algorithm not in ("broadcast", *_RECODING) and not codec.is_summable
         if must_add and codec.reduction is None:
             raise ValueError(
                 f"algorithm: {self.algorithm!r} adds payloads without decoding them, which this codec does not allow: "
-                "expected 'broadcast' or 'direct', or a codec whose payloads can be added, such as identity, cast, "
-                "random_k, power_sgd or count_sketch"
+                "expected 'broadcast', 'direct' or 'hierarchical', or a codec whose payloads can be added, such as "
+                "identity, cast, random_k, power_sgd or count_sketch"
             )
         if must_add and codec.reduction is not None:
             most = codec.reduction.max_ranks
             if most is not None and world_size > most:
                 raise ValueError(
                     f"algorithm: {self.algorithm!r} adds payloads of this codec for at most {most} ranks: expected "
-                    f"'broadcast' or 'direct' with world_size {world_size}"
+                    f"'broadcast', 'direct' or 'hierarchical' with world_size {world_size}"
                 )
         _check_settings(self.algorithm, world_size, self.group_size, self.segments)
 
@@ -173,7 +177,10 @@ class Reducer:
         """Return the coder of one pytree, given the sample count of each worker."""
         if self.fitted(node.world_size, task.codec).algorithm == "broadcast":
             return Gathered(node, task, coding, rows)
-        if self.algorithm == "direct" and not can_add(task.codec, node.world_size):
+        if self.algorithm in _RECODING and not can_add(task.codec, node.world_size):
+            size = self.group_size or 1
+            if size > 1 and node.world_size % size == 0:  # after a loss, the workers may not fit the groups
+                return CodedGroups(node, task, coding, rows, size)
             return CodedParts(node, task, coding, rows)
         if task.codec.is_summable or task.codec.reduction is None:
             return SummableCodec(node, task, coding, rows, self.total)

@@ -32,9 +32,11 @@ class CodedParts(Stateful):
     Args:
         coding: the coding of whole updates.
         rows: the sample count of each worker.
+        sender: the rank for random numbers and errors, if `node` is a member of a larger world.
     """
 
-    def __init__(self, node: Node, task: Task, coding: Coding, rows: Sequence[int]) -> None:
+    def __init__(self, node: Node, task: Task, coding: Coding, rows: Sequence[int], sender: int | None = None) -> None:
+        self._sender = node.rank if sender is None else sender
         self._node, self._shares = node, np.array(rows, np.float32) / np.float32(sum(rows))
         self._shares.flags.writeable = False
         codec, parts, again = coding.codec, parts_of(task.codec, node.world_size), _again(coding.codec)
@@ -73,7 +75,7 @@ class CodedParts(Stateful):
     async def encode(self, own: PyTree, step: int) -> Payload:
         """Return the payloads of this rank's parts."""
         node, self._own, self._step = self._node, own, step
-        payloads, self._encoder = await node.compute(self._first.encode, own, self._encoder, node.rank, step)
+        payloads, self._encoder = await node.compute(self._first.encode, own, self._encoder, self._sender, step)
         return payloads
 
     async def exchange(self, coded: Payload, tag: str, run: Run) -> Payload:
@@ -83,7 +85,7 @@ class CodedParts(Stateful):
         addends, self._decoders = await node.compute(self._received.decode, received, self._decoders, self._like)
         mean = await node.compute(self._mean, self._shares, addends, node.rank, self._own)
         coded, self._mean_encoder = await node.compute(
-            self._second.encode, mean, self._mean_encoder, node.rank, self._step
+            self._second.encode, mean, self._mean_encoder, self._sender, self._step
         )
         return await run(direct.gather_listed if is_packed else direct.gather_stacked, coded, tag=f"{tag} means")
 

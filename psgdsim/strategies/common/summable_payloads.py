@@ -24,8 +24,9 @@ from psgdsim.strategies.common.state import Stateful, saved_as
 _WEIGHTED_LATER: Final = placeholder("weighted_sum")
 """Holds the weighting's place, so that the timeline is the same in all engines and for both models of `timed_as`."""
 
-_BESIDE: Final = tuple(replace(each, is_concurrent=True) for each in (collectives.VECTORS, collectives.FROM_VECTORS))
-"""In a background job, these do not wait for a stage of the gradient."""
+# In a background job, these do not wait for a stage of the gradient.
+RAVEL_BESIDE: Final = replace(collectives.VECTORS, is_concurrent=True)
+UNRAVEL_BESIDE: Final = replace(collectives.FROM_VECTORS, is_concurrent=True)
 
 Run = Callable[..., Coroutine[Any, Any, Any]]
 """`(operation, value, tag=)` performs a collective: `Node.collective`, or `beside` in a background job."""
@@ -200,7 +201,9 @@ class Reduced(Stateful):
         return await self._weights.after(total)
 
     async def _add(self, run: Run, payload: Payload, tag: str) -> Any:
-        ravel, unravel = (collectives.VECTORS, collectives.FROM_VECTORS) if run == self._node.collective else _BESIDE
+        is_waited = run == self._node.collective
+        ravel = collectives.VECTORS if is_waited else RAVEL_BESIDE
+        unravel = collectives.FROM_VECTORS if is_waited else UNRAVEL_BESIDE
         vectors = await self._node.compute(ravel, payload)
         totals = [await run(self._total, vector, tag=name) for vector, name in tagged(vectors, tag)]
         return await self._node.compute(unravel, totals, payload)

@@ -79,11 +79,12 @@ def all_reduce(
         algorithm: `auto`, `ring` if the codec's payloads can be summed and `broadcast` otherwise; the run's
             scenario.yaml shows the choice. `broadcast`, every rank sends its encoded gradient to all others. `direct`,
             parts go straight to the rank that adds them up, as in Hivemind; if payloads cannot be summed, it decodes
-            them and encodes their mean again, as in torchft. All other algorithms need a codec whose payloads can be
-            summed: `ring`, as few bytes as `direct`; `recursive_doubling`, fewest messages in a row;
-            `halving_doubling`, few of both; `tree`, up and down a binomial tree; `pipelined_tree`, in segments along
-            two trees; `hierarchical`, within groups, then between all ranks of the groups; `leaders`, within groups,
-            then between their first ranks.
+            them and encodes their mean again, as in torchft. `hierarchical`, within groups, then between all ranks of
+            the groups; if payloads cannot be summed, the codec applies only between groups, as in `direct`. All other
+            algorithms need a codec whose payloads can be summed: `ring`, as few bytes as `direct`;
+            `recursive_doubling`, fewest messages in a row; `halving_doubling`, few of both; `tree`, up and down a
+            binomial tree; `pipelined_tree`, in segments along two trees; `leaders`, within groups, then between their
+            first ranks.
         redundancy: number of ranks that compute each block. More than 1 costs compute time and gains nothing here; the
             strategies `gradient_coding` and `coded_shuffle` make use of it.
         assignment: which ranks compute which blocks if `redundancy` is more than 1.
