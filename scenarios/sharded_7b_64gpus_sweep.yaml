@@ -14,6 +14,7 @@ hosts:
   ranks_per_host: 8
   loopback: {bandwidth: 450 GB/s, latency: 2 us, per_rank: true}
 topology: {kind: dumbbell, bandwidth: 1600 Gbit/s, latency: 2 us, bottleneck_bandwidth: 100 Gbit/s, bottleneck_latency: 10 ms}
+network: {tcp: unlimited}   # RDMA, also between the sites
 trace: steps
 max_steps: 1
 sweep:

@@ -33,6 +33,9 @@ ACKNOWLEDGEMENTS: Final = 0.05
 FIRST_SEGMENTS: Final = 10
 """The initial congestion window in segments (RFC 6928)."""
 
+LINUX_WINDOW: Final = 3 * 2**20
+"""The largest window with the Linux defaults [byte]."""
+
 ETHERNET: Final = 1500.0
 """The default packet size [byte]."""
 
@@ -137,6 +140,7 @@ class TcpModel(Section):
 
 TCP_PRESETS: Final[Mapping[str, TcpModel | None]] = {
     "none": None,
+    "unlimited": None,
     "cm02": TcpModel(gamma=4194304, cross_traffic=ACKNOWLEDGEMENTS),
     "lv08": TcpModel(
         bandwidth_factor=0.97,
@@ -145,14 +149,15 @@ TCP_PRESETS: Final[Mapping[str, TcpModel | None]] = {
         gamma=4194304,
         cross_traffic=ACKNOWLEDGEMENTS,
     ),
-    "linux": TcpModel(window=3 * 2**20, slow_start=True, mtu=ETHERNET),
-    "nccl": TcpModel(window=3 * 2**20, slow_start=True, mtu=ETHERNET, streams=16, chunks_in_flight=2),
-    "gloo": TcpModel(window=3 * 2**20, slow_start=True, mtu=ETHERNET, pause_every=2.7 * 2**20),
+    "linux": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET),
+    "nccl": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET, streams=16, chunks_in_flight=2),
+    "gloo": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET, pause_every=2.7 * 2**20),
 }
 """The TCP presets by name.
 
 `cm02` (Casanova, Marchal, RR-LIP 2002-40) and `lv08` are SimGrid's models; LV08 is its default. `linux` has the Linux
-defaults, and `nccl` and `gloo` add the behaviour of those libraries' collectives.
+defaults, and `nccl` and `gloo` add the behaviour of those libraries' collectives. `unlimited` is `none` on purpose:
+a run then does not warn about long links.
 """
 
 
@@ -163,8 +168,8 @@ def _read_tcp(value: object) -> object:
     if isinstance(value, TcpModel) or (isinstance(value, str) and value in TCP_PRESETS):
         return value
     raise ValueError(
-        f"expected none, linux, nccl, gloo, cm02, lv08 or a mapping such as {{gamma: 4194304}}; got {shown(value)}; "
-        f"{nearest(value, TCP_PRESETS)}"
+        f"expected none, linux, nccl, gloo, cm02, lv08, unlimited or a mapping such as {{gamma: 4194304}}; "
+        f"got {shown(value)}; {nearest(value, TCP_PRESETS)}"
     )
 
 
@@ -199,11 +204,12 @@ class NetworkModel(Section):
         default="fluid",
         description="fluid: max-min fair flows; fifo: whole messages, one after the other; ideal: no contention",
     )
-    tcp: Annotated[Literal["none", "linux", "nccl", "gloo", "cm02", "lv08"] | TcpModel, BeforeValidator(_read_tcp)] = (
-        Field(
-            default="none",
-            description="TCP's corrections to fair sharing: a preset (linux, nccl, gloo, cm02, lv08) or settings",
-        )
+    tcp: Annotated[
+        Literal["none", "unlimited", "linux", "nccl", "gloo", "cm02", "lv08"] | TcpModel, BeforeValidator(_read_tcp)
+    ] = Field(
+        default="none",
+        description="TCP's corrections to fair sharing: a preset (linux, nccl, gloo, cm02, lv08) or settings; "
+        "unlimited is none without the warning about long links",
     )
     message_overhead: MessageOverhead = Field(
         default=MessageOverhead(), description="the fixed overhead of each message"
@@ -221,7 +227,7 @@ class NetworkModel(Section):
 
     @model_validator(mode="after")
     def _fits_together(self) -> NetworkModel:
-        if self.model != "fluid" and self.tcp != "none":
+        if self.model != "fluid" and self.tcp_model is not None:
             raise ValueError(f"tcp: expected none with model {self.model}, because it only applies to the fluid model")
         return self
 

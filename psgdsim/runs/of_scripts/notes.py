@@ -13,6 +13,7 @@ from psgdsim.runs.of_scripts.ending import unknown_target
 from psgdsim.runs.preflight import Mode
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.script import backend_of
+from psgdsim.scenario.warnings.long_links import long_links
 from psgdsim.scenario.warnings.rules import after_the_end
 from psgdsim.scenario.warnings.skipped_faults import skipped_faults
 from psgdsim.scripts import tables
@@ -39,7 +40,7 @@ def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> It
         )
     yield from _on_values(timed.outcome)
     yield from _on_names(record)
-    late = (check(timed.experiment, timed.outcome) for check in (after_the_end, skipped_faults))
+    late = (check(timed.experiment, timed.outcome) for check in (after_the_end, skipped_faults, long_links))
     yield from filter(None, [unknown_target(scenario, timed.outcome.evals), *late])
 
 

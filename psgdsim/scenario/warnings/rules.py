@@ -33,6 +33,7 @@ from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings.idle_keys import idle_keys
 from psgdsim.scenario.warnings.learning import has_batches_of_one, has_not_learnt
+from psgdsim.scenario.warnings.long_links import long_links
 from psgdsim.scenario.warnings.skipped_faults import skipped_faults
 from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast
 from psgdsim.strategies.federated.sharing import Sharing
@@ -548,6 +549,7 @@ CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     _unused_codec_rate,
     after_the_end,
     skipped_faults,
+    long_links,
     paused_past_the_end,
     _arriving_together,
     _renamed_columns,

@@ -50,7 +50,7 @@ def test_what_is_written_reads_back():
     ("settings", "place", "message"),
     [
         ({"tcp": "cm2"}, ("tcp",), "did you mean 'cm02'"),
-        ({"tcp": None}, ("tcp",), "expected none, linux, nccl, gloo, cm02, lv08 or a mapping"),
+        ({"tcp": None}, ("tcp",), "expected none, linux, nccl, gloo, cm02, lv08, unlimited or a mapping"),
         ({"tcp": {"gama": 1}}, ("tcp", "gama"), "Extra inputs"),
         ({"tcp": {"gamma": 0}}, ("tcp", "gamma"), "greater than 0"),
         ({"tcp": {"bandwidth_factor": 1.5}}, ("tcp", "bandwidth_factor"), "less than or equal to 1"),

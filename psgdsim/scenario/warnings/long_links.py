@@ -1,0 +1,100 @@
+"""The warning that a long route runs at its full bandwidth, which a TCP connection would not reach."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from psgdsim.base.units import BANDWIDTH, TIME
+from psgdsim.core.network_model import LINUX_WINDOW
+from psgdsim.core.trace import Outcome
+from psgdsim.scenario.experiment import Experiment, network
+from psgdsim.scenario.schema import Scenario
+from psgdsim.topologies.base import TopologyPart
+
+WITHOUT_TCP: Final = "network.tcp: times may be far too short"
+"""The start of the warning, by which tools find it among a run's remarks."""
+
+NEAR: Final = 1e-3
+"""A shorter round trip is within a data centre, where links that outrun a window use RDMA [s]."""
+
+MOST_HOPS: Final = 16
+"""The links of a route within a data centre, at most."""
+
+SHARE: Final = 0.2
+"""The window matters if it would add this share to the time of a run."""
+
+MOST_RANKS: Final = 16
+"""The routes between this many ranks, and from each rank to the next, stand for all."""
+
+
+class LongRoute(NamedTuple):
+    """A route whose bandwidth [bit/s] times its round trip [s] exceeds Linux's window; `src` is the sending rank."""
+
+    src: int
+    links: tuple[int, ...]
+    bandwidth: float
+    round_trip: float
+
+    @property
+    def tcp_rate(self) -> float:
+        """The rate of one connection [bit/s]."""
+        return 8 * LINUX_WINDOW / self.round_trip
+
+    @property
+    def warning(self) -> str:
+        """What is left out, and the line to write."""
+        rate, bandwidth = (BANDWIDTH.format(_rounded(each)) for each in (self.tcp_rate, self.bandwidth))
+        return (
+            f"{WITHOUT_TCP}: at a round trip of {TIME.format(_rounded(self.round_trip))}, one TCP connection carries "
+            f"{rate}, not the route's {bandwidth}; write network: {{tcp: linux}} (or nccl, or gloo), or "
+            "{tcp: unlimited} for RDMA or tuned windows"
+        )
+
+
+def longest_route(scenario: Scenario) -> LongRoute | None:
+    """Return the route that a window would slow down most, whatever is sent; None if none, or if `tcp` is chosen."""
+    routes = _long_routes(scenario, network(scenario))
+    return max(routes, key=lambda route: route.bandwidth * route.round_trip, default=None)
+
+
+def long_links(experiment: Experiment, outcome: Outcome) -> str | None:
+    """Warn if the bytes that a simulation has sent over a long route would take much longer in one connection."""
+    if not outcome.links:
+        return None
+    sent = {report.rank: report.sent_nbytes for report in outcome.reports}
+
+    def added_seconds(route: LongRoute) -> float:
+        nbytes = min(sent.get(route.src, 0), *(outcome.links[link].nbytes for link in route.links))
+        return 8 * nbytes * (1 / route.tcp_rate - 1 / route.bandwidth)
+
+    worst = max(_long_routes(experiment.scenario, experiment.topology), key=added_seconds, default=None)
+    if worst is None or added_seconds(worst) <= SHARE * outcome.time:
+        return None
+    return worst.warning
+
+
+def _long_routes(scenario: Scenario, part: TopologyPart) -> Iterator[LongRoute]:
+    if scenario.network.tcp != "none" or scenario.network.model != "fluid":
+        return
+    topology = part.build(scenario.num_ranks)
+    if all(2 * MOST_HOPS * link.latency < NEAR for link in topology.links):
+        return
+    for src, dst in _pairs(scenario.num_ranks):
+        links = topology.route(topology.host_of(src), topology.host_of(dst))
+        route = LongRoute(src, links, topology.bandwidth(links), 2 * topology.latency(links))
+        if route.round_trip >= NEAR and route.tcp_rate < route.bandwidth < math.inf:
+            yield route
+
+
+def _pairs(num_ranks: int) -> Iterator[tuple[int, int]]:
+    """Yield the pairs of ranks to look at; the last rank may be a server."""
+    some = {i * (num_ranks - 1) // (MOST_RANKS - 1) for i in range(MOST_RANKS)}
+    yield from itertools.permutations(sorted(some), 2)
+    yield from itertools.pairwise(range(num_ranks))
+
+
+def _rounded(value: float) -> float:
+    return float(f"{value:.3g}")

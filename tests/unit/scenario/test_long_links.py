@@ -1,0 +1,69 @@
+"""The warning about long routes without TCP."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import psgdsim
+from psgdsim import scenario
+from psgdsim.scenario.experiment import build
+from psgdsim.scenario.warnings.long_links import long_links, longest_route
+from psgdsim.sim.run import run_sim
+
+CONTINENT: dict[str, Any] = {
+    "name": "continent",
+    "world_size": 4,
+    "batch_size": 1,
+    "max_steps": 1,
+    "model": {"kind": "sized", "parameters": 2**28},
+    "data": {"kind": "none"},
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "topology": {"kind": "star", "bandwidth": "32 Gbit/s", "latency": "22.5 ms"},
+    "strategy": {"kind": "all_reduce"},
+    "compute": {"kind": "constant", "time": "1 ms"},
+}
+
+
+def test_a_run_names_the_rate_of_a_connection_unless_it_has_no_tcp_on_purpose(tmp_path: Path) -> None:
+    plain = psgdsim.run(CONTINENT, out=tmp_path / "plain").summary
+    [line] = plain["remarks"]
+    assert "45 ms, one TCP connection carries 559 Mbit/s, not the route's 32 Gbit/s" in line  # 3 MiB / 45 ms
+    assert "network: {tcp: linux}" in line
+    meant = psgdsim.run(CONTINENT, overrides=["network.tcp=unlimited"], out=tmp_path / "meant").summary
+    assert not meant.get("remarks")
+    assert meant["time_s"] == plain["time_s"]
+
+
+@pytest.mark.parametrize(
+    ("override", "is_warned"),
+    [
+        ("strategy={kind: asgd}", True),
+        ("world_size=128", True),
+        ("network.tcp=linux", False),
+        ("model.parameters=10000", False),
+        ("compute.time=1000 s", False),
+        ("topology.bandwidth=500 Mbit/s", False),
+        ("topology={kind: star, bandwidth: 3200 Gbit/s, latency: 100 us}", False),
+    ],
+)
+def test_it_warns_only_where_the_window_matters(override: str, *, is_warned: bool) -> None:
+    experiment = build(scenario.read(CONTINENT, [override]))
+    assert bool(long_links(experiment, run_sim(experiment))) == is_warned
+
+
+def test_one_far_host_is_found_among_many() -> None:
+    sites = {
+        "kind": "wan",
+        "sites": 3,
+        "hosts_per_site": [100, 1, 899],
+        "bandwidth": "10 Gbit/s",
+        "latency": [[None, "40 ms", "0 s"], ["40 ms", None, "40 ms"], ["0 s", "40 ms", None]],
+        "local_bandwidth": None,
+        "local_latency": "0 s",
+    }
+    route = longest_route(scenario.read(CONTINENT | {"world_size": 1000, "topology": sites}))
+    assert route is not None
+    assert (route.bandwidth, route.round_trip) == (1e10, 0.08)
