@@ -9,6 +9,7 @@ import numpy as np
 
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.types import Params, Payload, PyTree
+from psgdsim.core.collectives.base import JOIN
 from psgdsim.core.columns import as_columns
 from psgdsim.core.fast_paths import Exchange
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node, snapshot
@@ -20,7 +21,7 @@ from psgdsim.sim.arrays.steps import Steps
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.ranks.coroutines import SimJob, wait
 from psgdsim.sim.values import Value
-from psgdsim.sim.values.shapes import Shapes
+from psgdsim.sim.values.shapes import Blank, Shapes
 
 # ruff: noqa: D102, ARG002 - `Node` documents the methods
 
@@ -152,10 +153,18 @@ def shapes_of(shapes: Shapes, kernel: Kernel, arguments: tuple[Any, ...]) -> PyT
     """Return the shapes of a kernel's result."""
     if kernel.forwards is not None:
         return tuple(arguments[place] for place in kernel.forwards)
+    if kernel is JOIN and all(isinstance(part, Value) and part.shape for part in arguments[0]):
+        return _joined(shapes, arguments[0])
     if kernel.is_weighted_sum or kernel.is_reduction:  # tracing thousands of terms would take minutes
         arguments = (arguments[0][:2], arguments[1][:2], *arguments[2:])
     result = shapes.call(kernel, arguments)
     return result if kernel.judge is None else result[0]
+
+
+def _joined(shapes: Shapes, parts: Sequence[Value]) -> Blank:
+    """Return the shape of a concatenation; one part of each shape is traced, because thousands would take seconds."""
+    some = shapes.call(JOIN, (list({part.code: part for part in parts}.values()),))
+    return Blank((sum(part.shape[0] for part in parts), *some.shape[1:]), some.dtype)
 
 
 def _refuse(tag: str) -> NoReturn:

@@ -23,6 +23,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.coded_parts import CodedParts
 from psgdsim.strategies.common.members import Members
+from psgdsim.strategies.common.side_stream import SideStream
 from psgdsim.strategies.common.state import Stateful
 from psgdsim.strategies.common.summable_payloads import RAVEL_BESIDE, UNRAVEL_BESIDE, Run, beside, tagged
 
@@ -48,7 +49,7 @@ class CodedGroups(Stateful):
         self._uncoded = task.coding(_IDENTITY, coding.purpose)
         group, place = divmod(node.rank, group_size)
         self._near = range(group * group_size, (group + 1) * group_size)
-        self._across = Members(node, range(place, node.world_size, group_size))
+        self._across = SideStream(Members(node, range(place, node.world_size, group_size)))
         group_rows = [sum(rows[first : first + group_size]) for first in range(0, len(rows), group_size)]
         self._share = rows[node.rank] / (group_rows[group] or 1)
         between = task.coding(coding.codec, BETWEEN + coding.purpose)
@@ -80,9 +81,11 @@ class CodedGroups(Stateful):
         vectors = await node.compute(self._kernels.ravel, self._own)
         return await node.compute(self._task.weighted_sum, [self._share], [vectors])
 
-    async def exchange(self, coded: Sequence[Array], tag: str, _run: Run) -> list[Array]:
+    async def exchange(self, coded: Sequence[Array], tag: str, run: Run) -> list[Array]:
         """Return the vectors of the mean of all ranks."""
         node = self._node
+        if run != node.collective:
+            self._across.fork()
         sums = [await self._scatter(vector, name) for vector, name in tagged(coded, f"{tag} in")]
         part = await node.compute(UNRAVEL_BESIDE, sums, self._part)
         means = await node.compute(RAVEL_BESIDE, await self._mean_of_groups(part, f"{tag} x"))
@@ -101,6 +104,7 @@ class CodedGroups(Stateful):
 
     async def decode(self, vectors: Sequence[Array]) -> Any:
         """Return the mean, given its vectors."""
+        await self._across.join()
         own, self._own = self._own, None
         return await self._node.compute(self._kernels.unravel, vectors, own)
 

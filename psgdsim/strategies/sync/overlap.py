@@ -11,7 +11,7 @@ from typing import Any
 
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, Params, PyTree
-from psgdsim.core.codec_kernels import UPLINK
+from psgdsim.core.codec_kernels import UPLINK, Coding
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.averaging import Reducer
@@ -142,7 +142,7 @@ class Buckets(MeanGradient):
         self._buckets = fill(order, backward.leaf_nbytes, bucket_size)
         rows = task.rows(node.world_size)
         names = [f"bucket {i}" for i in range(len(self._buckets))]
-        coders = [reducer.coder(node, task, task.coding(task.codec, f"{UPLINK}, {name}"), rows) for name in names]
+        coders = [reducer.coder(node, task, _coding_of(task, name), rows) for name in names]
         self._channels = [Channel(node, coder, name) for coder, name in zip(coders, names, strict=True)]
 
     async def start(self, params: Params) -> None:
@@ -202,6 +202,11 @@ class Buckets(MeanGradient):
         for channel in self._channels:
             leaves |= await channel.end()
         return self._task.backward.whole([leaves[name] for name in self._task.backward.leaf_names])
+
+
+def _coding_of(task: Task, bucket: str) -> Coding:
+    """Return a bucket's coding. Without values it needs no random stream of its own, and shared kernels trace less."""
+    return task.coding(task.codec, f"{UPLINK}, {bucket}") if task.model.facts.has_values else task.uplink
 
 
 def fill(leaves: Sequence[int], nbytes: Sequence[int], bucket_size: float) -> list[list[int]]:
