@@ -33,6 +33,7 @@ ZERO: dict[str, Any] = {
     ("change", "gigabytes"),
     [
         ("seed=0", 120),
+        ("strategy.shard={stage: 1}", 31.4),
         ("strategy.shard={stage: 2}", 16.6),
         ("strategy.shard={stage: 3}", 1.9),
         ("strategy.shard={stage: 3, group: 8}", 15),

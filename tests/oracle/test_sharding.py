@@ -74,9 +74,42 @@ def test_hsdp_sends_one_model_over_the_slow_link_in_each_direction(run):
     assert cast.summary["time_s"] == pytest.approx(NBYTES / BYTES_PER_S, rel=1e-3)
 
 
-@pytest.mark.parametrize("stage", [2, 3])
-def test_only_the_first_gather_and_the_last_scatter_are_not_hidden(stage, run):
-    seconds = run(strategy=all_reduce(stage), compute={"kind": "constant", "time": "9 s"}).summary["time_s"]
+def test_one_group_sums_in_the_type_of_a_cast_and_gathers_in_that_of_the_model(run):
+    result = run(strategy=all_reduce(3), model=SIZED["model"] | {"dtype": "float32"}, codec={"kind": "cast"})
+    assert sent(result) == (2 + 2 + 1) * 7 / 8
+
+
+def test_the_last_of_several_groups_does_not_begin_to_cast(run):
+    alone = SIZED | {
+        "model": SIZED["model"] | {"dtype": "float32"},
+        "strategy": all_reduce(3, 4, on_peer_loss="drop"),
+        "faults": [{"kind": "join", "rank": 7, "at_step": 5}],
+    }
+    assert sent(run(alone, codec={"kind": "cast"})) == (2 + 2 + 2) * 3 / 4
+
+
+@pytest.mark.parametrize("seconds", [0.1, 1])
+def test_a_double_buffer_takes_the_longer_of_a_gradient_and_the_sum_between_groups(seconds, run):
+    scenario = SIZED | {
+        "strategy": all_reduce(3, 4, double_buffer=True),
+        "hosts": {"ranks_per_host": 4},
+        "compute": {"kind": "constant", "time": f"{seconds} s"},
+    }
+    short, long = (run(scenario, max_steps=num).summary["time_s"] for num in (2, 3))
+    assert long - short == pytest.approx(max(seconds, NBYTES / BYTES_PER_S), rel=1e-3)
+
+
+def test_a_block_of_arrays_is_one_unit_and_its_shards_have_no_padding(run):
+    blocks = [{"shapes": [[2, 2_000_000], [3999, 1000], [1000]], "repeat": LAYERS}]
+    scenario = SIZED | {"strategy": all_reduce(3, 4), "topology": SIZED["topology"] | {"latency": "10 ms"}}
+    layers, arrays = run(scenario).summary, run(scenario, model=SIZED["model"] | {"blocks": blocks}).summary
+    assert (arrays["time_s"], arrays["bytes"]) == (layers["time_s"], layers["bytes"])
+
+
+@pytest.mark.parametrize(("stage", "accumulation"), [(1, 2), (2, 1), (3, 1)])
+def test_only_the_first_gather_and_the_last_scatter_are_not_hidden(stage, accumulation, run):
+    strategy = all_reduce(stage, accumulation=accumulation)
+    seconds = run(strategy=strategy, compute={"kind": "constant", "time": "9 s"}).summary["time_s"]
     assert seconds == pytest.approx(9 + 2 * 7 / 8 * NBYTES / LAYERS / BYTES_PER_S, rel=1e-4)
 
 
@@ -98,11 +131,12 @@ def test_frozen_parameters_are_gathered_but_not_summed(run):
         ({"kind": "diloco"}, 2 * 3 / 2 + 3 / 4),
         ({"kind": "diloco", "replicas": 4}, 2 * (3 / 2 + 1 / 2) + 3 / 4),
         ({"kind": "streaming_diloco", "fragments": 1}, 2 * 3 / 2 + 3 / 4),
+        ({"kind": "diloco", "accumulation": 2, "shard": {"stage": 1, "group": 2}}, 2 * 2 / 2 + 3 / 4),
         ({"kind": "no_loco"}, 2 * 3 / 2 + 1 / 2),
     ],
 )
 def test_an_island_gathers_in_each_step_and_exchanges_shards_in_a_round(settings, volume, run):
-    assert sent(run(strategy=settings | {"period": 2, "shard": {"stage": 3, "group": 2}}, max_steps=2)) == volume
+    assert sent(run(strategy={"period": 2, "shard": {"stage": 3, "group": 2}} | settings, max_steps=2)) == volume
 
 
 CRASH = {
@@ -116,6 +150,7 @@ CRASH = {
     ("strategy", "plain"),
     [
         (all_reduce(3, 3), {"kind": "all_reduce"}),
+        (all_reduce(1, 3, double_buffer=True), {"kind": "all_reduce", "double_buffer": True}),
         ({"kind": "diloco", "period": 2, "shard": {"group": 3}}, {"kind": "diloco", "period": 2, "replicas": 3}),
     ],
 )
@@ -136,7 +171,8 @@ def test_timed_as_has_the_clock_of_sized_and_the_values_of_no_shards(strategy, p
         ({"strategy": all_reduce(3, 3)}, r"shard.group: expected a divisor of world_size \(8\); got 3"),
         ({"strategy": all_reduce(3, bucket_size="1 MiB")}, "bucket_size: expected none beside shard"),
         ({"strategy": all_reduce(3, on_peer_loss="drop")}, "on_peer_loss: expected fail, or a shard.group"),
-        ({"strategy": all_reduce(3), "codec": {"kind": "cast"}}, "which apply between groups"),
+        ({"strategy": all_reduce(3), "codec": {"kind": "random_k", "ratio": 0.1}}, "other than a plain cast"),
+        ({"strategy": all_reduce(3, double_buffer=True)}, "beside double_buffer, which applies between groups"),
         ({"strategy": {"kind": "diloco", "shard": {"stage": 3}}}, "shard.group: required"),
         ({"strategy": {"kind": "diloco", "replicas": 2, "shard": {"group": 4}}}, "expected a divisor of replicas"),
         (SMALL | {"strategy": all_reduce(3)}, "strategy.shard: expected the model 'sized', or timed_as"),

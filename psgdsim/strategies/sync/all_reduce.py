@@ -27,6 +27,7 @@ from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.strategies.sync.means import ByLayers, InTurn, MeanGradient
 from psgdsim.strategies.sync.overlap import Buckets, DoubleBuffer
 from psgdsim.strategies.sync.sharded import Sharding
+from psgdsim.strategies.sync.sharded_means import is_cast, sharded_mean
 
 
 @register_strategy("all_reduce")
@@ -99,8 +100,8 @@ def all_reduce(
         chunk: for `ring`: the amount each channel forwards at once while more is in flight, such as 1 MiB, as in NCCL;
             null forwards whole parts. Affects only simulated times.
         shard: such as `{stage: 3, group: 8}`: groups of neighbouring ranks divide the model, as in ZeRO, FSDP and HSDP.
-            `algorithm` and the codec then apply between the groups. For the model `sized`, or with `timed_as`; affects
-            only times, bytes and memory.
+            `algorithm`, `double_buffer` and the codec then apply between the groups; with one group, the codec `cast`
+            sets the type of its sums. For the model `sized`, or with `timed_as`; affects only times, bytes and memory.
         round_time: fixed overhead per step besides compute and network time, such as Hivemind's search for peers.
         extra_bytes: size of additional data summed in each step, such as a model's buffers. It uses the same algorithm
             but no codec, consists of zeros, and affects only time and bytes.
@@ -179,7 +180,6 @@ class _Plan:
         others = {
             "redundancy": self.redundancy > 1,
             "bucket_size": self.bucket_size,
-            "double_buffer": self.double_buffer,
             "extra_bytes": self.extra_bytes,
         }
         for name, is_used in others.items():
@@ -187,12 +187,20 @@ class _Plan:
                 raise ValueError(f"{name}: expected none beside shard, which sums the gradient layer by layer")
         check_pieces("shard", codec)
         num_groups = sharding.check(world_size)
-        if num_groups == 1 < world_size and not (codec.is_identity and self.reducer.algorithm in ("auto", "ring")):
+        if num_groups == 1 < world_size and (setting := self._between_groups(codec)):
             raise ValueError(
-                f"shard.group: expected less than world_size ({world_size}) beside a codec or an algorithm, which "
-                "apply between groups; within a group, the model's dtype sets the bytes"
+                f"shard.group: expected less than world_size ({world_size}) beside {setting}, which applies between "
+                "groups; got one group"
             )
         return num_groups
+
+    def _between_groups(self, codec: Codec) -> str | None:
+        """Name a setting that needs several groups of `shard`, if there is one."""
+        if self.double_buffer:
+            return "double_buffer"
+        if not (codec.is_identity or is_cast(codec)):
+            return "a codec other than a plain cast to 16 bits"
+        return None if self.reducer.algorithm in ("auto", "ring") else f"algorithm {self.reducer.algorithm!r}"
 
     def num_blocks(self, world_size: int) -> int:
         """Return the number of blocks that a step's samples are split into."""
@@ -220,7 +228,12 @@ class _Plan:
         if self.bucket_size is not None:
             return ByLayers(node, task, partial(Buckets, reducer=self.reducer, bucket_size=self.bucket_size))
         if self.sharding is not None:
-            return ByLayers(node, task, partial(self.sharding.mean, reducer=self.reducer, whole=self._of_whole_model))
+            return ByLayers(node, task, partial(self._of_shards, self.sharding))
+        return self._of_whole_model(node, task)
+
+    def _of_shards(self, sharding: Sharding, node: Node, task: Task) -> MeanGradient:
+        if sharding.divides(task):
+            return sharded_mean(node, task, self.reducer, sharding, is_late=self.double_buffer)
         return self._of_whole_model(node, task)
 
     def _of_whole_model(self, node: Node, task: Task) -> MeanGradient:

@@ -116,3 +116,11 @@ class ByLayers(MeanGradient):
     async def apply(self, state: TrainState, gradient: Params) -> TrainState:
         """Return the state after the optimizer's step."""
         return await self._node.as_one(self._mean.apply(state, gradient))
+
+    def staleness(self, step: int, /) -> int:
+        """Return the age, in updates, of the gradient that a step applies."""
+        return self._mean.staleness(step)
+
+    async def end(self) -> None:
+        """Wait for the sums that are in flight after the last step."""
+        await self._node.as_one(self._mean.end())

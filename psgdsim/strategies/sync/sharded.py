@@ -23,11 +23,9 @@ from psgdsim.core.fast_paths import Pattern
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.capabilities import Shard
-from psgdsim.strategies.common.averaging import Reducer
 from psgdsim.strategies.common.members import Members
 from psgdsim.strategies.common.ops import placeholder
 from psgdsim.strategies.common.summable_payloads import Coder
-from psgdsim.strategies.sync.means import MeanGradient
 from psgdsim.strategies.sync.overlap import Channel
 from psgdsim.strategies.sync.shard_units import Unit, passes, shards_kernel, units_of
 
@@ -63,14 +61,6 @@ class Sharding:
             state = await node.compute(task.start, shards)
         return state
 
-    def mean(
-        self, node: Node, task: Task, reducer: Reducer, whole: Callable[[Node, Task], MeanGradient]
-    ) -> MeanGradient:
-        """Return the mean gradient of all groups; `whole` makes that of a model that is not divided."""
-        if self.divides(task):
-            return _ShardedMean(node, task, reducer, self)
-        return whole(node, task)
-
 
 class ShardedGradient:
     """Takes the time of a gradient, and sends its messages.
@@ -79,14 +69,23 @@ class ShardedGradient:
         node: this rank.
         task: a task without values.
         sharding: the settings.
-        peers: the ranks with which this one averages its shard.
+        peers: the ranks with which this one averages its shard, unit by unit.
         coder: makes the coder of one unit, given the node of these ranks.
+        casts: whether the task's codec, a cast, applies to the reduce-scatters.
     """
 
     def __init__(
-        self, node: Node, task: Task, sharding: Sharding, peers: range, coder: Callable[[Node], Coder]
+        self,
+        node: Node,
+        task: Task,
+        sharding: Sharding,
+        peers: range,
+        coder: Callable[[Node], Coder],
+        *,
+        casts: bool = False,
     ) -> None:
         self._node = node
+        self._cast = task.uplink if casts else None
         self._stage = sharding.shard.stage
         group = sharding.shard.group_size(node.world_size)
         first = node.rank - node.rank % group
@@ -105,6 +104,8 @@ class ShardedGradient:
         node = self._node
         self._gradients = [await node.compute(_VECTOR, unit.trained, unit.dtype) for unit in self._units]
         self._params = [await node.compute(_VECTOR, self._num_gathered(unit), unit.dtype) for unit in self._units]
+        if self._cast is not None:
+            self._cast_state = await node.compute(self._cast.init, self._gradients[0])  # it has no arrays
         leaves = jax.tree.leaves(shards)
         for channel, unit in zip(self._channels, self._units, strict=False):
             await channel.start(unit.own(leaves))
@@ -127,7 +128,7 @@ class ShardedGradient:
             await node.compute(_part(work.name), work.share)
             if (unit := work.scattered) is None:
                 continue
-            scattering = self._queue(self._gradients[unit], f"scatter {step}.{i}")
+            scattering = self._queue(await self._summand(unit, step), f"scatter {step}.{i}")
             if self._channels and i >= last_backward:  # only the last micro-batch leaves the group
                 channel = self._channels[unit]
                 await channel.begin(self._units[unit].own(leaves), step, node.spawn(_after(scattering, averaging)))
@@ -136,6 +137,16 @@ class ShardedGradient:
         for channel in reversed(self._channels):
             await channel.end()
         return loss, shards
+
+    async def _summand(self, unit: int, step: int) -> Array:
+        """Return a unit's gradient in the type in which its group sums it."""
+        if self._cast is None:
+            return self._gradients[unit]
+        payload, _ = await self._node.compute(
+            self._cast.encode, self._gradients[unit], self._cast_state, self._node.rank, step
+        )
+        [vector] = jax.tree.leaves(payload)
+        return vector
 
     def _gather(self, i: int, step: int) -> Job | None:
         if i == len(self._plan) or (unit := self._plan[i].gathered) is None:
@@ -152,30 +163,6 @@ class ShardedGradient:
 
         self._queued = self._node.spawn(run(self._queued))
         return self._queued
-
-
-class _ShardedMean(MeanGradient):
-    """The mean gradient of all groups, for `all_reduce`."""
-
-    def __init__(self, node: Node, task: Task, reducer: Reducer, sharding: Sharding) -> None:
-        super().__init__(node, task)
-        self._sharding = sharding
-        self._blocks = task.blocks(node.world_size)
-        reducer = replace(reducer, chunk=reducer.chunk or math.inf)  # one message per ring is simulated much faster
-
-        def coder(between: Node) -> Coder:
-            return reducer.coder(between, task, task.uplink, [1] * between.world_size)
-
-        self._gradient = ShardedGradient(node, task, sharding, sharding.peers(node, range(node.world_size)), coder)
-
-    async def init(self) -> TrainState:
-        return await self._sharding.init(self._node, self._task, 0, None)
-
-    async def start(self, shards: Params) -> None:
-        await self._gradient.start(shards)
-
-    async def __call__(self, shards: Params, step: int) -> tuple[Array, Params]:
-        return await self._gradient(shards, self._blocks.ids(step, self._node.rank), step)
 
 
 async def _after(*jobs: Job | None) -> None:
