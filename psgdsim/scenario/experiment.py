@@ -33,7 +33,7 @@ from psgdsim.scenario.building.memory import check_memory
 from psgdsim.scenario.building.model import build_model, inherited_meaning, load_data, partition_of
 from psgdsim.scenario.building.own_training import optimizer_of, own_training_lines
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
-from psgdsim.scenario.building.timed_as import LargeModel, describe, describe_compression, large_model
+from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
 from psgdsim.scenario.checks import goals_of, measures_of
 from psgdsim.scenario.disturbances.changes import Change
 from psgdsim.scenario.disturbances.faults import Fault, with_faults
@@ -340,7 +340,7 @@ def _assembled(
     scenario: Scenario, task: Task, strategy: Strategy, clock: Clock | None, *, is_timed: bool
 ) -> Experiment:
     large = large_model(scenario, task)
-    of_large = () if large is None else (describe(scenario, large), describe_compression(scenario, task, large))
+    of_large = () if large is None else describe_large(scenario, task, large)
     counted, how = compute_by_size(scenario, task, large)
     scenario = resolve_compute(counted, task, clock) if is_timed else scenario
     compute = scenario.compute.build()

@@ -8,6 +8,7 @@ import jax
 import numpy as np
 import pytest
 
+import psgdsim
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -243,3 +244,19 @@ def test_other_ways_send_what_plain_steps_send(way):
     _, plain = train()
     _, outcome = train(**way)
     assert [report.sent_nbytes for report in outcome.reports] == [report.sent_nbytes for report in plain.reports]
+
+
+def test_with_accumulation_only_the_last_backward_pass_overlaps(tmp_path):
+    """DDP with `no_sync`: the sums take 1.5 s, and begin after one layer of a backward pass of 2/3 s."""
+    scenario = {
+        "name": "ddp",
+        "world_size": 4,
+        "batch_size": 4,
+        "max_steps": 1,
+        "model": {"kind": "sized", "parameters": 250_000_000, "layers": 8},
+        "topology": {"kind": "star", "bandwidth": "8 Gbit/s", "latency": "0 s"},
+        "compute": {"kind": "constant", "time": "4 s"},
+        "strategy": {"kind": "all_reduce", "accumulation": 4, "bucket_size": "25 MiB"},
+    }
+    seconds = psgdsim.run(scenario, out=tmp_path / "run").summary["time_s"]
+    assert seconds == pytest.approx(4 - 2 / 3 * 7 / 8 + 1.5, rel=1e-4)

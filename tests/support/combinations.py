@@ -113,6 +113,14 @@ FINE_TUNINGS: list[Settings] = [
     {"model.lora": {"rank": 1}},
     {"model.lora": {"rank": 1, "freeze_a": True}},
 ]
+LARGE_JOBS: list[Settings] = [
+    {"strategy.accumulation": 2, "strategy.bucket_size": "200 B"},
+    {"strategy.accumulation": 2, "strategy.shard": {"stage": 1, "group": 2}, "timed_as": LARGE},
+    {"strategy.algorithm": "hierarchical", "strategy.group_size": 2, "codec": {"kind": "block_quantize"}},
+    {"strategy.shard": {"stage": 3}, "codec": {"kind": "cast"}, "timed_as": LARGE},
+    {"strategy.shard": {"group": 2}, "strategy.double_buffer": True, "timed_as": LARGE},
+    {"model.lora": {"rank": 1}, "timed_as": LARGE},
+]
 
 _OF_REAL_MODE = ("processes", "host", "port", "replicas", "adopt_every", "restarts", "emulate", "record")
 _OF_REAL_MODE += ("collectives", "max_message", "may_differ")
@@ -287,6 +295,10 @@ class Draw:
         if self._grow([{"strategy.algorithm": "direct"}]):
             self._add_part("codec", "codec")
 
+    def _add_large_job(self) -> None:
+        """Set keys that large jobs have together, and that separate draws would rarely combine."""
+        self._grow(self._shuffled(LARGE_JOBS))
+
     def _add_federation(self) -> None:
         clip = self._random.choice([0.1, {"quantile": 0.5}])
         private = {"strategy.privacy": {"clip": clip, self._random.choice(["noise", "epsilon"]): 2}}
@@ -370,6 +382,8 @@ class Draw:
             self._add_group_churn()
         if self._world_size < MANY_WORKERS:
             self._add_own_code()
+        if self._happens(0.25):
+            self._add_large_job()
         return self.scenario
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -14,7 +13,8 @@ from psgdsim.codecs.shapes import size_ratio
 from psgdsim.core.evaluation import Measures
 from psgdsim.core.task import Task
 from psgdsim.data.synthetic import none
-from psgdsim.models.sized import sized, transformer_shape
+from psgdsim.models.sized import transformer_shape
+from psgdsim.scenario.building.large_tuning import LargeTuning, large_tuning, tuned_sized
 from psgdsim.scenario.codec_facts import has_rank, with_rank_times
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.schema import Scenario
@@ -23,8 +23,6 @@ from psgdsim.scenario.spec import PartSpec, read_spec
 UNLIKE: Final = 3
 """A codec that compresses one model this many times more than the other gets a warning."""
 
-_sized = functools.lru_cache(maxsize=16)(sized)  # runs with the same model share its traced functions
-
 
 @dataclass(frozen=True)
 class LargeModel:
@@ -32,6 +30,7 @@ class LargeModel:
 
     Attributes:
         codec: its codec, if that is not the small model's.
+        tuning: its trained part; None if it has no frozen parameters.
     """
 
     parameters: int
@@ -40,15 +39,21 @@ class LargeModel:
     width: int
     small_parameters: int
     codec: PartSpec | None = None
+    tuning: LargeTuning | None = None
 
     def task(self, small: Task) -> Task:
         """Return a task with this model, and the small one's blocks of samples, optimizer, codec and schedule."""
-        model = _sized(self.parameters, self.dtype, self.layers, self.width)
+        model = tuned_sized(self.parameters, self.dtype, self.layers, self.width, self.tuning)
         # Groups name the small model's arrays, and change no time.
         optimizer = replace(small.optimizer, groups=()) if small.optimizer.groups else small.optimizer
         dataset = replace(none(1).load(small.seed), drop_last=small.dataset.drop_last)
         codec = small.codec if self.codec is None else self.codec.build()
         return small.derived(model=model, optimizer=optimizer, codec=codec, dataset=dataset, measures=Measures())
+
+    def widening(self, small: Task) -> float:
+        """Return how many times as wide as the small model's its trained matrices are."""
+        width = self.width if self.tuning is None else width_of(self.task(small))
+        return width / width_of(small)
 
     def compression(self, small: Task) -> tuple[float, float] | None:
         """Return how many times the codec compresses the small model, and this one; None without a codec."""
@@ -61,7 +66,7 @@ class LargeModel:
 
     def summary(self, small: Task) -> dict[str, Any]:
         """Return the entry of `summary.json`."""
-        found = {name: value for name, value in vars(self).items() if name != "codec"}
+        found = {name: value for name, value in vars(self).items() if name not in ("codec", "tuning")}
         if ratios := self.compression(small):
             found["compression"] = dict(zip(("small", "large"), ratios, strict=True))
         return found
@@ -88,11 +93,11 @@ def large_model(scenario: Scenario, task: Task) -> LargeModel | None:
     if is_own and given.layers is None and given.width is None and scenario.strategy.build().models.shard is None:
         return None
     layers, width = transformer_shape(given.parameters, given.layers, given.width)
-    codec = None
-    if given.scale_rank and has_rank(scenario.codec):
-        scaled = with_rank_times(scenario.codec, width / width_of(task))
-        codec = read_spec(FAMILIES["codecs"], scaled.document())  # validates the new ranks
-    return LargeModel(given.parameters, given.dtype, layers, width, own, codec)
+    large = LargeModel(given.parameters, given.dtype, layers, width, own, tuning=large_tuning(task))
+    if not (given.scale_rank and has_rank(scenario.codec)):
+        return large
+    scaled = with_rank_times(scenario.codec, large.widening(task))
+    return replace(large, codec=read_spec(FAMILIES["codecs"], scaled.document()))  # validates the new ranks
 
 
 def describe(scenario: Scenario, large: LargeModel) -> str:
@@ -106,13 +111,32 @@ def describe(scenario: Scenario, large: LargeModel) -> str:
     )
 
 
+def describe_tuning(task: Task, large: LargeModel) -> str | None:
+    """Say what the large model sends, if the small one has frozen parameters."""
+    prepared = task.model.setup.prepared
+    if prepared is None or not prepared.num_frozen:
+        return None
+    if large.tuning is None:
+        return (
+            "timed_as: the large model sends all its parameters, although the small one has frozen ones; set "
+            "model.trainable or model.lora to freeze both"
+        )
+    num = sum(leaf.size for leaf in jax.tree.leaves(large.task(task).backward.shapes))
+    return f"timed_as: the large model trains and sends {num:,} parameters (assumed: {large.tuning})"
+
+
+def describe_large(scenario: Scenario, task: Task, large: LargeModel) -> tuple[str | None, ...]:
+    """Return all that a run says about its large model."""
+    return describe(scenario, large), describe_tuning(task, large), describe_compression(scenario, task, large)
+
+
 def describe_compression(scenario: Scenario, task: Task, large: LargeModel) -> str | None:
     """Say how the codec treats the two models, if it has a rank or treats them very differently."""
     if (ratios := large.compression(task)) is None:
         return None
     line = "timed_as: the codec compresses the small model {:.3g} times and the large one {:.3g} times".format(*ratios)
     if large.codec is not None:
-        return f"{line}; its rank is {large.width / width_of(task):.3g} times as high there"
+        return f"{line}; its rank is {large.widening(task):.3g} times as high there"
     if max(ratios) < UNLIKE * min(ratios):
         return None
     line += ", so the losses say little about the messages that are timed"
