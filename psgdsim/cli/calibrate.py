@@ -21,7 +21,7 @@ def calibrate(
     hosts: Annotated[Path | None, typer.Option(metavar="FILE", help="Measure the machines in this file.")] = None,
     steps: Annotated[
         Path | None,
-        typer.Option("--from", metavar="FILE", help="Fit the scenario to a table of your job's workers,step_s."),
+        typer.Option("--from", metavar="FILE", help="Fit the scenario to your job's step times or throughputs."),
     ] = None,
     overrides: Overrides = None,
 ) -> None:

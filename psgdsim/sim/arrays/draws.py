@@ -22,7 +22,7 @@ class Draws:
     def __init__(self, experiment: Experiment) -> None:
         num = experiment.world_size
         self._model = experiment.compute
-        self._generators = [rng.stream(experiment.scenario.seed, "compute", rank) for rank in range(num)]
+        self._generators = _generators(experiment)
         rows = np.array(experiment.task.rows(num))
         self.shares: Floats = rows / rows[0]
         self._drawn = np.empty((1 if self._model.sample_many is None else BLOCK, num))
@@ -61,3 +61,10 @@ class Draws:
     def put_back(self, ranks: Ints) -> None:
         """Keep the last times of some ranks for their next gradients, because a fault has stopped them before."""
         self._next[ranks] = np.maximum(self._next[ranks] - 1, 0)
+
+
+def _generators(experiment: Experiment) -> list[np.random.Generator]:
+    scenario = experiment.scenario
+    if experiment.compute.is_steady and scenario.compute.part.is_built_in:  # it never draws, and seeding is slow
+        return [rng.stream(scenario.seed, "compute", 0)] * experiment.world_size
+    return [rng.stream(scenario.seed, "compute", rank) for rank in range(experiment.world_size)]

@@ -15,6 +15,7 @@ from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.cli.app import app
 from psgdsim.report.fidelity import StepFit, fit_steps
 from psgdsim.report.fidelity.job.steps import read_steps
+from psgdsim.scenario import read
 from psgdsim.scenario.yaml.writer import write
 
 JOB: dict[str, Any] = {
@@ -125,7 +126,32 @@ def test_a_fit_says_what_its_rows_cannot_tell(override: str, steps: dict[int, fl
 
 def test_a_table_may_come_from_a_spreadsheet(tmp_path: Path) -> None:
     (file := tmp_path / "steps.csv").write_text("Step time (ms);Workers;note\r\n500,5;1;a\r\n900;2,0;b\r\n")
-    assert read_steps(file) == {1: [0.5005], 2: [0.9]}
+    assert read_steps(file, read(JOB)) == ({1: [0.5005], 2: [0.9]}, [])
+
+
+@pytest.mark.parametrize(
+    ("title", "rate", "override", "formula"),
+    [
+        ("samples_per_s", 8, "seed=0", "8 samples x workers / samples_per_s."),
+        ("Images/sec/GPU", 4, "seed=0", "8 samples / samples_per_s_per_gpu."),
+        ("train_samples_per_second", 32, "global_batch_size=64", "64 samples / samples_per_s."),
+        ("Throughput (tokens/s)", 4000, "compute.tokens=4000", "500 tokens (from compute.tokens) x workers / tokens"),
+        ("tokens_per_s_per_gpu", 1600, "global_batch_size=64", "100 tokens (from compute.context) / workers / tokens"),
+    ],
+)
+def test_a_throughput_becomes_a_time(tmp_path: Path, title: str, rate: int, override: str, formula: str) -> None:
+    (file := tmp_path / "steps.csv").write_text(f"gpus,{title}\n2,{rate}\n")
+    times, [how] = read_steps(file, read(JOB, ["compute={kind: flops, device: h100, context: 100}", override]))
+    assert times == {2: [2.0]}
+    assert formula in how
+
+
+def test_a_row_may_have_more_workers_than_the_small_model_has_samples(tmp_path: Path) -> None:
+    small = ["model={kind: mlp}", "data={kind: digits}", "timed_as={parameters: 25000000, layers: 1}"]
+    (file := tmp_path / "steps.csv").write_text(f"gpus,samples_per_s\n1,16\n2048,{8 * 2048 / _ring(2048)}\n")
+    fit = fit_steps(JOB, file, overrides=small)
+    assert _values(fit) == pytest.approx((0.5, 2e9), rel=3e-3)
+    assert "Converted: step_s = 8 samples x workers / samples_per_s." in fit.notes
 
 
 @pytest.mark.parametrize(
@@ -134,6 +160,10 @@ def test_a_table_may_come_from_a_spreadsheet(tmp_path: Path) -> None:
         ("workers,step_s\n", "steps.csv: expected at least one row"),
         ("workers,step_s\n1,0.5\n2.5,1\n", "steps.csv:3: workers: expected a whole number from 1 to 100000; got '2.5'"),
         ("workers,step_s\n1,0\n", "steps.csv:2: step_s: expected a time from 1 us"),
+        ("gpus,samples_per_s\n2,0\n", "steps.csv:2: samples_per_s: expected a number from 1e-06"),
+        ("gpus,tokens_per_s\n2,9\n", "tokens_per_s: expected a scenario that tells the tokens of a sample"),
+        ("2,5000000\n", "steps.csv:1: step_s: expected a time"),
+        ("# gpus,tokens_per_s\n2,9\n", "steps.csv: expected a header without #"),
         ("nodes,step_s\n1,1\n", "steps.csv:1: expected the header 'workers,step_s'; got 'nodes,step_s'"),
         ("workers,step_s\n3,1\n", "the row with 3 workers does not fit the scenario"),
     ],

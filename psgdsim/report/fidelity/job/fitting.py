@@ -79,16 +79,17 @@ def fit_steps(source: Source, steps: Steps, *, overrides: Sequence[str] = (), le
     Args:
         source: as for `psgdsim.run`; it describes the job, and each row replaces its `world_size`.
         steps: the mean time of a step [s] by number of workers, or a table with the columns `workers,step_s`.
+            Instead of `step_s`, it may have `tokens_per_s` or `samples_per_s`, each also with `_per_gpu`.
         overrides: changes of settings.
         leave_out: whether to predict each row from the others, which takes a further fit per row.
 
     Raises:
         PsgdsimError: the scenario or the table is not valid, or the scenario cannot have a row's number of workers.
     """
-    times = read_steps(steps)
-    rows = {workers: statistics.median(each) for workers, each in times.items()}
     given = scenario.read(source, overrides)
     refuse_script(given)
+    times, converted = read_steps(steps, given)
+    rows = {workers: statistics.median(each) for workers, each in times.items()}
     changes = [*overrides, *_with_stated_compute(given)]
     timer = RowTimer(source, changes)
     fit = _best(timer, rows, scenario.read(source, changes))
@@ -99,7 +100,7 @@ def fit_steps(source: Source, steps: Steps, *, overrides: Sequence[str] = (), le
     table = [FittedRow(row, rows[row], timer(row, fit.values, digits=4), left_out.get(row)) for row in rows]
     settings = {key: written[key] for key in sections}
     hidden = [each for each, value in fit.values.items() if not each.is_lowest(value) and fit.is_hidden(each)]
-    return StepFit(given.name, settings, table, list(notes(given, times, fit.values, hidden, table)))
+    return StepFit(given.name, settings, table, [*notes(given, times, fit.values, hidden, table), *converted])
 
 
 def _with_stated_compute(given: Scenario) -> list[str]:

@@ -1,20 +1,28 @@
-"""Measured step times by number of workers, from a table or a mapping."""
+"""Measured step times or throughputs by number of workers, from a table or a mapping."""
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
 from psgdsim.base.errors import PsgdsimError, shown
-from psgdsim.base.tables.schema import Column, read_table
+from psgdsim.base.io.files import read_text
+from psgdsim.base.tables.schema import Column, parse_one_of
 from psgdsim.base.units import TIME
+from psgdsim.report.fidelity.job.throughputs import THROUGHPUTS, Rows, Throughput
+from psgdsim.scenario import Scenario
 from psgdsim.scenario.schema import MAX_WORLD_SIZE
 
 MAX_NBYTES: Final = 2**24
 MAX_ROWS: Final = 100_000
 SECONDS: Final = (1e-6, 1e6)
 """The shortest and the longest step [s]."""
+
+RATES: Final = (1e-6, 1e12)
+"""The lowest and the highest throughput [1/s]."""
 
 Steps = Mapping[int, float] | str | os.PathLike[str]
 
@@ -32,30 +40,59 @@ def _seconds(text: str) -> float:
     return seconds
 
 
-_COLUMNS: Final = (
-    Column("workers", _workers, ("world size", "num workers", "gpus")),
-    Column("step_s", _seconds, ("step", "step time", "seconds"), unit="s"),
-)
+def _rate(text: str) -> float:
+    with contextlib.suppress(ValueError):
+        if RATES[0] <= (rate := float(text)) <= RATES[1]:
+            return rate
+    raise ValueError(f"expected a number from {RATES[0]:g} to {RATES[1]:g}, without a unit; got {shown(text)}")
 
 
-def read_steps(steps: Steps) -> dict[int, list[float]]:
-    """Return all times [s] of each number of workers, in ascending order of workers; raise `PsgdsimError`."""
-    times: dict[int, list[float]] = {}
+_WORKERS: Final = Column("workers", _workers, ("world size", "num workers", "gpus", "num gpus", "n gpus", "devices"))
+_TIME: Final = Column("step_s", _seconds, ("step", "step time", "seconds", "seconds per step"), unit="s")
+
+
+def read_steps(steps: Steps, given: Scenario) -> tuple[Rows, list[str]]:
+    """Return all times [s] of each number of workers, ascending, and how throughputs were converted.
+
+    Raises:
+        PsgdsimError: a row is not valid, or the scenario does not tell what a throughput counts.
+    """
     try:
-        for workers, seconds in sorted(_rows(steps)):
-            times.setdefault(workers, []).append(seconds)
+        throughput, rows = (None, list(_of_mapping(steps))) if isinstance(steps, Mapping) else _of_table(steps)
     except ValueError as error:
         raise PsgdsimError(str(error)) from None
-    if not times:
+    if not rows:
         place = "steps" if isinstance(steps, Mapping) else steps
         raise PsgdsimError(f"{place}: expected at least one row of workers,step_s, such as 4,0.52; got none")
-    return times
+    measured: dict[int, list[float]] = {}
+    for workers, value in sorted(rows):
+        measured.setdefault(workers, []).append(value)
+    if throughput is None:
+        return measured, []
+    times, how = throughput.as_times(measured, given)
+    if odd := [each for row in times.values() for each in row if not SECONDS[0] <= each <= SECONDS[1]]:
+        raise PsgdsimError(f"{steps}: expected steps from 1 us to {SECONDS[1]:.0f} s; got {odd[0]:.3g} s. {how}")
+    return times, [how]
 
 
-def _rows(steps: Steps) -> Iterator[tuple[int, float]]:
-    if not isinstance(steps, Mapping):
-        yield from (values for _, values in read_table(steps, _COLUMNS, MAX_NBYTES, MAX_ROWS))
-        return
+def _of_table(path: str | os.PathLike[str]) -> tuple[Throughput | None, list[tuple[int, float]]]:
+    """Return the throughput that a table's header names, if any, and its rows; without a header it has times."""
+    text = read_text(path, MAX_NBYTES)
+    forms = {_TIME.name: (_WORKERS, _TIME)}
+    for each in THROUGHPUTS:
+        if titles := each.titles_in(text):
+            forms[each.name] = (_WORKERS, Column(each.name, _rate, titles))
+    if len(forms) > 1 and not re.search(r"(^|[\r\n])[^#\r\n]*[A-Za-z]{2}", text):
+        raise ValueError(f"{path}: expected a header without #, because a comment names {[*forms][-1]}")
+    try:
+        name, _, rows = parse_one_of(text, forms, MAX_ROWS, str(path))
+    except ValueError as error:
+        others = ", ".join(each.name for each in THROUGHPUTS)
+        raise ValueError(f"{error}. The table has workers, and one of step_s, {others}") from None
+    return next((each for each in THROUGHPUTS if each.name == name), None), [values for _, values in rows]
+
+
+def _of_mapping(steps: Mapping[int, float]) -> Iterator[tuple[int, float]]:
     for workers, seconds in steps.items():
         try:
             yield _workers(str(workers)), _seconds(seconds if isinstance(seconds, str) else f"{seconds} s")

@@ -8,6 +8,7 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.report.fidelity.job.unknowns import Unknown
+from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.load import Source
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.sim.step_time import StepTimer
@@ -36,6 +37,12 @@ class RowTimer:
     def __init__(self, source: Source, overrides: Sequence[str]) -> None:
         self._settings = as_written(source, [*overrides, *UNDISTURBED])
         self._timer = StepTimer()
+        self._given = scenario.read(self._settings)
+        has_epochs = self._given.strategy.build().steps.has_epochs  # the data then sets the length of a round
+        if self._given.timed_as is not None and not has_epochs:
+            self._settings |= _large_alone(self._timer.experiment(self._given))
+        data = scenario.read(self._settings).data
+        self._has_only_ids = data.kind == "none" and data.partition.kind == "iid" and not has_epochs
         self._known: dict[tuple[object, ...], float] = {}
 
     def __call__(self, workers: int, values: Values, digits: int = 9) -> float:
@@ -50,7 +57,20 @@ class RowTimer:
 
     def _simulate(self, workers: int, changes: Sequence[str]) -> float:
         settings = self._settings | {"world_size": workers}
+        if self._has_only_ids:
+            num_samples = self._given.global_batch_size or workers * (self._given.batch_size or 0)
+            settings["data"] = {"kind": "none", "num_samples": num_samples}
         strategy = settings["strategy"]
         if isinstance(strategy, Mapping) and ((shard := strategy.get("shard") or {}).get("group") or 0) > workers:
             settings["strategy"] = {**strategy, "shard": {**shard, "group": workers}}  # a row of part of a group
         return self._timer(scenario.read(settings, changes)).seconds
+
+
+def _large_alone(experiment: Experiment) -> dict[str, Any]:
+    """Return the keys that replace `timed_as` by its model: the small one's data may not suffice for a large row."""
+    large = experiment.large
+    if large is None or experiment.task.partition.has_rates or experiment.task.optimizer.groups:
+        return {}
+    shape = {name: getattr(large, name) for name in ("parameters", "dtype", "layers", "width")}
+    codec = {} if large.codec is None else {"codec": large.codec.document()}
+    return {"timed_as": None, "model": {"kind": "sized", **shape}, "data": {"kind": "none"}, **codec}
