@@ -13,32 +13,36 @@ Device = Literal["t4", "v100", "l4", "rtx4090", "a100", "l40s", "h100", "h200", 
 
 
 class DataSheet(NamedTuple):
-    """A maker's figures for one device.
+    """A maker's figures for one device, and how much of its peak training reaches.
 
     Attributes:
         peak: the speed for dense products of 16-bit matrices [FLOP/s].
         memory_bandwidth: that of its memory [byte/s].
         memory: its capacity [byte], in the largest variant.
+        link: its bandwidth to the other devices of a machine, per direction [byte/s].
+        utilisation: the usual share of the peak in training a transformer.
     """
 
     peak: float
     memory_bandwidth: float
     memory: float
+    link: float
+    utilisation: float
 
 
 DATA_SHEETS: Final[dict[Device, DataSheet]] = {
-    "t4": DataSheet(65e12, 320e9, 16e9),
-    "v100": DataSheet(125e12, 900e9, 32e9),
-    "l4": DataSheet(121e12, 300e9, 24e9),
-    "rtx4090": DataSheet(165e12, 1008e9, 24e9),
-    "a100": DataSheet(312e12, 2039e9, 80e9),
-    "l40s": DataSheet(362e12, 864e9, 48e9),
-    "h100": DataSheet(989e12, 3350e9, 80e9),
-    "h200": DataSheet(989e12, 4800e9, 141e9),
-    "b200": DataSheet(2250e12, 8000e9, 180e9),
-    "mi300x": DataSheet(1307e12, 5300e9, 192e9),
-    "tpu_v4": DataSheet(275e12, 1200e9, 32e9),
-    "tpu_v5e": DataSheet(197e12, 819e9, 16e9),
+    "t4": DataSheet(65e12, 320e9, 16e9, 16e9, 0.4),
+    "v100": DataSheet(125e12, 900e9, 32e9, 150e9, 0.3),
+    "l4": DataSheet(121e12, 300e9, 24e9, 32e9, 0.4),
+    "rtx4090": DataSheet(165e12, 1008e9, 24e9, 32e9, 0.58),
+    "a100": DataSheet(312e12, 2039e9, 80e9, 300e9, 0.52),
+    "l40s": DataSheet(362e12, 864e9, 48e9, 32e9, 0.32),
+    "h100": DataSheet(989e12, 3350e9, 80e9, 450e9, 0.4),
+    "h200": DataSheet(989e12, 4800e9, 141e9, 450e9, 0.4),
+    "b200": DataSheet(2250e12, 8000e9, 180e9, 900e9, 0.39),
+    "mi300x": DataSheet(1307e12, 5300e9, 192e9, 448e9, 0.26),
+    "tpu_v4": DataSheet(275e12, 1200e9, 32e9, 270e9, 0.46),
+    "tpu_v5e": DataSheet(197e12, 819e9, 16e9, 180e9, 0.6),
 }
 """docs/large_models.md has the sources."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Annotated, Final
+from typing import Annotated
 
 from pydantic import Field
 
@@ -11,8 +11,6 @@ from psgdsim.base.settings import Share
 from psgdsim.base.units import Duration, FlopRate, Size, Throughput
 from psgdsim.core.compute_times.base import MAX_ROWS, ComputeTime, register_compute_time, unknown
 from psgdsim.core.compute_times.devices import DATA_SHEETS, FLOPS_PER_BYTE, LAUNCH_TIME, Accelerator, Device
-
-UTILISATION: Final = 0.4
 
 
 @register_compute_time("flops")
@@ -42,7 +40,8 @@ def flops(
     Args:
         rate: speed that the machine reaches for this kind of work, not its peak; instead of `device`.
         device: an accelerator, with its peak speed for 16-bit arithmetic; instead of `rate`.
-        utilisation: the fraction of the device's peak speed that training reaches; 0.4 if null.
+        utilisation: the fraction of the device's peak speed that training reaches; if null, the device's usual one,
+            such as 0.4 for `h100` and 0.52 for `a100`.
         tokens: tokens in one worker's batch. If null, a large model has those of the scenario's own batch: `context`
             per sample; without that, one per sample, unless the samples are text.
         context: tokens in one sequence; if null, the count by parameters leaves out attention.
@@ -55,7 +54,7 @@ def flops(
         raise ValueError("rate: expected either rate or device; got both")
     if device is None and rate is not None and utilisation is not None:
         raise ValueError("utilisation: expected it with device; rate is the speed that the machine reaches")
-    speed = rate if device is None else DATA_SHEETS[device].peak * (utilisation or UTILISATION)
+    speed = rate if device is None else DATA_SHEETS[device].peak * (utilisation or DATA_SHEETS[device].utilisation)
     if speed is None:
         raise ValueError("expected a rate, such as 50 TFLOP/s, or a device, such as h100")
     sheet = None if device is None else DATA_SHEETS[device]

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.core.compute_times.devices import DATA_SHEETS
-from psgdsim.core.compute_times.machine import UTILISATION
 from psgdsim.report.fidelity.measurement import NCCL, Measurement, one_step, rows_of
 
 _Row = Mapping[str, str]
@@ -120,7 +119,8 @@ def _by_flops(row: _Row) -> Measurement:
     (layers, width), device, context = BLOCKS[row["model"]], row["gpu"].partition("_")[0], int(row["context"])
     operations = _tokens(row) * (6 * int(row["parameters"]) + 12 * layers * width * context)
     compute = {"kind": "flops", "device": device, "context": context}
-    return _micro_batch(row, FOUNDRY, compute, operations / (UTILISATION * DATA_SHEETS[device].peak))  # type: ignore[index]
+    sheet = DATA_SHEETS[device]  # type: ignore[index]
+    return _micro_batch(row, FOUNDRY, compute, operations / (sheet.utilisation * sheet.peak))
 
 
 def _scaled_up(rows: Sequence[_Row]) -> Iterator[Measurement]:
