@@ -19,6 +19,7 @@ __all__ = [
     "Scenario",
     "compare",
     "errors",
+    "estimate",
     "explain",
     "load_run",
     "load_sweep",
@@ -60,6 +61,7 @@ if _typing.TYPE_CHECKING:
     from psgdsim.explanations import explain as explain
     from psgdsim.explanations import what_if as what_if
     from psgdsim.models.base import register_model as register_model
+    from psgdsim.planning import estimate as estimate
     from psgdsim.planning import plan as plan
     from psgdsim.report.html import save_report as save_report
     from psgdsim.runs.export import save_model as save_model
@@ -83,6 +85,7 @@ else:
         "RunResult": "runs.results",
         "Scenario": "scenario",
         "compare": "comparisons",
+        "estimate": "planning",
         "explain": "explanations",
         "load_run": "runs.results",
         "load_sweep": "sweeps",

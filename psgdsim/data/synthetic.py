@@ -14,6 +14,8 @@ from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 Count = Annotated[int, Field(ge=1, le=10_000_000)]
 CountOrNone = Annotated[int, Field(ge=0, le=10_000_000)]
 
+NUM_IDS = 100_000
+
 MAX_VALUES = 2**28
 """The maximum number of values in one synthetic array: 1 GiB of float32."""
 
@@ -90,7 +92,7 @@ def synthetic_classification(
 
 
 @register_dataset("none")
-def none(num_samples: Count = 100_000) -> DatasetPart:
+def none(num_samples: Count = NUM_IDS) -> DatasetPart:
     """Provide sample ids only, for models that generate their own data, such as `quadratic`.
 
     An input is its id, an int32 of shape `()`; targets are zeros. There are no test rows.

@@ -44,6 +44,16 @@ def files_of(name: str, revision: str | None = None) -> list[Path]:
     return sorted(file for pattern in FILES for file in folder.glob(pattern))
 
 
+def config_of(name: str) -> Path:
+    """Return a model's configuration: that file itself, the one in a folder, or the only download from the hub."""
+    path = Path(name).expanduser()
+    if path.is_dir():
+        return path / CONFIG
+    if path.is_file() or path.suffix == ".json":
+        return path
+    return _downloaded(name, None, (CONFIG,)) / CONFIG
+
+
 def tokenizer_of(name: str, revision: str) -> Path:
     """Return a folder with the tokenizer that a model of the hub had at a revision."""
     return _found(name, revision, _OF_TOKENIZER)
@@ -71,7 +81,8 @@ def _downloaded(name: str, revision: str | None, patterns: tuple[str, ...]) -> P
 
     try:
         if huggingface_hub.try_to_load_from_cache(name, CONFIG, revision=revision) is None:
-            logger.info(f"model: downloading {name} from the Hugging Face hub")
+            what = f"the configuration of {name}" if patterns == (CONFIG,) else name
+            logger.info(f"model: downloading {what} from the Hugging Face hub")
         return Path(
             huggingface_hub.snapshot_download(name, revision=revision, allow_patterns=list(patterns), tqdm_class=Silent)
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -31,6 +32,7 @@ from psgdsim.base.settings import Count, Section, Share
 from psgdsim.base.units import Duration, Size, Throughput
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import Level
+from psgdsim.data.synthetic import NUM_IDS
 from psgdsim.models.sized import Dtype, Layers, Parameters
 from psgdsim.scenario.checks import broken_rules, misfits
 from psgdsim.scenario.declarations import declarations_of, declared, key
@@ -293,21 +295,27 @@ class RealMode(Section):
 DEFAULT_OPTIMIZER: Final[dict[str, Any]] = {"kind": "sgd", "learning_rate": 0.001}
 """The `optimizer` of a scenario whose model brings its own; PyTorch has the same default learning rate."""
 
-WITHOUT_VALUES: Final[dict[str, Any]] = {
-    "data": {"kind": "none"},
-    "optimizer": {"kind": "adamw", "learning_rate": 0.001},
-}
-"""The defaults of a scenario whose model has no values; the optimizer sets only the memory."""
+USUAL_OPTIMIZER: Final[dict[str, Any]] = {"kind": "adamw", "learning_rate": 0.001}
+"""The `optimizer` of a scenario whose model has no values; it sets only the memory and the size of checkpoints."""
+
+
+def _enough_samples(data: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the `data` of a model without values; a step must not exceed it."""
+    sizes = (
+        [data.get("batch_size"), data.get("world_size")] if data.get("batch_size") else [data.get("global_batch_size")]
+    )
+    rows = math.prod(size for size in sizes if isinstance(size, int))
+    return {"kind": "none", "num_samples": max(NUM_IDS, rows)}
 
 
 def _with_defaults_of_model(data: Any) -> Any:
     """Complete the raw data of a scenario whose model brings its own optimizer, or has no values."""
-    if not isinstance(data, Mapping) or data.keys() >= WITHOUT_VALUES.keys():
+    if not isinstance(data, Mapping) or data.keys() >= {"data", "optimizer"}:
         return data
     with contextlib.suppress(ValueError, PsgdsimError):  # the model's own field reports it
         facts = read_spec(FAMILIES["models"], data.get("model")).build().facts
         if not facts.has_values:
-            return {**WITHOUT_VALUES, **data}
+            return {"data": _enough_samples(data), "optimizer": USUAL_OPTIMIZER, **data}
         if facts.of_optimizer is not None:
             return {"optimizer": DEFAULT_OPTIMIZER, **data}
     return data
@@ -331,7 +339,9 @@ class Scenario(Section):
     )
     model: Annotated[PartSpec, SpecOf(FAMILIES["models"])] = key("values", "the model", sets_batch_time=True)
     data: Annotated[DataSpec, SpecOf(FAMILIES["datasets"])] = key(
-        "values", "the data set, and how its samples are divided among the workers", sets_batch_time=True
+        "values",
+        "the data set, and how its samples are divided among the workers; optional for `sized`",
+        sets_batch_time=True,
     )
     batch_size: Count | None = key("values", "samples per worker and step", default=None, sets_batch_time=True)
     global_batch_size: Count | None = key(
@@ -341,7 +351,8 @@ class Scenario(Section):
         sets_batch_time=True,
     )
     optimizer: Annotated[PartSpec, SpecOf(FAMILIES["optimizers"])] = key(
-        "values", "how gradients update the parameters; optional for a PyTorch model with train= or optimizer="
+        "values",
+        "how gradients update the parameters; optional for `sized`, and for a PyTorch model with train= or optimizer=",
     )
     strategy: Annotated[PartSpec, SpecOf(FAMILIES["strategies"])] = key(
         "values", "how the workers train together", is_planned=True

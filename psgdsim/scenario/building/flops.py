@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from psgdsim.base.lazy import jax
+from psgdsim.core.compute_times.devices import DATA_SHEETS
 from psgdsim.core.task import Task
 from psgdsim.models.sized import transformer_shape
 from psgdsim.scenario.building.timed_as import LargeModel
@@ -18,6 +19,8 @@ FLOPS_PER_TOKEN: Final = 6
 FLOPS_OF_ATTENTION: Final = 12
 """Those of attention per block, unit of width and pair of tokens (Chowdhery et al., arXiv 2204.02311, appendix B)."""
 
+TOKENS_OF_BATCH: Final = " (as in this scenario's batch; set compute.tokens)"
+
 
 def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) -> tuple[Scenario, str | None]:
     """Replace `compute: flops` by a constant where XLA cannot count, or tokens are given; say how it was found."""
@@ -26,27 +29,48 @@ def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) ->
     if compute.flop_rate is None or not is_by_size:
         return scenario, None
     rows = compute.rows or max(1, round(task.global_rows / scenario.world_size))
-    has_tokens = task.model.facts.is_language or task.model.facts.classifies_texts
-    tokens = compute.tokens or rows * (compute.context or (task.dataset.input_shape[0] if has_tokens else 1))
+    tokens = compute.tokens or rows * (compute.context or _length_of_texts(task) or 1)
     parameters = _num_parameters(task) if large is None else large.parameters
-    attention, of_attention = _attention(compute.context, parameters, task, large)
+    has_equal_layers = large is not None or not (task.model.facts.has_values or scenario.model.parameters.get("blocks"))
+    attention, of_attention = _attention(compute.context, parameters, task, large, is_sized=has_equal_layers)
     seconds = (FLOPS_PER_TOKEN * parameters + attention) * tokens / compute.flop_rate
     constant = read_spec(FAMILIES["compute"], compute.as_constant(seconds, rows))
-    assumed = "" if compute.tokens else " (as in this scenario's batch; set compute.tokens)"
+    assumed = "" if compute.tokens else TOKENS_OF_BATCH
     line = (
         f"compute: a batch takes {seconds:.3g} s: {FLOPS_PER_TOKEN} operations for each of {parameters:,} parameters "
-        f"and {tokens:,} tokens{assumed}, {of_attention}, at {compute.flop_rate / 1e12:.3g} TFLOP/s"
+        f"and {tokens:,} tokens{assumed}, {of_attention}, "
+        f"at {compute.flop_rate / 1e12:.3g} TFLOP/s{_of_peak(scenario, compute.flop_rate)}"
     )
     return scenario.model_copy(update={"compute": constant}), line
 
 
-def _attention(context: int | None, parameters: int, task: Task, large: LargeModel | None) -> tuple[int, str]:
+def tokens_per_step(scenario: Scenario, task: Task) -> int | None:
+    """Return the tokens of a step on all workers; None unless the data is text, or `compute: flops` counts some."""
+    compute = scenario.compute.build()
+    if compute.tokens:
+        return round(compute.tokens * (task.global_rows / compute.rows if compute.rows else scenario.world_size))
+    length = compute.context or _length_of_texts(task)
+    return None if length is None else length * task.global_rows
+
+
+def _length_of_texts(task: Task) -> int | None:
+    has_tokens = task.model.facts.is_language or task.model.facts.classifies_texts
+    return task.dataset.input_shape[0] if has_tokens else None
+
+
+def _of_peak(scenario: Scenario, rate: float) -> str:
+    device = scenario.compute.parameters.get("device")
+    return f", {rate / DATA_SHEETS[device].peak:.0%} of the {device}'s peak" if device in DATA_SHEETS else ""
+
+
+def _attention(
+    context: int | None, parameters: int, task: Task, large: LargeModel | None, *, is_sized: bool
+) -> tuple[int, str]:
     """Return the operations of attention per token, and the words for them."""
     if context is None:
         return 0, "without attention (set compute.context)"
     given = task.model.facts.blocks if large is None else (large.layers, large.width)
     layers, width = given or transformer_shape(parameters)
-    is_sized = large is not None or not task.model.facts.has_values
     if is_sized and not 0.25 <= 12 * layers * width**2 / parameters <= 2:  # its layers are arrays, but not blocks
         layers = max(1, round(parameters / (12 * width**2)))
     operations = FLOPS_OF_ATTENTION * layers * width * context
@@ -57,5 +81,7 @@ def _attention(context: int | None, parameters: int, task: Task, large: LargeMod
 
 
 def _num_parameters(task: Task) -> int:
+    if task.model.facts.active_parameters is not None:
+        return task.model.facts.active_parameters
     frozen = 0 if task.model.setup.prepared is None else task.model.setup.prepared.num_frozen
     return frozen + sum(int(leaf.size) for leaf in jax.tree.leaves(task.backward.shapes))

@@ -1,0 +1,83 @@
+"""`psgdsim estimate`: the seconds per step of a large job with each usual method."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from psgdsim.cli import output
+from psgdsim.cli.scenarios import Overrides
+
+
+def _option(metavar: str, text: str, *names: str) -> Any:
+    return typer.Option(*names, metavar=metavar, help=text)
+
+
+def estimate(
+    model: Annotated[
+        str, typer.Argument(help="A size such as 8B, a config.json or its folder, a name on the hub, or a scenario.")
+    ],
+    *,
+    sites: Annotated[int | None, _option("N", "Number of data centres (default: 1).")] = None,
+    gpus: Annotated[int | None, _option("N", "GPUs in each site (default: 8).")] = None,
+    device: Annotated[str | None, _option("NAME", "Such as a100 or b200 (default: h100).")] = None,
+    bandwidth: Annotated[str | None, _option("RATE", "Of each site's link; with one site, of each machine's.")] = None,
+    latency: Annotated[str | None, _option("TIME", "One way between sites; with one site, between machines.")] = None,
+    gpus_per_machine: Annotated[int | None, _option("N", "GPUs that share a link (default: 8).")] = None,
+    local_bandwidth: Annotated[str | None, _option("RATE", "With several sites, of each machine's link.")] = None,
+    tcp: Annotated[str | None, _option("PRESET", "linux, nccl, gloo, or unlimited for RDMA.")] = None,
+    context: Annotated[int | None, _option("N", "Tokens per sequence (default: 4096).")] = None,
+    batch_size: Annotated[int | None, _option("N", "Sequences per GPU and step, in all micro-batches.")] = None,
+    global_batch_size: Annotated[int | None, _option("N", "Sequences per step on all GPUs, instead.")] = None,
+    accumulation: Annotated[int | None, _option("N", "Micro-batches per step.")] = None,
+    mfu: Annotated[float | None, _option("SHARE", "Of its peak that a GPU reaches, such as 0.45.")] = None,
+    tokens: Annotated[str | None, _option("COUNT", "The length of the training, such as 15T, for its days.")] = None,
+    island: Annotated[int | None, _option("N", "GPUs that share one model in HSDP and DiLoCo.")] = None,
+    period: Annotated[int | None, _option("N", "Local steps per round.")] = None,
+    methods: Annotated[list[str] | None, _option("NAME", "Only this row; may be repeated.", "--method")] = None,
+    steps: Annotated[Path | None, _option("FILE", "Calibrate with a table of workers,step_s.", "--from")] = None,
+    measured_with: Annotated[str | None, _option("NAME", "The method of that table, such as fsdp.")] = None,
+    over: Annotated[str | None, _option("[KEY=]VALUES", "Plot utilisation over 1Gbit/s..1Tbit/s, say.")] = None,
+    overrides: Overrides = None,
+    out: Annotated[Path | None, _option("DIR", "The folder for each row's scenario.")] = None,
+    is_json: Annotated[bool, typer.Option("--json", help="Print the rows as JSON, and the rest on stderr.")] = False,
+) -> None:
+    """Time a large model's step with each usual method.
+
+    Simulates DDP, FSDP, DiLoCo and others without training, and writes each one's scenario.
+    """
+    from psgdsim.planning import estimate as make_estimate
+    from psgdsim.scenario.sweep import read_assignments
+
+    found = make_estimate(
+        model,
+        sites=sites,
+        gpus=gpus,
+        device=device,
+        bandwidth=bandwidth,
+        latency=latency,
+        gpus_per_machine=gpus_per_machine,
+        local_bandwidth=local_bandwidth,
+        tcp=tcp,
+        context=context,
+        batch_size=batch_size,
+        global_batch_size=global_batch_size,
+        accumulation=accumulation,
+        mfu=mfu,
+        tokens=tokens,
+        island=island,
+        period=period,
+        methods=methods or (),
+        steps=steps,
+        measured_with=measured_with,
+        over=read_assignments([over], "--over") if over and "=" in over else over,
+        overrides=overrides or (),
+        out=out,
+    )
+    if is_json:
+        output.print_json(found.to_list())
+        typer.echo(found.remarks(), err=True)
+    else:
+        typer.echo(found)

@@ -1,0 +1,66 @@
+"""Fit a job's compute time and bandwidth to the steps that one method was measured to take."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from psgdsim import scenario
+from psgdsim.base.units import TIME
+from psgdsim.planning.estimates.arguments import option
+from psgdsim.planning.estimates.job import Job
+from psgdsim.planning.estimates.methods import OWN, Method
+from psgdsim.report.fidelity.job import StepFit, fit_steps
+from psgdsim.report.fidelity.job.steps import Steps, read_steps
+from psgdsim.scenario.yaml.writer import write_flow
+
+
+def calibrated(job: Job, method: Method, steps: Steps) -> Job:
+    """Return the job with fitted settings. Steps within one site say nothing of the links between sites."""
+    keys = _as_by_default(method).keys(job)
+    cluster = job.cluster
+    rows, _ = read_steps(steps, scenario.read(keys))
+    if cluster is not None and cluster.sites > 1 and max(rows) <= cluster.gpus:
+        site = {key: cluster.one_site().keys()[key] for key in ("topology", "network")}
+        fit = fit_steps(keys | site, steps)
+        fitted = _in_each_site(job, fit.settings)
+        remark = " All rows are within one site, so the links between sites are as stated."
+    else:
+        fit = fit_steps(keys, steps)
+        fitted = dict(fit.settings)
+        remark = ""
+    stated = {key: f"Fitted: {write_flow(fitted[key])}" for key in ("hosts", "topology") if key in fitted}
+    if "strategy" in fitted:
+        fitted["strategy"] = {**job.keys["strategy"], "round_time": fitted["strategy"]["round_time"]}
+    stated["fit"] = _described(fit, method) + remark
+    return replace(job, keys={**job.keys, **fitted}, assumptions={**job.assumptions, **stated})
+
+
+def _as_by_default(method: Method) -> Method:
+    """Return a method with NCCL's ring and DDP's own buckets, as a measured job has them."""
+    if method.name == OWN:
+        return method
+    strategy = dict(method.strategy)
+    if strategy.pop("group_size", None):
+        strategy |= {"algorithm": "auto", "channels": 2, "chunk": "1 MiB"}
+    if "bucket_size" in strategy:
+        strategy["bucket_size"] = "25 MiB"
+    return method._replace(strategy=strategy)
+
+
+def _in_each_site(job: Job, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of a star as those of the job's sites."""
+    if (star := settings.get("topology")) is None:
+        return dict(settings)
+    local = {"local_bandwidth": star["bandwidth"], "local_latency": TIME.format(TIME.parse(star["latency"]) / 2)}
+    return {**settings, "topology": job.keys["topology"] | local}
+
+
+def _described(fit: StepFit, method: Method) -> str:
+    worst = max(abs(row.error) for row in fit.rows)
+    line = f"The measured steps are taken to be those of {method.name} ({option('measured_with')}), with this batch. "
+    line += f"The fit is within {100 * worst:.1f} % of them"
+    if errors := [abs(row.left_out_error) for row in fit.rows if row.left_out_error is not None]:
+        line += f", and within {100 * max(errors):.1f} % of a row that is left out"
+    return " ".join([f"{line}.", *fit.notes])

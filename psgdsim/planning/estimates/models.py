@@ -1,0 +1,82 @@
+"""The model of an estimate, as the keys of `sized`."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import os
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.models import hub
+from psgdsim.models.pytorch.hugging_face.outline import outline_of
+from psgdsim.models.sized import transformer_shape
+from psgdsim.planning.estimates.arguments import as_count, count_text
+
+FEWEST: Final = 10**5
+MOST: Final = 10**13
+"""The range of sizes; a smaller number has probably lost its unit."""
+
+
+class Subject(NamedTuple):
+    """A model: a name for its folder, its `model` section, its description, and its longest sequence if known."""
+
+    name: str
+    keys: dict[str, Any]
+    line: str
+    context: int | None = None
+
+
+def subject_of(model: object) -> Subject:
+    """Return the model of a size, a `config.json`, its folder or a name on the hub."""
+    size = as_count(model)
+    is_name = isinstance(model, str | os.PathLike)
+    if size is not None and not Path(str(model), hub.CONFIG).is_file():
+        return _of_size(size, model)
+    if not is_name:
+        raise ScenarioError(f"model: expected a size such as 8B, a config.json or a scenario; got {shown(model)}")
+    try:
+        return _of_config(str(model))
+    except ValueError as error:
+        raise ScenarioError(f"model: {error}; a size such as 8B works without a file") from None
+
+
+def _of_size(parameters: int, given: object) -> Subject:
+    if not FEWEST <= parameters <= MOST:
+        raise ScenarioError(f"model: expected 100k to 10T parameters, such as 8B; got {shown(given)}")
+    layers, width = transformer_shape(parameters)
+    line = (
+        f"{parameters:,} parameters in {layers} equal matrices of width {width}. These understate PowerSGD's bytes "
+        "and time; a config.json gives the real arrays."
+    )
+    keys = {"kind": "sized", "parameters": parameters, "layers": layers, "width": width}
+    return Subject(count_text(parameters), keys, line)
+
+
+def _of_config(name: str) -> Subject:
+    outline = outline_of(hub.config_of(name))
+    keys = with_arrays(outline.blocks, outline.attention)
+    line = f"{outline.architecture}, {keys['parameters']:,} parameters in {sum(map(len, outline.blocks)):,} arrays."
+    if outline.idle is None:
+        line += " Its experts per token are unknown, so all count as active; set model.active_parameters."
+    elif outline.idle:
+        keys["active_parameters"] = keys["parameters"] - outline.idle
+        line += f" A token uses {count_text(keys['active_parameters'])}, but all experts are sent."
+    return Subject(_short_name(name), keys, line, outline.context)
+
+
+def _short_name(name: str) -> str:
+    path = Path(name).absolute()
+    stem = path.parent.name if path.name == hub.CONFIG else path.name.removesuffix(".json")
+    return re.sub(r"[^A-Za-z0-9._-]+", "-", stem).strip(".-")[:48] or "model"
+
+
+def with_arrays(blocks: Sequence[Sequence[Sequence[int]]], attention: tuple[int, int] | None) -> dict[str, Any]:
+    """Return the section of a model with these shapes in each block, and this number and width of attention layers."""
+    parameters = sum(math.prod(shape) for block in blocks for shape in block)
+    runs = [{"shapes": [*map(list, block)], "repeat": len([*alike])} for block, alike in itertools.groupby(blocks)]
+    shape = dict(zip(("layers", "width"), attention or (), strict=False))
+    return {"kind": "sized", "parameters": parameters, **shape, "blocks": runs}

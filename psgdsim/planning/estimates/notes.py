@@ -1,0 +1,93 @@
+"""What an estimate says beside its table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from psgdsim.base.wording import for_caller
+from psgdsim.planning.axis import Axis
+from psgdsim.planning.estimates import figure
+from psgdsim.planning.estimates.arguments import option
+from psgdsim.planning.estimates.bandwidth import slowest_links
+from psgdsim.planning.estimates.job import Job
+from psgdsim.planning.estimates.methods import compute_seconds
+from psgdsim.planning.estimates.rows import Row, baseline_of
+from psgdsim.report.units import bytes_text, time_text
+from psgdsim.scenario.building.flops import TOKENS_OF_BATCH
+from psgdsim.scenario.experiment import Experiment
+
+ERROR: Final = (
+    "Data sheets gave measured steps on A100 and H100 clusters within 10 % in the median, and 100 % at worst. On a "
+    "cloud's ordinary network, real steps took up to 9 times as long, because links fell short of their data sheet."
+)
+"""From `benchmarks/estimates.py`."""
+
+
+def notes(job: Job, experiment: Experiment, rows: Sequence[Row], axis: Axis) -> Iterator[str]:
+    """Yield the paragraphs below the table."""
+    yield f"This predicts no loss: methods that send less may need more steps. {_of_break_even(rows)}".strip()
+    yield f"Utilisation is the share of a step spent computing. {_of_bandwidth(experiment, rows)}".strip()
+    if "fit" not in job.assumptions:
+        yield f"{ERROR} {option('steps')} calibrates with your own step times."
+    file = min(rows, key=lambda row: row.seconds_per_step).scenario
+    command = for_caller(f"psgdsim run {file}", f"psgdsim.run({str(file)!r})")
+    yield f"Each row has a scenario to edit and run: {command}"
+    if axis.key:
+        yield f"The plot is {file.with_name(figure.FILES[0])}"
+
+
+def _of_break_even(rows: Sequence[Row]) -> str:
+    if (baseline := baseline_of(rows)) is None:
+        return ""
+    return f"A method beats {baseline.method} if it needs fewer than break-even times its steps."
+
+
+def _of_bandwidth(experiment: Experiment, rows: Sequence[Row]) -> str:
+    links = slowest_links(experiment.scenario)
+    if links is None or all(row.bandwidth_for_90 is None for row in rows):
+        return ""
+    key = next(iter(links.keys))
+    return f'"90 % at" is the {key} for that share; "never" means that latency, other links or the codec prevent it.'
+
+
+def omissions(reasons: Mapping[str, str]) -> Iterator[str]:
+    """Yield the methods that are left out, by their reason."""
+    for reason in dict.fromkeys(reasons.values()):
+        yield f"Left out: {'; '.join(name for name, each in reasons.items() if each == reason)}: {reason}."
+
+
+def of_work(job: Job, experiment: Experiment) -> dict[str, str]:
+    """Return the assumptions about a step's batch, time and memory."""
+    return {"batch": _batch(job, experiment), "compute": _compute(job, experiment), "memory": _memory(experiment)}
+
+
+def _batch(job: Job, experiment: Experiment) -> str:
+    task = experiment.task
+    each = f"{task.global_rows / experiment.world_size:g}"
+    parts = f"in {task.accumulation} micro-batches" if task.accumulation > 1 else "at once"
+    if job.tokens is None:
+        return f"{each} samples per worker, {parts}."
+    options = f" ({', '.join(map(option, ('batch_size', 'context', 'accumulation')))})" if job.cluster else ""
+    return (
+        f"{job.tokens:,} tokens per step; a GPU computes {each} x {job.tokens // task.global_rows:,} {parts}{options}."
+    )
+
+
+def _compute(job: Job, experiment: Experiment) -> str:
+    counted = next((line for line in experiment.assumptions if line.startswith("compute: a")), None)
+    if counted is None:
+        line = f"A batch takes {time_text(compute_seconds(experiment))}."
+    else:
+        line = f"A{counted.removeprefix('compute: a').replace(TOKENS_OF_BATCH, '')}."
+    if counted and job.cluster:
+        line = f"{line.removesuffix('.')} ({option('mfu')})."
+    has_time = experiment.codec_device is not None or experiment.scenario.codec_rate is not None
+    return f"{line} Codecs take {'' if has_time else 'no '}time. No tensor, pipeline or expert parallelism."
+
+
+def _memory(experiment: Experiment) -> str:
+    device = experiment.compute.device
+    of_device = f", of {bytes_text(device.memory)}" if device and device.memory else ""
+    state = f"the state of {experiment.scenario.optimizer.kind} and of the method"
+    return f"Parameters, gradients, and {state}{of_device}. Activations need more."

@@ -1,0 +1,121 @@
+"""Simulate one method's scenario, and derive the figures of its row."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim import scenario
+from psgdsim.base.lazy import jax
+from psgdsim.planning.axis import Axis
+from psgdsim.planning.estimates import bandwidth
+from psgdsim.planning.estimates.job import Job
+from psgdsim.planning.estimates.methods import EXACT, Method
+from psgdsim.planning.libraries import library_of
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.sim.step_time import SteadyStep, StepTimer
+
+DAY: Final = 86_400
+
+
+@dataclass(frozen=True)
+class Row:
+    """One method in an estimate. A figure that the job does not determine is None.
+
+    Attributes:
+        method: its name.
+        seconds_per_step: in a long run, with the step's share of a round's exchange.
+        utilisation: the share of that time in which a GPU computes gradients.
+        scenario: the file that runs it.
+        tokens_per_second: of all GPUs.
+        days: for the given `tokens`.
+        memory: the state of the model, the optimizer and the method on each GPU, without activations [byte].
+        fits: whether that is within the GPU's memory.
+        bandwidth_for_90: what the slowest links need for a utilisation of 0.9 [bit/s]; infinite if none is enough.
+        library: the one that ships the method; None for research code.
+        break_even: how many times the baseline's steps it may need, and still end first.
+        over: its utilisation at each value of `over`.
+    """
+
+    method: str
+    seconds_per_step: float
+    utilisation: float
+    scenario: Path
+    tokens_per_second: float | None
+    days: float | None
+    memory: int
+    fits: bool | None
+    bandwidth_for_90: float | None
+    library: str | None
+    break_even: float | None = None
+    over: Mapping[str, float] = field(default_factory=dict)
+
+
+class _Runs:
+    """The simulations of one scenario on several networks."""
+
+    def __init__(self, keys: Mapping[str, Any]) -> None:
+        self._keys = keys
+        self._timer = StepTimer(is_rough=True)
+        self.scenario = scenario.read(keys)
+        self.experiment = self._timer.experiment(self.scenario)
+
+    def step(self, *overrides: str) -> SteadyStep:
+        return self._timer(scenario.read(self._keys, overrides))
+
+    def needed_bandwidth(self, utilisation: float) -> float | None:
+        links = bandwidth.slowest_links(self.scenario)
+        if links is None or self.scenario.hosts.num_hosts(self.scenario.num_ranks) == 1:
+            return None
+        return bandwidth.needed(
+            lambda rate: self.step(*links.overrides(1 / rate, digits=6)).utilisation, 1 / links.start, utilisation
+        )
+
+
+def row_of(job: Job, method: Method, file: Path, tokens: int | None, axis: Axis) -> Row:
+    """Return a method's row, without its break-even; `tokens` are those of the whole training."""
+    runs = _Runs(method.keys(job))
+    step = runs.step()
+    speed = None if job.tokens is None else job.tokens / step.seconds
+    memory = _memory(runs.experiment, method)
+    return Row(
+        method=method.name,
+        seconds_per_step=step.seconds,
+        utilisation=step.utilisation,
+        scenario=file,
+        tokens_per_second=speed,
+        days=tokens / speed / DAY if tokens and speed else None,
+        memory=memory,
+        fits=fits(runs.experiment, memory),
+        bandwidth_for_90=runs.needed_bandwidth(step.utilisation),
+        library=library_of(runs.scenario),
+        over={value: runs.step(f"{axis.key}={value}").utilisation for value in axis.values if axis.key},
+    )
+
+
+def _memory(experiment: Experiment, method: Method) -> int:
+    shard = experiment.strategy.models.shard
+    group = 1 if shard is None else shard.group_size(experiment.world_size)
+    trained = sum(int(leaf.size) for leaf in jax.tree.leaves(experiment.task.backward.shapes))
+    return experiment.memory.total + 4 * method.copies * trained // group
+
+
+def fits(experiment: Experiment, nbytes: int) -> bool | None:
+    """Return whether a worker's device has this much memory; None if that is unknown."""
+    device = experiment.compute.device
+    return None if device is None or device.memory is None else nbytes <= device.memory
+
+
+def baseline_of(rows: Sequence[Row]) -> Row | None:
+    """Return the fastest exact method, if possible among those that fit."""
+    exact = [row for row in rows if row.method in EXACT]
+    return min(exact, key=lambda row: (row.fits is False, row.seconds_per_step), default=None)
+
+
+def with_break_even(rows: Sequence[Row]) -> list[Row]:
+    """Return the rows, each compared with the baseline."""
+    if (baseline := baseline_of(rows)) is None:
+        return list(rows)
+    return [replace(row, break_even=baseline.seconds_per_step / row.seconds_per_step) for row in rows]
