@@ -15,6 +15,20 @@ from psgdsim.core.views.rules import Elasticity
 from psgdsim.strategies.async_updates import AsyncUpdates
 
 
+@dataclass(frozen=True)
+class Turns:
+    """Exchanges that overlap with local steps, but not with each other.
+
+    Args:
+        delay: the steps for which each one is in flight.
+        shortest: the least `period` that has the same exchanges, and none in its first step. A longer one only adds
+            steps like that first one.
+    """
+
+    delay: int
+    shortest: int
+
+
 @dataclass(frozen=True, kw_only=True)
 class Steps:
     """The steps of a strategy.
@@ -36,6 +50,7 @@ class Steps:
             worker that computes several blocks in one call is taken to share them with others, and the run says so.
         between_steps: what it does with a worker's single steps, for the refusal of a model with `train=`. None if it
             does nothing, and its workers hand whole rounds of such a model to `OwnRounds`.
+        turns: lets a few steps tell the time of a long period; None if its exchanges take no turns.
     """
 
     period: int = 1
@@ -47,6 +62,7 @@ class Steps:
     repeats_from: int | None = None
     redundancy: int | None = None
     between_steps: str | None = "acts on single steps"
+    turns: Turns | None = None
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):

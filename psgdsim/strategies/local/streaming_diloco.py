@@ -22,7 +22,7 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Recovery, Shard, Steps, Updates
+from psgdsim.strategies.capabilities import Recovery, Shard, Steps, Turns, Updates
 from psgdsim.strategies.common.averaging import Algorithm, Reducer, check_pieces
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.local_step import local_step
@@ -118,10 +118,11 @@ def streaming_diloco(
         num = min(fragments, len(task.backward.leaf_nbytes))
         return all((step - _first_step(i, num, period) - delay) % period for i in range(num))
 
+    turns = Turns(delay, shortest=fragments * max(2, delay + 1))
     strategy = reducer.strategy(
         Symmetric(worker),
         check=partial(_check, reducer),
-        steps=Steps(period=period),
+        steps=Steps(period=period, turns=turns if turns.shortest <= period else None),
         updates=Updates(is_in_pieces=True, fragments=fragments),
         recovery=Recovery(invariant=_invariant),
         choose=lambda _, codec: {"algorithm": _fitted(reducer, codec).algorithm},
