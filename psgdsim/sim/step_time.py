@@ -19,10 +19,12 @@ from psgdsim.scenario.experiment import MAX_FULL, Experiment, build, with_clock
 from psgdsim.scenario.schema import NO_EFFECT, TIME_KEYS, Scenario
 from psgdsim.sim import ways
 from psgdsim.sim.arrays.run import ESTIMATED, ArrayRun
+from psgdsim.sim.garbage import rare_collections
 from psgdsim.sim.refusals import check_simulated
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values.shapes import Shapes
+from psgdsim.strategies.capabilities import Turns
 
 RANDOM_STEPS: Final = 32
 """The least number of steps that are averaged if their times differ."""
@@ -70,9 +72,13 @@ class StepTimer:
 
     Scenarios that differ only in network and compute times (`TIME_KEYS`) are built and traced once. The timer keeps
     each task, with its data, for as long as it lives.
+
+    Args:
+        is_rough: whether the group clock may estimate the collectives of a few workers too, which is much faster.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_rough: bool = False) -> None:
+        self._is_rough = is_rough
         self._built: list[_Built] = []
 
     def __call__(self, scenario: Scenario) -> SteadyStep:
@@ -82,17 +88,52 @@ class StepTimer:
             PsgdsimError: the scenario cannot be built, or its run fails.
         """
         experiment, built = self._build(scenario)
+        turns = experiment.strategy.steps.turns
+        if turns is not None and _is_regular(experiment) and not _has_slow_start(experiment):
+            return self._of_turns(experiment, built, turns)
         window = _window(experiment)
-        outcome = _run(experiment, built, window)
+        outcome = self._run(experiment, built, window)
         if not _has_settled(experiment, outcome):
             window = _window(experiment, SETTLING_ROUNDS)
-            outcome = _run(experiment, built, window)
+            outcome = self._run(experiment, built, window)
         seconds = _seconds(experiment, outcome, window)
-        return SteadyStep(seconds, _utilisation(experiment, outcome, seconds), ESTIMATED in outcome.warnings)
+        return SteadyStep(seconds, utilisation(experiment, outcome, seconds), ESTIMATED in outcome.warnings)
 
     def experiment(self, scenario: Scenario) -> Experiment:
         """Return the experiment that is timed, for its memory and assumptions, without building it twice."""
         return self._build(scenario)[0]
+
+    def _of_turns(self, experiment: Experiment, built: _Built, turns: Turns) -> SteadyStep:
+        """Simulate the shortest period, and add the local steps that it lacks."""
+        period = experiment.strategy.steps.period
+        spec = experiment.scenario.strategy
+        short = replace(spec, parameters={**spec.parameters, "period": turns.shortest})
+        experiment = replace(experiment, strategy=short.build())
+        last = turns.delay + turns.shortest
+        window = _Window(turns.delay, last, last + 1)
+        outcome = self._run(experiment, built, window)
+        local = _seconds(experiment, outcome, window._replace(first=0, last=1))
+        seconds = local + (_seconds(experiment, outcome, window) - local) * turns.shortest / period
+        return SteadyStep(seconds, utilisation(experiment, outcome, seconds), ESTIMATED in outcome.warnings)
+
+    def _run(self, experiment: Experiment, built: _Built, window: _Window) -> Outcome:
+        of_clock = replace(experiment, task=built.task, large=None)
+        with rare_collections(experiment.num_ranks):
+            outcome = self._without_values(_shortened(of_clock, window), built.shapes)
+        if experiment.task.model.facts.has_values and not isinstance(outcome.error, Interrupted | None):
+            outcome = run_sim(_shortened(experiment, window))
+        if outcome.error is not None:
+            raise outcome.error
+        return outcome
+
+    def _without_values(self, experiment: Experiment, shapes: Shapes) -> Outcome:
+        check_simulated(experiment)
+        if ways.GROUP_CLOCK.applies(experiment, but=ways.SIZED):
+            with contextlib.suppress(Parted):
+                return ArrayRun(experiment, shapes=shapes, is_rough=self._is_rough).run(keeps_series=False)
+        simulation = Simulation(experiment, values=shapes)
+        simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
+        return simulation.run()
 
     def _build(self, given: Scenario) -> tuple[Experiment, _Built]:
         scenario = given.model_copy(update=_UNDISTURBED)
@@ -116,10 +157,14 @@ def _window(experiment: Experiment, rounds: int = 1) -> _Window:
         first = period * math.ceil(rounds / 2)
         return _Window(first, first + length, first + length + 1)
     first = strategy.steps.repeats_from - 1
-    tcp = experiment.scenario.network.tcp_model
-    if tcp is not None and tcp.slow_start:  # the first round opens the windows
+    if _has_slow_start(experiment):  # the first round opens the windows
         first += period
     return _Window(first, first + length, first + length)
+
+
+def _has_slow_start(experiment: Experiment) -> bool:
+    tcp = experiment.scenario.network.tcp_model
+    return tcp is not None and tcp.slow_start
 
 
 def _has_settled(experiment: Experiment, outcome: Outcome) -> bool:
@@ -136,16 +181,6 @@ def _is_regular(experiment: Experiment) -> bool:
     return experiment.compute.is_steady and experiment.strategy.is_lock_step
 
 
-def _run(experiment: Experiment, built: _Built, window: _Window) -> Outcome:
-    of_clock = replace(experiment, task=built.task, large=None)
-    outcome = _without_values(_shortened(of_clock, window), built.shapes)
-    if experiment.task.model.facts.has_values and not isinstance(outcome.error, Interrupted | None):
-        outcome = run_sim(_shortened(experiment, window))
-    if outcome.error is not None:
-        raise outcome.error
-    return outcome
-
-
 def _shortened(experiment: Experiment, window: _Window) -> Experiment:
     """Return the experiment for the steps of a window, without evaluations or a timeline."""
     # The rows of many workers take longer than their simulation; in lock step, the first one keeps the pace of all.
@@ -153,16 +188,6 @@ def _shortened(experiment: Experiment, window: _Window) -> Experiment:
     scenario = experiment.scenario.model_copy(update={"trace": "off" if is_many else "steps"})
     schedule = Schedule(experiment.task.schedule.steps_per_epoch, window.num_steps)
     return replace(experiment, scenario=scenario, task=experiment.task.derived(schedule=schedule))
-
-
-def _without_values(experiment: Experiment, shapes: Shapes) -> Outcome:
-    check_simulated(experiment)
-    if ways.GROUP_CLOCK.applies(experiment, but=ways.SIZED):
-        with contextlib.suppress(Parted):
-            return ArrayRun(experiment, shapes=shapes).run(keeps_series=False)
-    simulation = Simulation(experiment, values=shapes)
-    simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
-    return simulation.run()
 
 
 def _seconds(experiment: Experiment, outcome: Outcome, window: _Window) -> float:
@@ -178,7 +203,8 @@ def _seconds(experiment: Experiment, outcome: Outcome, window: _Window) -> float
     return float(end - start) / (window.last - window.first)
 
 
-def _utilisation(experiment: Experiment, outcome: Outcome, seconds: float) -> float:
+def utilisation(experiment: Experiment, outcome: Outcome, seconds: float) -> float:
+    """Return the share of the time in which the workers of a run compute, if its steps take `seconds` each."""
     workers = outcome.reports[: experiment.world_size]
     computing = statistics.fmean(report.seconds["compute"] for report in workers)
     whole = seconds * experiment.num_steps(outcome.rows) if experiment.strategy.is_lock_step else outcome.time

@@ -44,7 +44,7 @@ ESTIMATED: Final = (
 
 
 class ArrayRun:
-    """One run; it is also the `Findings` that its journal writes. See `run_sim` for the arguments."""
+    """One run; it is also the `Findings` that its journal writes. See `run_sim` and `StepTimer` for the arguments."""
 
     def __init__(
         self,
@@ -54,7 +54,9 @@ class ArrayRun:
         *,
         on_estimate: OnEstimate | None = None,
         shapes: Shapes | None = None,
+        is_rough: bool = False,
     ) -> None:
+        self._is_rough = is_rough
         self._experiment = experiment
         self._progress = progress
         self._journal = journal
@@ -119,7 +121,7 @@ class ArrayRun:
         if experiment.scenario.execution == "exact":
             raise Parted("execution: exact")
         is_dense = price is not None and price.is_dense
-        if experiment.world_size <= (FEW_IN_ALL_TO_ALL if is_dense else ways.FEW_WORKERS):
+        if not self._is_rough and experiment.world_size <= (FEW_IN_ALL_TO_ALL if is_dense else ways.FEW_WORKERS):
             raise Parted
         self._has_estimates = True
 
