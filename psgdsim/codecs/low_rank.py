@@ -8,6 +8,7 @@ from psgdsim.base.layout import matrix_shape, to_matrix
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.settings import Count
 from psgdsim.base.types import Payload, PyTree
+from psgdsim.base.xla.jit import traced_once
 from psgdsim.codecs.base import Codec, Reduction, leafwise, register_codec
 
 _SMALL: Final = 1e-5
@@ -91,6 +92,7 @@ def _reduction(rank: int) -> Reduction:
     return Reduction((first, second), finish)
 
 
+@traced_once
 def orthonormal(matrix: jax.Array) -> jax.Array:
     """Return orthonormal columns that span those of a matrix, by Gram-Schmidt with reorthogonalisation.
 

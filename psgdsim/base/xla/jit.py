@@ -38,6 +38,15 @@ def lazy_jit(
     return call
 
 
+def traced_once(function: Callable[..., Any], *, static: tuple[str, ...] = ()) -> Callable[..., Any]:
+    """Return a pure function that is traced once per shape, for models with hundreds of equal arrays.
+
+    Its operations are inlined, so the caller's program stays the same.
+    """
+    inlined = functools.cache(lambda: jax.jit(function, static_argnames=static, inline=True))
+    return functools.wraps(function)(lambda *arguments: inlined()(*arguments))
+
+
 class Held:
     """Large constant arrays that functions close over; as constants of a program, they would take long to compile.
 

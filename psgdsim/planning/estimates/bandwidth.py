@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -18,6 +17,13 @@ UNLIMITED: Final = 1e15
 
 TOLERANCE: Final = 0.02
 MAX_TRIES: Final = 12
+
+
+class Need(NamedTuple):
+    """The bandwidth for `GOAL` [bit/s], which is 0 if any will do; if none will, the highest utilisation instead."""
+
+    bandwidth: float | None = None
+    max_utilisation: float | None = None
 
 
 class _Point(NamedTuple):
@@ -36,13 +42,13 @@ def slowest_links(scenario: Scenario) -> Unknown | None:
     return replace(links, keys={key: ratio for key, ratio in links.keys.items() if key.split(".")[:2] == setting})
 
 
-def needed(utilisation_at: Callable[[float], float], bandwidth: float, utilisation: float) -> float:
-    """Return the bandwidth for `GOAL` [bit/s], given one known point; infinite if none is enough, and 0 if any is.
+def needed(utilisation_at: Callable[[float], float], bandwidth: float, utilisation: float) -> Need:
+    """Return what a method needs, given its utilisation at one bandwidth [bit/s].
 
     A step's time is convex and piecewise linear in the time of a bit, so secants from the slow side need few runs.
 
     Example:
-        >>> round(needed(lambda rate: 1 / (1 + 1e9 / rate), 1e9, 0.5) / 1e9, 3)
+        >>> round(needed(lambda rate: 1 / (1 + 1e9 / rate), 1e9, 0.5).bandwidth / 1e9, 3)
         9.0
     """
 
@@ -52,13 +58,13 @@ def needed(utilisation_at: Callable[[float], float], bandwidth: float, utilisati
     slow = _Point(1 / bandwidth, 1 / utilisation - 1 / GOAL)
     fast = slow if slow.excess <= 0 else at(1 / UNLIMITED)
     if fast.excess > 0:
-        return math.inf
+        return Need(max_utilisation=1 / (fast.excess + 1 / GOAL))
     while slow.excess <= 0:
         if slow.pace >= 1:
-            return 0.0
+            return Need(0.0)
         fast = slow
         slow = at(20 * fast.pace)
-    return 1 / _root(at, fast, slow)
+    return Need(1 / _root(at, fast, slow))
 
 
 def _root(at: Callable[[float], _Point], fast: _Point, slow: _Point) -> float:

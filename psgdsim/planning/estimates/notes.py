@@ -45,10 +45,11 @@ def _of_break_even(rows: Sequence[Row]) -> str:
 
 def _of_bandwidth(experiment: Experiment, rows: Sequence[Row]) -> str:
     links = slowest_links(experiment.scenario)
-    if links is None or all(row.bandwidth_for_90 is None for row in rows):
+    is_limited = any(row.max_utilisation is not None for row in rows)
+    if links is None or not (is_limited or any(row.bandwidth_for_90 is not None for row in rows)):
         return ""
-    key = next(iter(links.keys))
-    return f'"90 % at" is the {key} for that share; "never" means that latency, other links or the codec prevent it.'
+    never = " Where latency, other links or the codec prevent that, the brackets have the most that it can give."
+    return f'"90 % at" is the {next(iter(links.keys))} that makes it 90 %.' + never * is_limited
 
 
 def omissions(reasons: Mapping[str, str]) -> Iterator[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -62,8 +61,8 @@ class Estimate(Displayed):
         raise KeyError(f"no row {method!r}; {nearest(method, [row.method for row in self.rows])}")
 
     def to_list(self) -> list[dict[str, Any]]:
-        """Return the rows as `--json` prints them; a bandwidth that is never enough is None."""
-        return [{key: _plain(value) for key, value in vars(row).items()} for row in self.rows]
+        """Return the rows as `--json` prints them."""
+        return [vars(row) | {"scenario": str(row.scenario)} for row in self.rows]
 
     def to_pandas(self) -> pd.DataFrame:
         """Return the rows as a data frame; needs pandas."""
@@ -92,12 +91,6 @@ class Estimate(Displayed):
         return Table(head, [[row[name] for name in head] for row in rows])
 
 
-def _plain(value: Any) -> Any:
-    if isinstance(value, Path):
-        return str(value)
-    return None if value == math.inf else value
-
-
 def _item(topic: str, text: str) -> str:
     first = f"  {topic:<9} "
     indent = " " * len(first)
@@ -108,20 +101,24 @@ def _cells(row: Row) -> dict[str, str]:
     return {
         "method": row.method,
         "step": time_text(row.seconds_per_step),
-        "utilisation": f"{number_text(100 * row.utilisation, 2)} %",
+        "utilisation": _percent(row.utilisation),
         "tokens/s": "" if row.tokens_per_second is None else count_text(row.tokens_per_second),
         "days": "" if row.days is None else number_text(row.days),
         "memory": bytes_text(row.memory),
         "fits": {None: "", True: "yes", False: "no"}[row.fits],
-        "90 % at": _bandwidth_text(row.bandwidth_for_90),
+        "90 % at": _need(row),
         "break-even": "" if row.break_even is None else number_text(row.break_even),
         "library": row.library or "research code",
     }
 
 
-def _bandwidth_text(bandwidth: float | None) -> str:
-    if bandwidth is None:
+def _percent(share: float) -> str:
+    return f"{number_text(100 * share, 2)} %"
+
+
+def _need(row: Row) -> str:
+    if row.max_utilisation is not None:
+        return f"never ({_percent(min(row.max_utilisation, 0.89))})"  # it must not round to the goal
+    if row.bandwidth_for_90 is None:
         return ""
-    if 0 < bandwidth < math.inf:
-        return BANDWIDTH.format(float(f"{bandwidth:.2g}"))
-    return "never" if bandwidth else "any"
+    return BANDWIDTH.format(float(f"{row.bandwidth_for_90:.2g}")) if row.bandwidth_for_90 else "any"

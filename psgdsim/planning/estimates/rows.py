@@ -10,7 +10,7 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim.base.lazy import jax
 from psgdsim.planning.axis import Axis
-from psgdsim.planning.estimates import bandwidth
+from psgdsim.planning.estimates.bandwidth import Need, needed, slowest_links
 from psgdsim.planning.estimates.job import Job
 from psgdsim.planning.estimates.methods import EXACT, Method
 from psgdsim.planning.libraries import library_of
@@ -33,7 +33,8 @@ class Row:
         days: for the given `tokens`.
         memory: the state of the model, the optimizer and the method on each GPU, without activations [byte].
         fits: whether that is within the GPU's memory.
-        bandwidth_for_90: what the slowest links need for a utilisation of 0.9 [bit/s]; infinite if none is enough.
+        bandwidth_for_90: what the slowest links need for a utilisation of 0.9 [bit/s]; None if none is enough.
+        max_utilisation: in that case, the utilisation if those links had no limit.
         library: the one that ships the method; None for research code.
         break_even: how many times the baseline's steps it may need, and still end first.
         over: its utilisation at each value of `over`.
@@ -48,6 +49,7 @@ class Row:
     memory: int
     fits: bool | None
     bandwidth_for_90: float | None
+    max_utilisation: float | None
     library: str | None
     break_even: float | None = None
     over: Mapping[str, float] = field(default_factory=dict)
@@ -65,11 +67,11 @@ class _Runs:
     def step(self, *overrides: str) -> SteadyStep:
         return self._timer(scenario.read(self._keys, overrides))
 
-    def needed_bandwidth(self, utilisation: float) -> float | None:
-        links = bandwidth.slowest_links(self.scenario)
+    def need(self, utilisation: float) -> Need:
+        links = slowest_links(self.scenario)
         if links is None or self.scenario.hosts.num_hosts(self.scenario.num_ranks) == 1:
-            return None
-        return bandwidth.needed(
+            return Need()
+        return needed(
             lambda rate: self.step(*links.overrides(1 / rate, digits=6)).utilisation, 1 / links.start, utilisation
         )
 
@@ -80,6 +82,7 @@ def row_of(job: Job, method: Method, file: Path, tokens: int | None, axis: Axis)
     step = runs.step()
     speed = None if job.tokens is None else job.tokens / step.seconds
     memory = _memory(runs.experiment, method)
+    need = runs.need(step.utilisation)
     return Row(
         method=method.name,
         seconds_per_step=step.seconds,
@@ -89,7 +92,8 @@ def row_of(job: Job, method: Method, file: Path, tokens: int | None, axis: Axis)
         days=tokens / speed / DAY if tokens and speed else None,
         memory=memory,
         fits=fits(runs.experiment, memory),
-        bandwidth_for_90=runs.needed_bandwidth(step.utilisation),
+        bandwidth_for_90=need.bandwidth,
+        max_utilisation=need.max_utilisation,
         library=library_of(runs.scenario),
         over={value: runs.step(f"{axis.key}={value}").utilisation for value in axis.values if axis.key},
     )

@@ -6,6 +6,7 @@ that sent it.
 
 from __future__ import annotations
 
+import functools
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -15,6 +16,7 @@ from psgdsim.base import trees
 from psgdsim.base.layout import Layout, matrix_shape
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Payload, PyTree
+from psgdsim.base.xla.jit import traced_once
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 
 SIGMAS: Final = 6
@@ -44,10 +46,11 @@ class TopOfChunks:
     def extract(self, residual: Any, update: PyTree, decay: Any, factor: Any) -> tuple[list[Any], Any]:
         """Compress `decay * residual + factor * update`; return the message (a vector per dtype) and the residual."""
         payloads = []
+        encode = traced_once(self._encode)
 
         def left_of(old: Any, new: Any) -> Any:
             array = decay * old + factor * new.astype(jnp.float32)
-            payload, sent = self._encode(array) if array.size else (None, array)
+            payload, sent = encode(array) if array.size else (None, array)
             payloads.append(payload)
             return array - sent
 
@@ -57,12 +60,14 @@ class TopOfChunks:
     def merge(self, messages: Sequence[list[Any]], weights: Sequence[Any], like: PyTree) -> Any:
         """Return a pytree in which each value is the weighted mean over the messages that have it, or 0."""
         leaves, structure = jax.tree.flatten(self.layout.oriented(like))
-        forms = [jax.eval_shape(self._encode, leaf.astype(jnp.float32))[0] if leaf.size else None for leaf in leaves]
+        form_of = functools.cache(self._form)
+        forms = [form_of(leaf.shape) if leaf.size else None for leaf in leaves]
+        add_one = traced_once(self._add, static=("shape",))
 
         def add(sums: list[Any], sent: tuple[list[Any], Any]) -> tuple[list[Any], None]:
             message, weight = sent
             triples = zip(sums, trees.from_vectors(message, forms), leaves, strict=True)
-            return [self._add(total, payload, weight, leaf.shape) for total, payload, leaf in triples], None
+            return [add_one(total, payload, weight, leaf.shape) for total, payload, leaf in triples], None
 
         # Add messages sequentially: in parallel, a GPU would sum them in a different order on each rank.
         stacked = [jnp.stack(vectors) for vectors in zip(*messages, strict=True)], jnp.asarray(weights, jnp.float32)
@@ -96,6 +101,11 @@ class TopOfChunks:
             coded, values = (pack_codes(codes, self.bits), levels), levels[codes]
         sent = jnp.zeros(array.size, jnp.float32).at[places].set(values)
         return (pack_places(places, array.size), coded), self._join(sent, array.shape)
+
+    def _form(self, shape: tuple[int, ...]) -> Any:
+        """Return the shapes of an array's payload."""
+        like: Any = jax.ShapeDtypeStruct
+        return jax.eval_shape(self._encode, like(shape, jnp.float32))[0]
 
     def _add(self, total: Any, payload: Payload, weight: Any, shape: Sequence[int]) -> Any:
         """Accumulate a payload into the weighted sum and the total weight of each index, `(size, 2)`."""
