@@ -17,7 +17,11 @@ _KEPT: Final = "_jitted"
 
 
 def lazy_jit(
-    function: Callable[..., Any], *, static: tuple[str, ...] = (), donated: tuple[str, ...] = ()
+    function: Callable[..., Any],
+    *,
+    static: tuple[str, ...] = (),
+    donated: tuple[str, ...] = (),
+    is_inlined: bool = False,
 ) -> Callable[..., Any]:
     """Return `jax.jit(function)`, made at the first call so that defining it does not import jax.
 
@@ -25,11 +29,12 @@ def lazy_jit(
         function: a pure function of arrays.
         static: names of arguments that are part of the compiled shape, not data.
         donated: names of arguments whose memory the result may take over; their arrays are invalid after the call.
+        is_inlined: whether a traced caller gets its operations instead of a call.
     """
 
     @functools.cache
     def compiled() -> Callable[..., Any]:
-        return jax.jit(function, static_argnames=static, donate_argnames=donated)
+        return jax.jit(function, static_argnames=static, donate_argnames=donated, inline=is_inlined)
 
     @functools.wraps(function)
     def call(*arguments: Any, **keywords: Any) -> Any:
@@ -43,8 +48,7 @@ def traced_once(function: Callable[..., Any], *, static: tuple[str, ...] = ()) -
 
     Its operations are inlined, so the caller's program stays the same.
     """
-    inlined = functools.cache(lambda: jax.jit(function, static_argnames=static, inline=True))
-    return functools.wraps(function)(lambda *arguments: inlined()(*arguments))
+    return lazy_jit(function, static=static, is_inlined=True)
 
 
 class Held:

@@ -22,8 +22,8 @@ EXACT: Final = ("DDP", "FSDP", "HSDP")
 BUCKET: Final = 25 * 2**20
 """The default of PyTorch's DDP [byte]."""
 
-RANK: Final = 32
-"""PowerSGD's; the highest that PyTorch's documentation suggests."""
+RANK: Final = 4
+"""That of the language model in the PowerSGD paper (arXiv 1905.13727)."""
 
 PERIOD: Final = 100
 FRAGMENTS: Final = 4
