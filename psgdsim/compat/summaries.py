@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -51,3 +52,10 @@ def former_samples(summary: Summary, scenario: Mapping[str, Any], *, is_lock_ste
         return float(per_step * summary["steps"] * models)
     worker_steps = sum(summary["staleness"]["histogram"].values())
     return float(per_step * worker_steps / summary["world_size"])
+
+
+def former_step(summary: Summary) -> dict[str, float]:
+    """Return `step_s` and `utilisation` for a summary of 0.15 or earlier, as means over its whole run."""
+    num_ranks = summary["world_size"] + summary.get("num_servers", 0)
+    computing = summary["seconds"].get("compute", math.nan) * num_ranks / summary["world_size"]
+    return {"step_s": summary["time_s"] / summary["steps"], "utilisation": min(computing / summary["time_s"], 1.0)}

@@ -12,6 +12,7 @@ from psgdsim.report.compare.formats import mean_text, setting_names
 from psgdsim.report.compare.groups import short_value
 from psgdsim.report.compare.ranking import some_settings
 from psgdsim.report.compare.statistics import MEASURES, interval
+from psgdsim.report.compare.steps import STEP, STEP_MEASURES, UTILISATION
 from psgdsim.report.explain import explain
 from psgdsim.report.metrics import value_of
 from psgdsim.report.plots.dispatch import plot
@@ -31,6 +32,8 @@ MAX_ROWS: Final = 30
 _HEADERS: Final = {
     "steps": "steps",
     "time [s]": "time",
+    STEP: "time per step",
+    UTILISATION: UTILISATION,
     "sent [MB]": "sent",
     "rows/s": "samples/s",
     "test accuracy": "test accuracy",
@@ -97,7 +100,7 @@ def _result_columns(runs: Sequence[RunResult | None]) -> list[list[str]]:
     cells: dict[str, Callable[[RunResult], str]] = {}
     if any(run and num_models(run) > 1 for run in runs):
         cells["models"] = lambda run: str(num_models(run))
-    cells |= {header: _measure(name, MEASURES[name]) for name, header in _HEADERS.items()}
+    cells |= {header: _measure(name, (MEASURES | STEP_MEASURES)[name]) for name, header in _HEADERS.items()}
     cells |= {name: _measure(name, _final(name)) for run in runs if run for name in _own_metrics(run.summary)}
     columns = [[header, *(cell(run) if run else "" for run in runs)] for header, cell in cells.items()]
     return [column for column in columns if any(column[1:])]

@@ -15,6 +15,7 @@ from psgdsim.base.display import Block, Table
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.report.compare.groups import short_value
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
+from psgdsim.report.compare.steps import STEADY_RATE, STEP, UTILISATION
 from psgdsim.report.compare.table import CLOSEST, MODELS, OF_ALL_MODELS, Comparison, Row
 from psgdsim.report.units import bytes_unit, number_text, rounded, time_unit
 
@@ -24,10 +25,11 @@ Cells = list[list[str]]
 WIDTH: Final = 100
 
 _HEADERS: Final = {"sent [MB]": "sent", "rows/s": "samples/s"}
+_OF_STEPS: Final = (STEP, UTILISATION, STEADY_RATE)
 _FIRST: Final = ("test accuracy", "epsilon", "time [s]", "sent [MB]", "speed-up", OF_ALL_MODELS, "test loss")
 _LAST: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
 _NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", OF_ALL_MODELS, "efficiency", "lost steps", *_LAST)
-_PERCENT: Final = ("test accuracy", "test_accuracy_mean", "efficiency", "waiting", "busiest link")
+_PERCENT: Final = ("test accuracy", "test_accuracy_mean", "efficiency", UTILISATION, "waiting", "busiest link")
 _NARROWEST: Final = 12
 _EXACT_DIGITS: Final = 9
 _NOTES: Final = {
@@ -124,6 +126,7 @@ def _names(found: Comparison) -> list[str]:
     names = [
         found.by,
         *(name for name in names if " to " in name),
+        *_OF_STEPS,
         *_FIRST,
         *(n for n in names if n not in _LAST),
         *_LAST,
@@ -168,7 +171,7 @@ def measure_text(name: str, value: Interval, size: float | None = None) -> str:
         '698 to 1,296 ms'
     """
     unit, size = _unit(name, value.mean) if size is None else ("", size)
-    digits = 3 if name in (*_NO_METRICS, *_PERCENT) or " to " in name else 4
+    digits = 3 if name in (*_NO_METRICS, *_OF_STEPS, *_PERCENT) or " to " in name else 4
     if value.is_range:
         ends = (number_text(end / size, digits) for end in extent(value))
         return f"{' to '.join(dict.fromkeys(ends))} {unit}".rstrip()

@@ -12,6 +12,7 @@ from psgdsim.base.errors import PsgdsimError, listed, nearest
 from psgdsim.report.compare.differences import SEED
 from psgdsim.report.compare.groups import STATUS, Group, Reading, Run, groups, without
 from psgdsim.report.compare.statistics import MEASURES, chance, interval, is_significant, paired_chance, until
+from psgdsim.report.compare.steps import STEADY_RATE, STEP_MEASURES, is_untrained, ranking_measure
 from psgdsim.report.metrics import Quantity, best_value, is_minimised, value_of
 from psgdsim.report.units import magnitude
 from psgdsim.runs.results import RunResult
@@ -53,8 +54,11 @@ class Ranking:
 
     @cached_property
     def without_metric(self) -> str:
-        """The measure that ranks runs without a metric: their time, or their throughput if their work differs."""
-        summaries = [run.result.summary for run in self.reading.runs]
+        """The measure that ranks runs without a metric: a time, or their throughput if their work differs."""
+        results = [run.result for run in self.reading.runs]
+        if all(map(is_untrained, results)):
+            return ranking_measure(results)
+        summaries = [each.summary for each in results]
         is_timed = all(summary.get("ended_by") == "max_time" for summary in summaries)
         return "rows/s" if is_timed or len(set(map(_work, summaries))) > 1 else "time [s]"
 
@@ -62,7 +66,7 @@ class Ranking:
     def _sign(self) -> int:
         """1 if smaller values of the metric are better, else -1."""
         if self.metric is None:
-            return -1 if self.without_metric == "rows/s" else 1
+            return -1 if self.without_metric in ("rows/s", STEADY_RATE) else 1
         return 1 if is_minimised([run.result for run in self.reading.runs], self.metric) else -1
 
     @cached_property
@@ -77,7 +81,7 @@ class Ranking:
     def measure(self, run: RunResult) -> float:
         """Return the number that ranks a run; it is not finite if the run missed the target or diverged."""
         if self.metric is None:
-            return MEASURES[self.without_metric](run)
+            return (MEASURES | STEP_MEASURES)[self.without_metric](run)
         if self.target is None:
             return value_of(run, self.metric)
         return self.sent(run) if self.by_bytes else self.seconds(run)

@@ -20,6 +20,7 @@ from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varyin
 from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
 from psgdsim.report.compare.speedup import baseline_warnings, baselines, of_mode, speedup
 from psgdsim.report.compare.statistics import MEASURES, Interval, interval, summary_number, until
+from psgdsim.report.compare.steps import STEP, STEP_MEASURES, UTILISATION, is_untrained, step_notes
 from psgdsim.report.large_models import model_warnings, whose
 from psgdsim.report.metrics import (
     LOSSES,
@@ -174,7 +175,8 @@ def compare(
     Args:
         folders: runs, sweeps and plans, or their folders, or lists of these.
         target: rank by the time to this test accuracy; by default, by the final test accuracy, or else test loss.
-            Personal models have the mean of their clients' scores instead.
+            Personal models have the mean of their clients' scores instead. Runs that train nothing are ranked by the
+            time of a steady step.
         best_of: a key such as `optimizer.learning_rate`; each setting is shown only with its best value of this key.
             Separate several keys with commas, also in `by`.
         target_loss: rank by the time to this test loss; without test samples, to this training loss.
@@ -284,6 +286,8 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
         )
     if len({run.result.summary[SIZE] for run in runs}) > 1:
         yield from baseline_warnings(runs)
+    if ranking.metric is None and all(is_untrained(run.result) for run in runs):
+        yield from step_notes([run.result for run in runs])
     yield from personal_warnings([run.result for run in runs], ranking.metric)
     yield from model_warnings(run.result.summary for run in runs)
     if ranking.target is None and len(ranking.ranked) > 1 and (own := own_target(run.result for run in runs)):
@@ -315,7 +319,7 @@ def _measures(
         metric = judging(results, usual)
     if metric is None:
         ranking = Ranking(reading, None)
-        return ranking, measures, ranking.without_metric
+        return ranking, measures | {ranking.without_metric: ranking.measure}, ranking.without_metric
     require_metric(results, metric, for_caller("compare --target-loss", "target_loss="))
     by_bytes = target is not None and reading.plan is not None and reading.plan.objective == "bytes"
     ranking = Ranking(reading, metric, target, by_bytes)
@@ -333,6 +337,8 @@ def _shown(results: Sequence[RunResult], metric: str | None) -> dict[str, Measur
     measures = MEASURES | {name: partial(value_of, metric=name) for name in added}
     if any("script" in each.summary for each in results):  # it is the only metric of a script that logs none
         measures[label_of("train_loss")] = partial(value_of, metric="train_loss")
+    if all(map(is_untrained, results)):
+        measures |= {name: STEP_MEASURES[name] for name in (STEP, UTILISATION)}
     for name, key in OF_FAULTS.items():
         if any(key in each.summary for each in results):
             measures[name] = partial(summary_number, key=key)

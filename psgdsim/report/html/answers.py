@@ -13,6 +13,7 @@ from psgdsim.report.compare.formats import extent, mean_text
 from psgdsim.report.compare.privacy import is_trade_off
 from psgdsim.report.compare.ranking import some_settings
 from psgdsim.report.compare.statistics import Interval, is_significant
+from psgdsim.report.compare.steps import STEP, UTILISATION
 from psgdsim.report.compare.table import CLOSEST, Comparison
 from psgdsim.report.large_models import whose
 from psgdsim.report.metrics import METRICS, label_of
@@ -126,6 +127,9 @@ def of_settings(found: Comparison, rows: Sequence[int]) -> Iterator[Answer]:
         "time [s]": "for all steps",
         "sent [MB]": "sent by all ranks",
     }
+    if STEP in found.rows[0].measures:
+        labels = {found.by: labels[found.by], STEP: "per step", UTILISATION: UTILISATION}
+        labels["sent [MB]"] = "sent by all ranks"
     if CLOSEST in found.rows[0].measures:
         time, nbytes = (next(x for x in found.rows[0].measures if x.startswith(f"{of} to ")) for of in ("time", "MB"))
         labels = {time: f"to {target_text(found)}", nbytes: "sent until then"}

@@ -17,6 +17,7 @@ from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe
+from psgdsim.runs.results.mean_step import mean_step
 from psgdsim.runs.results.progress import count_samples
 from psgdsim.scenario.experiment import Experiment, limit_key
 
@@ -105,6 +106,7 @@ def summarize(
         "samples": samples,
         **({"ended_by": _ended_by(experiment, outcome, steps)} if outcome.error is None else {}),
         "time_s": outcome.time,
+        **mean_step(experiment, outcome, steps),
         "wall_s": wall,
         "compile_s": compiling,
         "bytes": _bytes(outcome),

@@ -40,6 +40,9 @@ BASELINE: Final = "baseline"
 RECOVERY: Final = ("committed_samples", "efficiency", "lost_steps")
 """The entries of a summary that say what faults have cost."""
 
+OF_STEP: Final = ("step_s", "utilisation")
+"""The entries that only the summary of a run without training has."""
+
 RESULTS: Final = (
     "status",
     "time_s",
@@ -226,5 +229,6 @@ def row_of(record: Record) -> dict[str, Any]:
         "folder": record.folder.name,
         "samples": summary.get("samples"),
         **{name: summary.get(name) for name in RECOVERY},
+        **{name: summary[name] for name in OF_STEP if name in summary and name not in record.settings},
         **{name: final.get(name) for name in summary.get("metrics", ()) if name not in record.settings},
     }

@@ -1,0 +1,80 @@
+"""The measures of runs that train nothing: the time of a step, and the share of it in which workers compute."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from psgdsim.compat.summaries import former_step
+from psgdsim.report.compare.statistics import rate
+from psgdsim.runs.results import RunResult
+from psgdsim.scenario.stored import scenario_data
+
+STEP: Final = "time per step [s]"
+UTILISATION: Final = "utilisation"
+STEADY_RATE: Final = "steady samples/s"
+
+NOTABLE: Final = 1e-3
+"""The relative difference between a steady step and a run's mean step that is worth a note."""
+
+_OF_WHOLE_RUNS: Final = {
+    "disturbed": "with faults, changes or timed checkpoints; a longer run meets others",
+    "short": "shorter than a round; raise max_steps",
+    None: "unfinished or of an older psgdsim; a short one counts its last exchange in full",
+}
+
+
+def is_untrained(run: RunResult) -> bool:
+    """Whether a run has only times and bytes."""
+    if "step_s" in run.summary:
+        return True
+    if "script" in run.summary or run.summary.get("params_sha256") or not run.summary.get("time_s"):
+        return False
+    return bool(scenario_data(run.folder).get("model", {}).get("kind") == "sized")
+
+
+def _entry(run: RunResult, key: str) -> float:
+    if not (is_untrained(run) and run.summary["steps"]):
+        return math.nan
+    return float(run.summary[key] if key in run.summary else former_step(run.summary)[key])
+
+
+def _gain(run: RunResult) -> float:
+    """Return how many times as fast a run's steady step is as its mean step."""
+    seconds = run.summary.get("step_s")
+    return float(run.summary["time_s"] / run.summary["steps"] / seconds) if seconds else 1.0
+
+
+def _has_gains(runs: Sequence[RunResult]) -> bool:
+    return any(abs(_gain(run) - 1) > NOTABLE for run in runs)
+
+
+STEP_MEASURES: Final[dict[str, Callable[[RunResult], float]]] = {
+    STEP: lambda run: _entry(run, "step_s"),
+    UTILISATION: lambda run: _entry(run, "utilisation"),
+    STEADY_RATE: lambda run: rate(run) * _gain(run),
+}
+
+
+def ranking_measure(runs: Sequence[RunResult]) -> str:
+    """Return the measure that ranks untrained runs: the time of a step, or the throughput if their steps differ."""
+    summaries = [run.summary for run in runs if run.summary["steps"]]
+    sizes = {each.get("committed_samples", each.get("samples", 0)) / each["steps"] for each in summaries}
+    if len(sizes) <= 1:
+        return STEP
+    return STEADY_RATE if _has_gains(runs) else "rows/s"
+
+
+def step_notes(runs: Sequence[RunResult]) -> Iterator[str]:
+    """Yield where the time per step is not a run's time divided by its steps, and where it is not steady."""
+    if _has_gains(runs):
+        yield (
+            "time per step, utilisation and the ranking are those of a long run; time and samples/s also count the "
+            "start, and the last step, which waits for all exchanges"
+        )
+    bases = Counter(run.summary.get("step_basis") for run in runs)
+    for basis, why in _OF_WHOLE_RUNS.items():
+        if bases[basis]:
+            yield f"time per step is the mean of the whole run in {bases[basis]} of {len(runs)} runs: those {why}"

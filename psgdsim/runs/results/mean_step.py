@@ -1,0 +1,61 @@
+"""The time of a step and the utilisation of a run that trains nothing.
+
+A run's last step waits for all that is in flight, and ends a round early. So its time divided by its steps would put a
+short run of streaming DiLoCo, whose last step averages all fragments at once, behind one of DiLoCo.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Literal
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.core.trace import Outcome
+from psgdsim.scenario.experiment import Experiment
+
+Basis = Literal["steady", "disturbed", "short"]
+"""Whether a step is that of a long run; or else the mean of a run with faults or changes, or of less than a round."""
+
+
+def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str, Any]:
+    """Return the entries of the summary; none unless the run has completed some steps of a model without values."""
+    is_trained = experiment.scenario.script is not None or experiment.task.model.facts.has_values
+    if is_trained or outcome.error is not None or not (steps and outcome.time):
+        return {}
+    from psgdsim.sim.step_time import utilisation
+
+    basis: Basis = "disturbed"
+    seconds = None
+    if not (experiment.faults or experiment.changes or experiment.times_checkpoints):
+        seconds = _steady_seconds(experiment, outcome, steps)
+        basis = "short" if seconds is None else "steady"
+    if seconds is None:
+        seconds = outcome.time / steps
+    return {"step_s": seconds, "step_basis": basis, "utilisation": utilisation(experiment, outcome, seconds)}
+
+
+def _steady_seconds(experiment: Experiment, outcome: Outcome, steps: int) -> float | None:
+    """Return the mean step of the run's whole rounds, after the one that fills a pipeline [s]."""
+    strategy = experiment.strategy
+    period = strategy.steps.period
+    has_rounds = period > 1 or experiment.scenario.strategy.parameters.get("double_buffer")
+    if not (strategy.is_lock_step and has_rounds):
+        return outcome.time / steps
+    repeats_from = strategy.steps.repeats_from
+    first, usable = (period, steps - 1) if repeats_from is None else (repeats_from - 1, steps)
+    last = usable - (usable - first) % period
+    ends = {row["step"]: row["time"] for row in outcome.reports[experiment.counting_ranks[0]].rows}
+    if first == 0:
+        ends |= {0: 0.0, steps: outcome.time}
+    if first < last and first in ends and last in ends:
+        return float(ends[last] - ends[first]) / (last - first)
+    # Below a round, the further steps could take many times as long as the run.
+    return _of_longer_run(experiment) if repeats_from is None and steps >= period else None
+
+
+def _of_longer_run(experiment: Experiment) -> float | None:
+    from psgdsim.sim.step_time import StepTimer
+
+    with suppress(PsgdsimError):  # also a signal, which must not cost the finished run its results
+        return StepTimer()(experiment.scenario).seconds
+    return None

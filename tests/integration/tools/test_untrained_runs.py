@@ -1,0 +1,76 @@
+"""Comparisons of runs that train nothing, against times found by hand."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import psgdsim
+from psgdsim.report.html.answers import of_settings
+from psgdsim.runs.results import RunResult
+from psgdsim.runs.sweeps.table import Record, row_of
+
+JOB: dict[str, Any] = {
+    "name": "job",
+    "world_size": 2,
+    "batch_size": 1,
+    "max_steps": 6,
+    "model": {"kind": "sized", "parameters": 37_500_000, "layers": 3},
+    "strategy": {"kind": "diloco", "period": 6},
+    "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "0 s"},
+    "compute": {"kind": "constant", "time": "100 ms"},
+}
+"""An exchange takes 1.2 s, and streaming hides 0.1 s of each third."""
+
+STREAMING = "strategy={kind: streaming_diloco, period: 6}"
+
+
+@pytest.fixture(scope="module")
+def runs(tmp_path_factory: pytest.TempPathFactory) -> list[RunResult]:
+    folder = tmp_path_factory.mktemp("runs")
+    return [psgdsim.run(JOB, out=folder / "plain"), psgdsim.run(JOB, overrides=[STREAMING], out=folder / "streaming")]
+
+
+def test_one_period_ranks_streaming_first_although_it_ends_later(runs: list[RunResult]) -> None:
+    found = psgdsim.compare(runs)
+    expected = {"time per step [s]": [0.25, 0.3], "utilisation": [0.4, 1 / 3], "time [s]": [2.4, 1.8]}
+    for name, values in expected.items():
+        assert [row.measures[name].mean for row in found.rows] == pytest.approx(values, rel=1e-3)
+    assert "time per step  utilisation" in str(found)
+    assert "the ranking are those of a long run" in str(found)
+    assert [*of_settings(found, [0])][:2] == [("250 ms", "per step"), ("40 %", "utilisation")]
+    assert row_of(Record(runs[1].folder, "", {}, None))["step_s"] == pytest.approx(0.25, rel=1e-3)
+
+
+def test_steps_of_different_sizes_are_ranked_by_their_throughput(runs: list[RunResult], tmp_path: Path) -> None:
+    found = psgdsim.compare(runs, psgdsim.run(JOB, overrides=["batch_size=2"], out=tmp_path / "run"))
+    assert [row.measures[found.by].mean for row in found.rows] == pytest.approx([4 / 0.3, 2 / 0.25, 2 / 0.3], rel=1e-3)
+
+
+def test_an_older_folder_has_the_mean_of_its_steps_and_a_note(runs: list[RunResult], tmp_path: Path) -> None:
+    folder = shutil.copytree(runs[1].folder, tmp_path / "older")
+    older = {key: each for key, each in runs[1].summary.items() if key not in ("step_s", "step_basis", "utilisation")}
+    (folder / "summary.json").write_text(json.dumps(older))
+    found = psgdsim.compare(runs[0], folder)
+    assert [found.rows[1].measures[name].mean for name in (found.by, "utilisation")] == pytest.approx([0.4, 0.25], 1e-3)
+    assert "in 1 of 2 runs: those unfinished or of an older psgdsim" in str(found)
+
+
+@pytest.mark.parametrize(
+    ("overrides", "seconds", "basis"),
+    [
+        ([STREAMING, "max_steps=20", "trace=off"], 0.25, "steady"),
+        ([STREAMING, "compute={kind: fixed_slow_set, time: 100 ms, delay: 1 s, ranks: [1]}"], 1.1, "steady"),
+        (["strategy={kind: all_reduce, double_buffer: true}", "max_steps=1"], 1.2, "steady"),
+        (["max_steps=7"], 0.3, "steady"),
+        (["max_steps=3"], 0.5, "short"),
+        (["checkpoint={every: 6 steps, write_rate: 1000000 GB/s}", "max_steps=7"], 3.1 / 7, "disturbed"),
+    ],
+)
+def test_a_summary_has_its_step(tmp_path: Path, overrides: list[str], seconds: float, basis: str) -> None:
+    summary = psgdsim.run(JOB, overrides=overrides, out=tmp_path / "run").summary
+    assert (summary["step_s"], summary["step_basis"]) == (pytest.approx(seconds, rel=1e-3), basis)
