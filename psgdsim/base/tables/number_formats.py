@@ -48,7 +48,7 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
     """
     has_comma = False
     for text in texts:
-        if ("," in text or "." in text) and (found := _NUMBER.match(text)) is not None:
+        if ("," in text or "." in text) and (found := _NUMBER.match(" ".join(text.split()))) is not None:
             number = found[1].rstrip()
             has_comma |= "," in number
             if not _MAYBE_THOUSANDS.fullmatch(number):

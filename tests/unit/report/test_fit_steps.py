@@ -127,6 +127,8 @@ def test_a_fit_says_what_its_rows_cannot_tell(override: str, steps: dict[int, fl
 def test_a_table_may_come_from_a_spreadsheet(tmp_path: Path) -> None:
     (file := tmp_path / "steps.csv").write_text("Step time (ms);Workers;note\r\n500,5;1;a\r\n900;2,0;b\r\n")
     assert read_steps(file, read(JOB)) == ({1: [0.5005], 2: [0.9]}, [])
+    file.write_text("gpus;samples/s\n1;1\xa0562,5\n", encoding="utf-8")
+    assert read_steps(file, read(JOB))[0] == {1: [8 / 1562.5]}
 
 
 @pytest.mark.parametrize(
