@@ -63,6 +63,11 @@ def engines(rows):
         assert row["simulated_s"][0] == pytest.approx(row["simulated_s"][1], rel=1e-9)
 
 
+def estimates(text):
+    assert "playbook, all: 1 rows, median 4.1%" in text
+    assert len({line.partition(",")[0] for line in text.splitlines()}) == 6
+
+
 def large_script(rows):
     [row] = rows
     assert (row["gpus"], row["ways"]) == (64, ["no values", "group clock"])
@@ -156,6 +161,7 @@ TINY = {
     ),
     "crash_cost.py": ("--workers 3 --turns 1", crash_cost),
     "engines.py": ("--workers 40 --gradients 80 --models softmax", engines),
+    "estimates.py": ("--rows 1", estimates),
     "large_script.py": ("--gpus 64 --layers 1 --steps 1", large_script),
     "large_tables.py": ("--rows 100 --columns 3", large_tables),
     "many_ranks.py": ("errors --sizes 20 --methods 'plain ring'", many_ranks),

@@ -42,6 +42,7 @@ WORKING = [
     "explain sim",
     "sweep s.yaml --set world_size=1,2 --jobs 1 --out sweep",
     "compare sweep",
+    "estimate 1B --gpus 16 --method hsdp --out estimate",
     "plan s.yaml --set sweep.seeds=1 --seeds 1 --jobs 1 --out plan",
     "plot sweep -o plot.svg",
     "report sweep -o report.html",

@@ -146,3 +146,30 @@ def test_a_long_context_takes_about_as_long_as_in_llm_foundry() -> None:
 def test_flops_need_one_speed(given: dict[str, Any], message: str) -> None:
     with pytest.raises(ScenarioError, match=message):
         read({**SCENARIO, "compute": {"kind": "flops", **given}}, ())
+
+
+def test_it_needs_no_data_and_no_optimizer_for_any_batch() -> None:
+    short = {key: value for key, value in SCENARIO.items() if key not in ("data", "optimizer")}
+    assert read(short) == read(SCENARIO)
+    assert build(read(short | {"batch_size": 10_000})).task.global_rows == 160_000
+
+
+def test_experts_compute_with_their_active_parameters_and_send_all(tmp_path: Path) -> None:
+    blocks = [{"shapes": [[1000, 100]]}, {"shapes": [[100, 4000], [50_000]], "repeat": 2}]
+    model = {"kind": "sized", "parameters": 10**6, "active_parameters": 10**5, "blocks": blocks}
+    job = SCENARIO | {"model": model, "compute": {"kind": "flops", "rate": "6 GFLOP/s", "tokens": 1000}}
+    assert build(read(job)).compute.mean == pytest.approx(0.1)
+    run = psgdsim.run(job, out=tmp_path / "run")
+    assert run.summary["bytes"]["payload_total"] == 2 * 2 * (NUM - 1) * 4 * 10**6
+    assert read(run.folder / "scenario.yaml").model == read(job).model
+    with pytest.raises(ScenarioError, match="expected the number of values in blocks, 1000000; got 999999"):
+        read(job, ["model.parameters=999999"])
+
+
+@pytest.mark.parametrize(("per_site", "sharing"), [(False, 1), (True, 3)])
+def test_sites_have_a_link_to_each_other_or_one_for_all(per_site: bool, sharing: int, tmp_path: Path) -> None:
+    links = {"bandwidth": "1 Gbit/s", "latency": "20 ms", "local_bandwidth": None, "local_latency": "0 s"}
+    topology = {"kind": "wan", "sites": 4, "hosts_per_site": 1, "per_site": per_site, **links}
+    changes = {"world_size": 4, "topology": topology, "strategy": {"kind": "all_reduce", "algorithm": "direct"}}
+    summary = psgdsim.run(SCENARIO | changes, out=tmp_path / "run").summary
+    assert summary["step_s"] == pytest.approx(COMPUTE + 2 * (0.02 + sharing * 4), rel=1e-5)

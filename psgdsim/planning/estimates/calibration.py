@@ -30,7 +30,9 @@ def calibrated(job: Job, method: Method, steps: Steps) -> Job:
         fit = fit_steps(keys, steps)
         fitted = dict(fit.settings)
         remark = ""
-    stated = {key: f"Fitted: {write_flow(fitted[key])}" for key in ("hosts", "topology") if key in fitted}
+    stated: dict[str, str] = {
+        key: f"Fitted: {write_flow(fitted[key])}" for key in ("hosts", "topology") if key in fitted
+    }
     if "strategy" in fitted:
         fitted["strategy"] = {**job.keys["strategy"], "round_time": fitted["strategy"]["round_time"]}
     stated["fit"] = _described(fit, method) + remark

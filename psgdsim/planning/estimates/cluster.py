@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import nearest, shown
 from psgdsim.base.units import BANDWIDTH, THROUGHPUT, TIME
@@ -158,7 +158,7 @@ def _device(given: str | None) -> Device:
     name = str(given or "h100").lower().replace("-", "_").replace(" ", "")
     if name not in DATA_SHEETS:
         raise refused("device", f"unknown device {shown(given)}; {nearest(name, DATA_SHEETS)}")
-    return cast(Device, name)
+    return name
 
 
 def _links(given: ClusterOptions, sites: int) -> tuple[float, float, float, float]:

@@ -137,7 +137,8 @@ def job_of_scenario(source: Source, overrides: Sequence[str]) -> Job:
     found, written = _read(source, overrides)
     refuse_script(found)
     experiment = build(found, time.perf_counter)
-    keys = {key: value for key, value in written.items() if key in _KEPT and value is not None} | {"max_steps": 1}
+    keys = {key: value for key, value in written.items() if key in _KEPT and value is not None}
+    keys["max_steps"] = 1
     if experiment.task.model.facts.has_values:
         keys |= _without_values(experiment, keys)
     keys["model"] = {"dtype": "float32"} | keys["model"]

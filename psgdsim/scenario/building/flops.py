@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from psgdsim.base.lazy import jax
+from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.compute_times.devices import DATA_SHEETS
 from psgdsim.core.task import Task
 from psgdsim.models.sized import transformer_shape
@@ -46,7 +47,7 @@ def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) ->
 
 def tokens_per_step(scenario: Scenario, task: Task) -> int | None:
     """Return the tokens of a step on all workers; None unless the data is text, or `compute: flops` counts some."""
-    compute = scenario.compute.build()
+    compute: ComputeTime = scenario.compute.build()
     if compute.tokens:
         return round(compute.tokens * (task.global_rows / compute.rows if compute.rows else scenario.world_size))
     length = compute.context or _length_of_texts(task)

@@ -1,0 +1,51 @@
+"""The model of a `config.json`, against published counts and the module that transformers builds."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+import psgdsim
+from psgdsim.errors import ScenarioError
+from psgdsim.planning.estimates.models import subject_of
+
+transformers = pytest.importorskip("transformers")
+
+
+@pytest.mark.parametrize(
+    ("name", "parameters", "active"),
+    [("GPT2", 124.4e6, None), ("Llama", 6.738e9, None), ("Mixtral", 46.7e9, 12.9e9), ("DeepseekV3", 671e9, 37e9)],
+)
+def test_the_parameters_are_the_published_ones(name: str, parameters: float, active: float, tmp_path: Path) -> None:
+    getattr(transformers, f"{name}Config")().save_pretrained(tmp_path)
+    keys = subject_of(tmp_path).keys
+    assert keys["parameters"] == pytest.approx(parameters, rel=0.001)
+    assert keys.get("active_parameters") == pytest.approx(active, rel=0.02)
+
+
+def test_power_sgd_sends_the_factors_of_the_real_arrays(tmp_path: Path) -> None:
+    sizes = {"hidden_size": 64, "intermediate_size": 160, "num_attention_heads": 4, "num_key_value_heads": 2}
+    config = transformers.LlamaConfig(vocab_size=500, num_hidden_layers=2, tie_word_embeddings=True, **sizes)
+    config.save_pretrained(tmp_path)
+    shapes = [each.shape for each in transformers.LlamaForCausalLM(config).parameters()]
+    values = sum(4 * sum(shape) if len(shape) == 2 else shape[0] for shape in shapes)
+    [row] = psgdsim.estimate(tmp_path / "config.json", gpus=2, methods="PowerSGD", out=tmp_path / "rows")
+    summary = psgdsim.run(row.scenario, overrides="max_steps=1", out=tmp_path / "run").summary
+    assert summary["bytes"]["payload_total"] == 2 * 4 * values
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('{"model_type": "mine", "auto_map": {"AutoModel": "mine.Model"}}', "never runs a model's own code"),
+        ('{"model_type": "vit"}', "expected a language model"),
+        ('{"model_type": "llama", "hidden_size": "wide"}', "transformers cannot build it"),
+        ('{"dim": 4096}', "with a model_type"),
+        ('{\n"model_type"', "config.json:2: expected JSON"),
+    ],
+)
+def test_a_bad_configuration_gets_one_error(text: str, message: str, tmp_path: Path) -> None:
+    (tmp_path / "config.json").write_text(text)
+    with pytest.raises(ScenarioError, match=message):
+        subject_of(tmp_path)

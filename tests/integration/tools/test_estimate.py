@@ -1,0 +1,182 @@
+"""`psgdsim.estimate`: its rows by hand, as runs, and with each kind of input."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from matplotlib.figure import Figure
+from typer.testing import CliRunner
+
+import psgdsim
+from psgdsim import scenario
+from psgdsim.cli.app import app
+from psgdsim.errors import PsgdsimError
+from psgdsim.planning.estimates.bandwidth import needed
+
+FEW_LAYERS = {"model.layers": 4, "model.width": 4096}
+SITES = {"sites": 2, "gpus": 2, "bandwidth": "2 Gbit/s", "period": 12, "overrides": FEW_LAYERS}
+METHODS = [
+    "DDP",
+    "DDP, 16 bits",
+    "PowerSGD",
+    "FSDP",
+    "HSDP",
+    "HSDP, 8 bits",
+    "DiLoCo",
+    "streaming DiLoCo",
+    "SparseLoCo",
+]
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def test_two_rows_by_hand() -> None:
+    found = psgdsim.estimate("8B", sites=4, gpus=16, tokens="1T", methods=["hsdp", "diloco"])
+    compute = (6 * 8e9 + 12 * 40 * 4096 * 4096) * 16_384 / (0.4 * 989e12)
+    exchange = 2 * 3 / 4 * 16 * 8e9 / (10e9 * 1448 / 1514)
+    hsdp, diloco = found
+    assert hsdp.seconds_per_step == pytest.approx(compute / 3 + exchange + 40 * 0.02, rel=0.01)
+    assert diloco.seconds_per_step == pytest.approx(compute + exchange / 100, rel=0.015)
+    assert diloco.utilisation == pytest.approx(compute / diloco.seconds_per_step)
+    assert diloco.days == pytest.approx(1e12 / 2**20 * diloco.seconds_per_step / 86_400)
+    assert diloco.break_even == pytest.approx(hsdp.seconds_per_step / diloco.seconds_per_step)
+    assert (hsdp.memory, diloco.memory) == (8e9, 12e9)
+    assert (hsdp.bandwidth_for_90, diloco.library) == (None, "torchft")
+    assert "predicts no loss" in str(found)
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_a_row_is_the_steady_step_of_its_scenario(method: str) -> None:
+    [row] = psgdsim.estimate("1B", methods=method, batch_size=8, **SITES | {"period": 28})
+    summary = psgdsim.run(row.scenario, overrides="trace=steps", quiet=True).summary
+    assert row.seconds_per_step == pytest.approx(summary["step_s"], rel=0.01)
+    assert row.utilisation == pytest.approx(summary["utilisation"], rel=0.01)
+
+
+@pytest.mark.parametrize("method", ["DDP", "DiLoCo", "streaming DiLoCo"])
+def test_the_needed_bandwidth_gives_nine_tenths(method: str) -> None:
+    job = SITES | {"latency": "10 us", "methods": method}
+    [row] = psgdsim.estimate("1B", **job)
+    [again] = psgdsim.estimate("1B", **job | {"bandwidth": f"{row.bandwidth_for_90} bit/s"})
+    assert again.utilisation == pytest.approx(0.9, abs=0.01)
+
+
+@pytest.mark.parametrize("start", [1e6, 1e9, 1e13])
+def test_the_search_passes_a_kink_from_either_side(start: float) -> None:
+    def overlapped(rate: float) -> float:
+        return 1 / max(1 + 1e7 / rate, 1 / 3 + 7e9 / rate)
+
+    assert needed(overlapped, start, overlapped(start)).bandwidth == pytest.approx(9e9, rel=0.02)
+    assert needed(lambda _: 0.5, start, 0.5) == (None, pytest.approx(0.5))
+    assert needed(lambda _: 0.95, start, 0.95).bandwidth == 0
+
+
+def test_the_baseline_fits_into_memory() -> None:
+    found = psgdsim.estimate("8B", gpus=16, bandwidth="10 Gbit/s", batch_size=16, methods=["DDP", "FSDP"])
+    ddp, fsdp = found
+    assert ddp.seconds_per_step < fsdp.seconds_per_step
+    assert (ddp.fits, fsdp.fits, fsdp.break_even) == (False, True, 1)
+
+
+def test_a_method_without_two_islands_is_left_out_with_its_reason() -> None:
+    found = psgdsim.estimate("30B", methods=["FSDP", "DiLoCo"], overrides=FEW_LAYERS)
+    assert [row.method for row in found] == ["FSDP"]
+    assert found.notes[0] == "Left out: DiLoCo: all GPUs form one island (island=)."
+
+
+def test_a_fast_link_counts_as_measured_jobs_used_it() -> None:
+    job = {"gpus": 128, "batch_size": 2, "bandwidth": "3200 Gbit/s", "methods": "DDP"}
+    shape = {"model.layers": 28, "model.width": 3072}
+    found = psgdsim.estimate(3_573_547_008, overrides=shape, **job)
+    assert found[0].tokens_per_second / 128 == pytest.approx(10_116, rel=0.1)  # The Ultra-Scale Playbook
+    assert 'overrides="topology.bandwidth=3.2Tbit/s"' in found.assumptions["topology"]
+    whole = psgdsim.estimate(3_573_547_008, overrides=shape | {"topology.bandwidth": "3.2Tbit/s"}, **job)
+    assert whole[0].utilisation > 0.99
+
+
+def test_steps_within_a_site_leave_the_links_between_sites() -> None:
+    job = {"gpus_per_machine": 1, "methods": "DDP", "overrides": FEW_LAYERS}
+    steps = {num: psgdsim.estimate("1B", gpus=num, mfu=0.2, bandwidth="25 Gbit/s", **job)[0] for num in (1, 2, 4)}
+    Path("steps.csv").write_text(
+        "\n".join(["gpus,tokens/s", *(f"{n},{r.tokens_per_second}" for n, r in steps.items())])
+    )
+    [fitted] = psgdsim.estimate("1B", sites=2, gpus=4, steps="steps.csv", **job)
+    topology = scenario.read(fitted.scenario).topology.parameters
+    assert (topology["bandwidth"], topology["local_bandwidth"]) == (10e9, pytest.approx(25e9, rel=0.01))
+    assert fitted.seconds_per_step * fitted.utilisation == pytest.approx(steps[1].seconds_per_step, rel=0.01)
+
+
+@pytest.mark.parametrize("more", [{}, {"timed_as": {"parameters": 10**8}}, {"strategy": {"kind": "sgp"}}])
+def test_a_scenario_that_trains_keeps_its_step(more: dict) -> None:
+    changes = {"world_size": 2, "epochs": None, "max_steps": 2, "compute": {"kind": "constant", "time": "5 ms"}} | more
+    [row] = psgdsim.estimate("ring_8nodes", overrides=changes, methods="your scenario")
+    summary = psgdsim.run("ring_8nodes", overrides=changes, quiet=True).summary
+    assert row.seconds_per_step == pytest.approx(summary["time_s"] / 2, rel=0.01)
+    assert (row.tokens_per_second, row.fits) == (None, None)
+
+
+def test_the_sites_of_a_scenario_become_islands_and_its_faults_are_named() -> None:
+    [row] = psgdsim.estimate("1B", sites=2, gpus=16, methods="DiLoCo", overrides=FEW_LAYERS)
+    fault = {"faults": [{"kind": "crash", "rank": 1, "at": "1 s"}]}
+    found = psgdsim.estimate(row.scenario, methods=["DiLoCo", "your scenario"], overrides=fault)
+    assert [each.seconds_per_step for each in found] == [row.seconds_per_step] * 2
+    assert found.assumptions["ignored"].startswith("faults")
+
+
+def test_an_edited_scenario_is_never_replaced() -> None:
+    job = {"methods": "DDP", "overrides": FEW_LAYERS}
+    first = psgdsim.estimate("1B", **job)
+    assert psgdsim.estimate("1B", **job).folder == first.folder
+    first[0].scenario.write_text("mine")
+    assert psgdsim.estimate("1B", **job).folder == Path("runs/1B-estimate-2")
+    with pytest.raises(PsgdsimError, match=r"ddp\.yaml holds another scenario"):
+        psgdsim.estimate("1B", out=first.folder, **job)
+    assert first[0].scenario.read_text() == "mine"
+
+
+def test_the_plot_passes_through_the_row() -> None:
+    found = psgdsim.estimate("1B", methods="HSDP", over=["1 Gbit/s", "2 Gbit/s"], **SITES)
+    curve = found.plot(Figure().subplots()).lines[0]
+    assert curve.get_xydata()[1].tolist() == [2e9, 100 * found["hsdp"].utilisation]
+    assert "HSDP" in (found.folder / "utilisation.svg").read_text()
+    assert ">HSDP</td>" in found._repr_html_()
+
+
+def test_the_command_prints_only_rows_as_json() -> None:
+    result = CliRunner().invoke(app, ["estimate", "124M", "--gpus", "1", "--method", "ddp", "--json"])
+    [row] = json.loads(result.stdout)
+    assert (row["method"], row["utilisation"]) == ("DDP", pytest.approx(1))
+    assert row["seconds_per_step"] == pytest.approx((6 * 124e6 + 12 * 12 * 1024 * 4096) * 16_384 / 395.6e12)
+    assert Path(row["scenario"]).is_file()
+    assert "(--mfu)" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("model", "options", "message"),
+    [
+        ("8", {}, "model: expected 100k to 10T parameters, such as 8B; got '8'"),
+        ("config.json", {}, "config.json: cannot be read"),
+        (None, {}, "model: expected a size"),
+        ("1B", {"device": "h10"}, "device: unknown device 'h10'; did you mean 'h100'"),
+        ("1B", {"bandwidth": 10}, "bandwidth: expected a bandwidth with its unit"),
+        ("1B", {"sites": 0}, "sites: expected a whole number of at least 1; got 0"),
+        ("1B", {"gpus_per_machine": 3}, "gpus_per_machine: expected a divisor"),
+        ("1B", {"island": 3}, "island: expected a divisor"),
+        ("1B", {"mfu": 45}, "mfu: expected a fraction"),
+        ("1B", {"tokens": "many"}, "tokens: expected a number such as 300B"),
+        ("1B", {"methods": "zero"}, "methods: expected one of ddp, "),
+        ("1B", {"over": "1 ms..5 ms"}, "over: .*expected a bandwidth"),
+        ("1B", {"over": {"world_size": [2]}}, "over: expected a key of the network"),
+        ("ring_8nodes", {"gpus": 4}, "gpus: expected none beside a scenario"),
+        ("ring_8nodes", {"tokens": "1T"}, "tokens: expected a scenario that counts tokens"),
+    ],
+)
+def test_bad_input_gets_one_error_and_writes_nothing(model: object, options: dict, message: str) -> None:
+    with pytest.raises(PsgdsimError, match=message):
+        psgdsim.estimate(model, **options)
+    assert not Path("runs").exists()
