@@ -42,7 +42,7 @@ def large_tuning(small: Task) -> LargeTuning | None:
     prepared = small.model.setup.prepared
     if not tuning.freezes or prepared is None or not prepared.num_frozen:
         return None
-    lora = tuning.lora and Lora(rank=tuning.lora.rank, freeze_a=tuning.lora.freeze_a, targets=("layers.*",))
+    lora = tuning.lora and tuning.lora.model_copy(update={"targets": ("layers.*",), "dropout": 0.0})
     if tuning.trainable is None:
         return LargeTuning(lora, 0.0)
     trained = prepared.num_trained - (0 if lora is None else _num_in_adapters(small))
