@@ -12,7 +12,7 @@ optimizer:
   clip_norm: 1
   groups: [{params: [tokens], learning_rate: 0.1}]         # otherwise so narrow a model stalls for hundreds of steps
   schedule: {kind: cosine, total_steps: 288, warmup_steps: 28, final_factor: 0.1}
-strategy: {kind: all_reduce, algorithm: ring, bucket_size: 25 MiB, chunk: 1 MiB}
+strategy: {kind: all_reduce, bucket_size: 25 MiB, chunk: 1 MiB}
 timed_as: {parameters: 124000000, dtype: bfloat16}         # the large model, which sets the clock
 compute: {kind: flops, device: h100, utilisation: 0.4, tokens: 65536}
 topology: {kind: star, bandwidth: 1 Gbit/s, latency: 1 ms}

@@ -31,7 +31,7 @@ def plan(
     seeds: Annotated[int, typer.Option(min=1, help="Number of seeds that confirm the finalists.")] = 3,
     wider: Annotated[
         list[str] | None,
-        typer.Option(metavar="KEY=VALUE", help="With timed_as, the second small model; by default twice the width."),
+        typer.Option(metavar="KEY=VALUE", help="With timed_as, a second small model for the bands."),
     ] = None,
     overrides: Overrides = None,
     out: Annotated[

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 
 from psgdsim.base.display import Block, Displayed
 from psgdsim.planning import figure, text
 from psgdsim.planning.large_models import compression_of
+from psgdsim.planning.libraries import library_of
 from psgdsim.planning.search import Search
 from psgdsim.planning.standings import Point, Standings
 from psgdsim.planning.trials import Arm, Trial
@@ -60,10 +61,10 @@ class Plan(Standings, Displayed):
         return os.fspath(self.folder)
 
 
-def candidates_of(search: Search, index: int, wider: Mapping[tuple[Arm, int], float]) -> Iterator[tuple[str, Point]]:
+def candidates_of(search: Search, index: int) -> Iterator[tuple[str, Point]]:
     """Yield the method and the point of each arm that reaches the target at one value, the best first."""
     for arm in search.ranking(index):
-        yield arm.variant.method, _point(search, arm, index)._replace(wider=wider.get((arm, index)))
+        yield arm.variant.method, _point(search, arm, index)
 
 
 def missed_of(search: Search, index: int) -> dict[str, Point]:
@@ -87,4 +88,25 @@ def _point(search: Search, arm: Arm, index: int) -> Point:
     runs = [(*each.cost, each.steps, each.run.folder) for each in seeds if each.run]
     times, nbytes, steps, folders = zip(*runs, strict=True)
     setting = search.trials.setting(Trial(arm, index), seeds[0].length)
-    return Point(arm.name, setting, times, nbytes, steps, folders, compression=compression_of(seeds[0].run))
+    return Point(
+        arm.name,
+        setting,
+        times,
+        nbytes,
+        steps,
+        folders,
+        wider=_wider_steps(search, arm, index),
+        compression=compression_of(seeds[0].run),
+        band=search.band(arm, index),
+        steady_seconds=search.steady_seconds(arm, index),
+        library=library_of(search.trials.scenario(arm.variant, index)),
+        algorithm=search.trials.exchange(arm.variant, index).name,
+    )
+
+
+def _wider_steps(search: Search, arm: Arm, index: int) -> float | None:
+    band = search.band(arm, index)
+    if band is None or band.wider is None:
+        return None
+    baseline = search.best(search.variants[0].method, index)
+    return None if baseline is None else band.wider * search.trials[Trial(baseline, index)].steps

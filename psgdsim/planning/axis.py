@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import units
@@ -42,6 +42,10 @@ class Axis(NamedTuple):
     def setting(self, index: int) -> dict[str, str]:
         """Return the override for one value."""
         return {self.key: self.values[index]} if self.key else {}
+
+    def at(self, indices: Iterable[int]) -> str:
+        """Return the words that place a statement at some values, with a leading space; none without a key."""
+        return f" at {', '.join(self.values[index] for index in indices)}" if self.key else ""
 
     def text(self, number: float) -> str:
         """Return a number between the values, rounded to two digits."""

@@ -8,9 +8,11 @@ from typing import Any, Final
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.planning.axis import Axis
 from psgdsim.planning.large_models import compressed_alike
 from psgdsim.planning.methods import Variant, merged, of_sweep
-from psgdsim.planning.shortlist import ONE_STEP, Entry, entries, is_federated
+from psgdsim.planning.shortlist import ONE_STEP, PER_SITE, Entry, entries, is_federated
+from psgdsim.planning.sites import island_size
 from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.scenario import Scenario
@@ -44,7 +46,7 @@ class Candidates:
         common: the changes to it that all runs have.
         base: the scenario with the user's changes alone.
         experiment: what that describes.
-        over: the key that the plan is made over.
+        axis: the setting that the plan is made over.
 
     Attributes:
         variants: the baseline first.
@@ -53,11 +55,12 @@ class Candidates:
         notes: what the user may not expect of the variants.
     """
 
-    def __init__(self, source: Source, common: Setting, base: Scenario, experiment: Experiment, over: str) -> None:
+    def __init__(self, source: Source, common: Setting, base: Scenario, experiment: Experiment, axis: Axis) -> None:
         self._source, self._common, self._base, self._experiment = source, common, base, experiment
         self.left_out: dict[str, str] = {}
         self.notes: list[str] = []
         self._inherited = self._own_keys()
+        self._replicas = self._islands(axis)
         first, *others = self._entries()
         overlap = {key: value for key, value in self._overlap(first).items() if key not in self._inherited}
         self._inherited = overlap | self._inherited
@@ -65,7 +68,7 @@ class Candidates:
         if base.sweep is None:
             found += [self._variant(each) for each in others if self._has_required_keys(each)]
         else:
-            found = of_sweep(base.sweep, over, baseline := found[0])
+            found = of_sweep(base.sweep, axis.key, baseline := found[0])
             if overlap and found[0] is baseline:
                 keys = " and ".join(f"strategy.{key}: {value}" for key, value in overlap.items())
                 self.notes.append(f"{baseline.method} was given {keys}; the sweep's settings run as written")
@@ -82,10 +85,20 @@ class Candidates:
         except PsgdsimError:
             return None
 
+    def _islands(self, axis: Axis) -> tuple[int, ...]:
+        """Return the ranks of a site's island at each value; empty without sites, or if DiLoCo has such islands."""
+        scenarios = [self._read(axis.setting(index)) or self._base for index in range(len(axis.values))]
+        sizes = [island_size(each) for each in scenarios]
+        if axis.is_timing:  # sites stay where the link between them is as fast as their own
+            sizes = [size if size > 1 else max(sizes) for size in sizes]
+        shard = self._experiment.strategy.models.shard
+        own = max(self._inherited.get("replicas", 1), shard.group_size(self._base.world_size) if shard else 1)
+        return tuple(sizes) if max(sizes) > own else ()
+
     def _entries(self) -> list[Entry]:
         """Return the shortlist; if the model's own code refuses the baseline, only the methods with whole rounds."""
         task = self._experiment.task
-        found = entries(self._base, int(task.schedule.last_step))
+        found = [each for each in entries(self._base) if each.method != PER_SITE or self._replicas]
         if task.model.own_round is None or is_federated(self._base) or self._can_run(found[0]):
             return found
         refused = [each for each in found if self._acts_between_steps(each)]
@@ -146,13 +159,20 @@ class Candidates:
         for keys in (*(_EXCHANGE if "algorithm" in known else ()), *((key,) for key in _OPTIONAL)):
             if (more := extended(entry, *keys)) != entry and self._read(_setting(more)):
                 entry = more
-        return Variant(entry.method, entry.detail, _setting(entry), is_reserve=entry.is_reserve)
+        return Variant(
+            entry.method,
+            entry.detail,
+            _setting(entry),
+            is_reserve=entry.is_reserve,
+            has_default_algorithm=entry.strategy.get("algorithm") not in (None, self._inherited.get("algorithm")),
+            replicas=self._replicas if entry.method == PER_SITE else (),
+        )
 
     def _own(self) -> Variant:
         """Return the variant that equals the scenario's method; if there is none, add one."""
         base, baseline = self._base, self.variants[0]
         for i, variant in enumerate(self.variants):
-            if (found := self._read(variant.setting)) and _method(found) == _method(base):
+            if (found := self._read(variant.setting_at(0))) and _method(found) == _method(base):
                 self.variants[i] = replace(variant, is_reserve=False)
                 return self.variants[i]
         kinds = [kind for kind in (base.strategy.kind, base.codec.kind) if kind != "identity"]

@@ -8,22 +8,25 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from decimal import ROUND_CEILING, ROUND_FLOOR, Context
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import table_text
-from psgdsim.base.log import log_progress
 from psgdsim.models.base import Model
 from psgdsim.planning import arguments, figure, text
 from psgdsim.planning import notes as remarks
 from psgdsim.planning.answer import Plan, candidates_of, first_of_each, missed_of
 from psgdsim.planning.candidates import Candidates
+from psgdsim.planning.long_search import LongSearch
+from psgdsim.planning.meter import Meter
 from psgdsim.planning.methods import Variant, merged, value_at
-from psgdsim.planning.search import Objective, Search
-from psgdsim.planning.trials import Arm, Runs, Trial, Trials
-from psgdsim.planning.widths import read_wider, wider_steps
+from psgdsim.planning.networks import about_network
+from psgdsim.planning.search import MAX_LEADERS, Objective, Search
+from psgdsim.planning.trials import Runs, Trial, Trials
+from psgdsim.planning.widths import read_wider
 from psgdsim.report.compare.plans import ANSWER, LISTING, Listing, PlanRuns, is_plan
 from psgdsim.report.units import time_text
 from psgdsim.runs.console import console
@@ -43,6 +46,9 @@ from psgdsim.scenario.yaml.writer import write
 
 SEARCH_SHARE: Final = 0.7
 """After this share of the budget, no new candidate or seed is begun."""
+
+WITH_RESERVES: Final = 1.6
+"""Variants in reserve and longer runs usually multiply the work by this factor."""
 
 NEAR_THE_END: Final = 0.85
 """With `timed_as`, the default target is what the tuned baseline has reached after this share of its run."""
@@ -89,8 +95,8 @@ def plan(
         minimise: `time`, or `bytes` sent.
         budget: the approximate limit on the plan's own wall-clock time, such as `"10 min"`, or in seconds.
         seeds: the number of seeds that confirm the finalists.
-        wider: with `timed_as`, the changes that give the second small model, such as `["model.width=128"]`; by default
-            twice the model's `width` or `hidden`.
+        wider: with `timed_as`, the changes that give a second small model, such as `["model.width=128"]`, whose
+            steps widen the bands.
         overrides: changes to the scenario, as in `run`.
         out: the folder; by default `runs/NAME-plan`.
         jobs: as in `sweep`.
@@ -98,7 +104,7 @@ def plan(
         recompute_old: likewise.
         quiet: likewise.
         progress: likewise.
-        announce: as in `run`; it is also called with a line for each stage of the search.
+        announce: as in `run`; it is also called with the count of runs, the time left and the stage.
 
     Raises:
         PsgdsimError: an argument or the scenario is not valid, or no method can run it.
@@ -120,10 +126,11 @@ def plan(
     common, criterion, experiment = arguments.common_changes(
         source, base, read_assignments(overrides, override_label("").strip()), metric, notes
     )
-    candidates, steps = Candidates(source, common, base, experiment, axis.key), int(experiment.task.schedule.last_step)
+    candidates, steps = Candidates(source, common, base, experiment, axis), int(experiment.task.schedule.last_step)
     arguments.check_axis(source, merged(common, candidates.variants[0].setting), axis)
     second = read_wider(source, base, common, wider)
     folder = Path("runs") / f"{base.name}-plan" if out is None else Path(out)
+    meter = Meter()
     with (
         console(quiet=quiet, announce=announce, progress=progress) as shown,
         use_executor(executor) as place,
@@ -134,21 +141,26 @@ def plan(
             jobs,
             is_quiet=True,
             recompute_old=recompute_old,
+            on_done=meter.finish,
         ) as run,
     ):
         if not is_plan(folder):
             write_text(folder / ANSWER, "the plan has not ended; repeat its command to continue it\n")
         (folder / LISTING).unlink(missing_ok=True)
-        trials = Trials(source, common, axis, Runs(folder, run), criterion, steps)
-        search = Search(trials, steps, minimise, lambda: time.monotonic() - started > SEARCH_SHARE * limit)
+        trials = Trials(source, common, axis, Runs(folder, run, meter), criterion, steps)
+        kind = Search if base.timed_as is None else partial(LongSearch, wider=second)
+        search = kind(trials, steps, minimise, lambda: time.monotonic() - started > SEARCH_SHARE * limit)
         baseline = search.admit(candidates.variants[:1])[0]
+        _prepare(search, candidates, seeds)
         trials.aim(_default_target(search, baseline, notes) if target is None else target)
         _explore(search, candidates, seeds)
-        found = _answer(search, base, folder, wider_steps(search, baseline.method, second) if second else {})
+        found = _answer(search, base, folder)
     notes[:0] = [
         *remarks.own_method(found, search, candidates.own),
         *remarks.doubts(found, search),
         *remarks.cautions(found, base, steps, second),
+        *remarks.missing_bands(found, search),
+        *about_network(search, found.own),
         *candidates.notes,
         *remarks.omissions(found, search, candidates),
     ]
@@ -165,17 +177,33 @@ def plan(
     return replace(found, _runs=PlanRuns(folder, listing=listing))
 
 
+def _prepare(search: Search, candidates: Candidates, seeds: int) -> None:
+    """Admit the variants that are tried first, choose their algorithms, and forecast the work."""
+    search.admit(each for each in candidates.variants[1:] if not each.is_reserve)
+    search.choose_algorithms(search.variants)
+    has_reserves = any(each.is_reserve for each in candidates.variants)
+    work = sum(map(search.work_of, search.variants)) * (WITH_RESERVES if has_reserves else 1)
+    search.meter.expect(work + _final_work(search, seeds))
+
+
+def _final_work(search: Search, seeds: int) -> float:
+    """Return the runs that the finalists usually need: four probes each, and further seeds at each value."""
+    num_finalists = min(len(search.variants), MAX_LEADERS + len(search.indices))
+    return num_finalists * (4 + (seeds - 1) * len(search.indices))
+
+
 def _explore(search: Search, candidates: Candidates, seeds: int) -> None:
     """Run all stages of a search."""
     trials, (baseline, *others), horizon = search.trials, candidates.variants, search.tuning.horizon
     search.tune([baseline], horizon // 4)
     best = search.best(baseline.method, middle := len(search.indices) // 2)
     first_steps = (horizon // 2 if best is None else trials[Trial(best, middle)].steps) // 2
-    search.tune(search.admit(each for each in others if not each.is_reserve), first_steps)
+    search.tune(search.variants[1:], first_steps)
     if candidates.own in search.variants:
         search.enter(Trial(search.tuning.as_written(candidates.own), index) for index in search.indices)
     search.race()
     search.widen(others, first_steps)
+    search.meter.expect(_final_work(search, seeds))
     search.decide(baseline.method, seeds)
     if not any(progress.run for progress in trials.progress.values()):
         raise PsgdsimError(f"every run failed: {next(iter(trials.errors.values()))}")
@@ -184,7 +212,7 @@ def _explore(search: Search, candidates: Candidates, seeds: int) -> None:
 def _default_target(search: Search, baseline: Variant, notes: list[str]) -> float:
     """Return what the baseline reaches in the scenario's steps, rounded to three digits that it has reached."""
     trials, tuning, middle = search.trials, search.tuning, len(search.indices) // 2
-    log_progress(f"running {baseline.method}, for a target")
+    search.meter.enter(f"running {baseline.method}, for a target")
     if trials.scenario(baseline, middle).timed_as is None:
         trial, until, how = Trial(tuning.own_arm(baseline), middle), trials.steps, "at the scenario's learning rate"
     else:
@@ -204,12 +232,12 @@ def _default_target(search: Search, baseline: Variant, notes: list[str]) -> floa
 # --- the answer -----------------------------------------------------------------------------------------------
 
 
-def _answer(search: Search, base: Scenario, folder: Path, wider: Mapping[tuple[Arm, int], float]) -> Plan:
+def _answer(search: Search, base: Scenario, folder: Path) -> Plan:
     trials, axis = search.trials, search.trials.axis
     target = f"{trials.criterion.metric} {'≥' if trials.criterion.goal == 'max' else '≤'} {trials.target:g}"
     if base.timed_as is not None:
         target += f" of the small model, timed as {base.timed_as.parameters:,} parameters"
-    every = [list(candidates_of(search, index, wider)) for index in search.indices]
+    every = [list(candidates_of(search, index)) for index in search.indices]
     return Plan(
         folder,
         target,

@@ -25,11 +25,18 @@ def table(plan: Standings) -> list[list[str]]:
             point = plan.point(method, index)
             rows.setdefault((point.name.partition(", rate ")[0], method, point.steps), []).append(index)
     body = [
-        [name, _steps(plan, method, own), *(_cost(plan, method, i) if i in own else "" for i in indices)]
+        [
+            name,
+            _steps(plan, method, own),
+            _rounds(plan, method, own[0]),
+            *(_cost(plan, method, i) if i in own else "" for i in indices),
+        ]
         for (name, method, _), own in rows.items()
     ]
     body.sort(key=lambda row: (not row[0].startswith(plan.baseline), row[0].lower()))
-    return [["candidate", "steps", *(plan.axis.values[index] for index in indices)], *body] if indices else []
+    return (
+        [["candidate", "steps", "in rounds", *(plan.axis.values[index] for index in indices)], *body] if indices else []
+    )
 
 
 def caption(plan: Standings) -> str:
@@ -51,6 +58,11 @@ def _steps(plan: Standings, method: str, indices: list[int]) -> str:
         return f"1 ({fmean(plan.point(method, indices[0]).steps):.0f} steps)"
     ends = [end for index in indices for end in plan.steps(method, index)]
     return _span(min(ends), max(ends))
+
+
+def _rounds(plan: Standings, method: str, index: int) -> str:
+    band = plan.point(method, index).band
+    return ", ".join(map(str, band.rounds)) if band else "short run" * (method != plan.baseline)
 
 
 def _span(low: float, high: float) -> str:
@@ -88,7 +100,10 @@ def _break_even(plan: Standings, index: int, method: str, rival: str) -> str:
 def columns(plan: Standings, method: str, index: int) -> dict[str, Any]:
     """Return the further columns of `plan.csv`."""
     has_baseline = plan.baseline in plan.points[index]
+    low, high = plan.steps(method, index) if has_baseline else (None, None)
     return {
         "steps_of_wider": plan.points[index][method].wider,
         "break_even": plan.break_even(method, index) if has_baseline else None,
+        "steps_ratio_low": low,
+        "steps_ratio_high": high,
     }

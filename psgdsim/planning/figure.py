@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from statistics import fmean
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.lazy import np
 from psgdsim.planning.standings import Standings
@@ -19,9 +19,22 @@ from psgdsim.report.units import bytes_text, time_text
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
+HEADROOM: Final = 2
+"""The plot ends at this multiple of the highest point in colour."""
+
 _ROUND_TIMES = (1e-3, 1e-2, 0.1, 1, 10, 30, 120, 600, 1800, 7200, 36000, 172800, 864000, 8640000)
 _MISSED: dict[str, Any] = {"marker": r"$\uparrow$", "markersize": 9, "linestyle": "", "markeredgewidth": 0.6}
 _BAND: dict[str, Any] = {"linewidth": 7, "alpha": 0.3}
+_LEADING: dict[str, Any] = {"linewidth": 2.2, "linestyle": "-", "markersize": 6, "zorder": 3}
+_GREY: dict[str, Any] = {"color": "0.72", "linewidth": 0.8, "markersize": 4}
+_MARKERS = "os^Dv<>pPX*hd"
+_AT_TOP: dict[str, Any] = {
+    "xycoords": ("data", "axes fraction"),
+    "textcoords": "offset points",
+    "va": "top",
+    "color": "0.3",
+    "fontsize": "small",
+}
 
 
 def save(plan: Standings, files: Iterable[Path]) -> None:
@@ -34,33 +47,62 @@ def save(plan: Standings, files: Iterable[Path]) -> None:
 
 
 def draw(plan: Standings, ax: Axes | None) -> Axes:
-    """Draw a curve for each method that was run, and mark the crossovers."""
+    """Draw the winners and the baseline in colour and the other methods in grey, and mark the crossovers."""
     axes, axis = new_axes(ax), plan.axis
     places, indices = axis.numbers or range(len(axis.values)), range(len(plan.points))
-    winners = {each.method for each in plan.ranges}
-    styles = method_styles(dict.fromkeys(method for i in indices for method in plan.methods(i)))
-    for i, (method, own) in enumerate(styles.items()):
-        style = own | ({"linewidth": 2.4, "markersize": 6, "zorder": 3} if method in winners else {"linewidth": 1.1})
-        _draw_method(axes, plan, method, places if axis.key else [i], style)
+    methods = [*dict.fromkeys(method for i in indices for method in plan.methods(i))]
+    leading = [
+        each for each in dict.fromkeys([*(each.method for each in plan.ranges), plan.baseline]) if each in methods
+    ]
+    styles = {method: style | _LEADING for method, style in method_styles(leading).items()}
+    others = [method for method in methods if method not in leading]
+    styles |= {method: _GREY | {"marker": mark} for method, mark in zip(others, itertools.cycle(_MARKERS))}
+    for method in styles if axis.key else methods:
+        _draw_method(axes, plan, method, places if axis.key else [methods.index(method)], styles[method])
     _explain_marks(axes, plan)
     if axis.numbers:
         axes.set_xscale("log")
     if axis.key:
         axes.set_xticks(places, [as_typed(value) for value in axis.values], fontsize="small")
     else:
-        axes.set_xticks(range(len(styles)), map(as_typed, styles), rotation=40, ha="right", fontsize="small")
+        axes.set_xticks(range(len(methods)), map(as_typed, methods), rotation=40, ha="right", fontsize="small")
     axes.set(xlabel=as_typed(in_words(axis.key)), yscale="log", ylabel=f"{plan.objective} to the target")
+    if axis.key:
+        _limit_height(axes, plan, leading)
     _label_values(axes, plan)
-    for number in filter(None, (plan.crossover(each.indices[0]) for each in plan.ranges[1:])):
-        axes.axvline(number, color="0.4", linewidth=0.8, linestyle=":")
-        place: dict[str, Any] = {
-            "xycoords": ("data", "axes fraction"),
-            "xytext": (3, -3),
-            "textcoords": "offset points",
-        }
-        axes.annotate(axis.text(number), (number, 1), rotation=90, va="top", color="0.3", fontsize="small", **place)
-    axes.legend(frameon=False, loc="upper left", bbox_to_anchor=(1, 1))
+    if axis.numbers:
+        _mark_crossovers(axes, plan)
+    axes.legend(frameon=False, fontsize="small", loc="upper left", bbox_to_anchor=(1, 1))
     return finish(axes, as_typed(in_words(plan.target)))
+
+
+def _limit_height(axes: Axes, plan: Standings, leading: Sequence[str]) -> None:
+    """Cut off methods that are far behind the baseline, which would squeeze the winners together."""
+    costs = [[plan.mean(method, i) for method in points] for i, points in enumerate(plan.points) if points]
+    top = max((plan.mean(each, i) for each in leading for i in range(len(plan.points))), default=math.inf)
+    if costs and max(map(max, costs)) > HEADROOM * top:
+        axes.set_ylim(min(map(min, costs)) / 1.4, HEADROOM * top)
+
+
+def _mark_crossovers(axes: Axes, plan: Standings) -> None:
+    """Draw a line where a clear winner follows another, and shade the values between those that are too close."""
+    numbers, unsure = plan.axis.numbers, set[int]()
+    for before, after in itertools.pairwise(plan.ranges):
+        index = after.indices[0]
+        if _is_close(plan, after.method, index - 1) or _is_close(plan, before.method, index):
+            unsure.add(index)
+        elif number := plan.crossover(index):
+            axes.axvline(number, color="0.3", linewidth=1)
+            axes.annotate(plan.axis.text(number), (number, 1), xytext=(3, -3), rotation=90, **_AT_TOP)
+    for index in unsure:
+        low, high = numbers[index - 1 : index + 1]
+        label = "crossover too close to call" if index == min(unsure) else None
+        axes.axvspan(low, high, facecolor="#F0E442", edgecolor="white", linewidth=2, alpha=0.2, zorder=0, label=label)
+        axes.annotate("?", (math.sqrt(low * high), 1), xytext=(0, -6), ha="center", **_AT_TOP)
+
+
+def _is_close(plan: Standings, method: str, index: int) -> bool:
+    return method in (*plan.rivals(index), *plan.undecided(index))
 
 
 def _draw_method(axes: Axes, plan: Standings, method: str, places: Sequence[float], style: dict[str, Any]) -> None:
@@ -73,12 +115,13 @@ def _draw_method(axes: Axes, plan: Standings, method: str, places: Sequence[floa
     axes.plot(places, means, label=label, **style | line)
     for index, point in found.items():
         if len(seeds := point.of(plan.objective)) > 1:
-            axes.plot(places[index], fmean(seeds), **style)
+            axes.plot(places[index], means[index], **style)
+        if len(seeds) > 1 and not point.band:
             axes.vlines(places[index], min(seeds), max(seeds), color=colour, linewidth=1)
     for index, missed in enumerate(plan.missed):
         if method in missed:
-            axes.plot(places[index], fmean(missed[method].of(plan.objective)), **style | _MISSED)
-    bands = {i: plan.band(method, i) for i, point in found.items() if point.wider is not None}
+            axes.plot(places[index], plan.cost(missed[method], index), **style | _MISSED)
+    bands = {i: plan.band(method, i) for i, point in found.items() if point.band}
     for index, (low, high) in bands.items():
         if high < math.inf:
             axes.vlines(places[index], low, high, color=colour, **_BAND)
@@ -94,7 +137,7 @@ def _explain_marks(axes: Axes, plan: Standings) -> None:
         "one seed": (dot | {"markerfacecolor": "white"}, any(len(each.times) == 1 for each in points)),
         "mean and range of seeds": (dot, any(len(each.times) > 1 for each in points)),
         "stopped short of the target": (_MISSED, any(plan.missed) or any(each.wider == math.inf for each in points)),
-        "band of two small models": (_BAND, any(each.wider is not None for each in points)),
+        "band of steps in long runs": (_BAND, any(each.band for each in points)),
     }
     for label, (style, is_used) in marks.items():
         if is_used:

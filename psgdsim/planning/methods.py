@@ -57,6 +57,8 @@ class Variant:
         rates: the learning rates to start with; empty for three around the scenario's own.
         is_reserve: whether it is tried only if the variant before or after it wins somewhere.
         fixed: the keys of `KNOBS` that the user has chosen.
+        has_default_algorithm: whether its `algorithm` is the shortlist's, which a faster one may replace.
+        replicas: for an island per site, the ranks of one at each value of the axis.
     """
 
     method: str
@@ -65,11 +67,17 @@ class Variant:
     rates: tuple[float, ...] = field(default=(), compare=False)
     is_reserve: bool = field(default=False, compare=False)
     fixed: frozenset[str] = field(default=frozenset(), compare=False)
+    has_default_algorithm: bool = field(default=False, compare=False)
+    replicas: tuple[int, ...] = field(default=(), compare=False)
 
     @property
     def name(self) -> str:
         """The method with its detail."""
         return ", ".join(filter(None, [self.method, self.detail]))
+
+    def setting_at(self, index: int) -> Setting:
+        """Return its changes to the scenario at one value of the axis."""
+        return {**self.setting, "strategy.replicas": str(self.replicas[index])} if self.replicas else self.setting
 
     def knobs(self, document: Any) -> tuple[tuple[Knob, float], ...]:
         """Return the settings to tune besides the learning rate, with their values in the variant's scenario."""

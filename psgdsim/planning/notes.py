@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from statistics import fmean
 from typing import Final
 
-from psgdsim.base.wording import for_caller
 from psgdsim.planning.answer import Plan
 from psgdsim.planning.candidates import Candidates
-from psgdsim.planning.large_models import MIN_ROUNDS
+from psgdsim.planning.large_models import MAX_PERIOD, MIN_ROUNDS
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.search import Search
-from psgdsim.planning.shortlist import is_federated, longest_period
 from psgdsim.planning.trials import Trial, Trials
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.warnings.rules import UNUSED
@@ -31,9 +29,11 @@ def own_method(plan: Plan, search: Search, own: Variant) -> Iterator[str]:
     """Yield how the scenario itself compares with the winner, unless it has the baseline's method."""
     ranking = search.ranking(plan.own)
     if own in search.variants[1:] and ranking and (arm := search.tuning.as_written(own)) != ranking[0]:
-        ratio = search.score(arm, plan.own) / max(search.score(ranking[0], plan.own), 1e-300)
+        ratio = Search.score(search, arm, plan.own) / max(Search.score(search, ranking[0], plan.own), 1e-300)
         result = f"needs {ratio:.3g} times the winner's {plan.objective}" if ratio < math.inf else "misses the target"
-        yield f"the scenario as written {result}{_at(plan, [plan.own])}"
+        exchange = search.trials.exchange(own, plan.own)
+        result = f"(but with {exchange.name}) " * bool(exchange.setting) + result + " in a short run" * plan.is_timed
+        yield f"the scenario as written {result}{plan.axis.at([plan.own])}"
 
 
 def doubts(plan: Plan, search: Search) -> Iterator[str]:
@@ -42,7 +42,7 @@ def doubts(plan: Plan, search: Search) -> Iterator[str]:
     winners = [Trial(arm, index) for index in search.indices for arm in search.ranking(index)[:1]]
     remarks = {each.place: run.summary.get("remarks", ()) for each in winners if (run := trials[each].run)}
     if unused := {index: line for index in remarks for line in remarks[index] if UNUSED in line}:
-        yield f"warning about the winner{_at(plan, unused)}: {next(iter(unused.values()))}"
+        yield f"warning about the winner{plan.axis.at(unused)}: {next(iter(unused.values()))}"
     deaf = [variant for variant in search.variants if _ignores_rate(trials, variant)]
     if deaf:
         names = ", ".join(dict.fromkeys(variant.method for variant in deaf))
@@ -50,13 +50,15 @@ def doubts(plan: Plan, search: Search) -> Iterator[str]:
             f"warning: optimizer.learning_rate has no effect on {names}, so its step size is not tuned; "
             "step with task.apply, or read task.optimizer.learning_rate"
         )
-    for arm in dict.fromkeys(each.arm for each in winners if each.arm.variant not in deaf):
+    for arm in dict.fromkeys(
+        each.arm for each in winners if each.arm.variant not in deaf and not search.band(each.arm, each.place)
+    ):
         rates = [each.arm.rate for each in trials.progress if each.arm.variant == arm.variant]
         if arm.rate in (min(rates), max(rates)):
             yield f"warning: the learning rate {arm.rate:g} is at the edge of those that {arm.variant.name} has tried"
     runs = [(each.place, seed.run) for each in winners for seed in search.measured(each.arm, each.place) if seed.run]
     if early := dict.fromkeys(index for index, run in runs if len({*run.evals["step"].tolist()} - {0}) < 2):
-        yield f"warning: the winner{_at(plan, early)} arrives at the first evaluation; set a harder target"
+        yield f"warning: the winner{plan.axis.at(early)} arrives at the first evaluation; set a harder target"
     if winners and all(len(search.measured(each.arm, each.place)) == 1 for each in winners):
         yield "with one seed, the order may be chance"
 
@@ -78,10 +80,6 @@ def _ignores_rate(trials: Trials, variant: Variant) -> bool:
     return bool(are_equal) and all(are_equal)
 
 
-def _at(plan: Plan, indices: Iterable[int]) -> str:
-    return f" at {', '.join(plan.axis.values[index] for index in indices)}" if plan.axis.key else ""
-
-
 def cautions(plan: Plan, base: Scenario, steps: int, wider: Mapping[str, str]) -> Iterator[str]:
     """Yield the ways in which a scenario of this length may differ from the training that it stands for."""
     if base.data.kind == "text" and base.data.parameters["path"] is None:
@@ -97,22 +95,24 @@ def cautions(plan: Plan, base: Scenario, steps: int, wider: Mapping[str, str]) -
         yield f"warning: {plan.baseline} arrives {when}, and early steps say little about a large run"
     if base.faults or base.changes:
         yield UNSTEADY
-    yield _about_bands(plan, wider)
-    if base.sweep is None and not is_federated(base) and longest_period(steps) < 128:
-        yield f"periods end at {longest_period(steps)}; longer ones need more max_steps, for {MIN_ROUNDS} rounds"
+    if wider:
+        yield f"bands include a second small model with {', '.join(map('='.join, wider.items()))}, and one seed"
 
 
-def _about_bands(plan: Plan, wider: Mapping[str, str]) -> str:
+def missing_bands(plan: Plan, search: Search) -> Iterator[str]:
+    """Yield the reasons why candidates for a large model are judged by short runs, although they might win."""
+    if not plan.is_timed:
+        return
     if not all(plan.baseline in points for points in plan.points if points):
-        return f"warning: bands and break-evens need {plan.baseline} to reach the target; raise max_steps"
-    if not wider:
-        option = for_caller("--wider KEY=VALUE", 'wider=["KEY=VALUE"]')
-        return f"warning: steps are those of one small model; for a band, name a second one with {option}"
-    firsts = (pair for points in plan.points for pair in [*points.items()][:1])
-    if any(point.wider is None for method, point in firsts if method != plan.baseline):
-        return "warning: the second small model has not run for all winners, so they have no band"
-    changes = ", ".join(map("=".join, wider.items()))
-    return f"the second small model has {changes}, and one seed ({for_caller('--wider', 'wider=')})"
+        yield f"warning: bands and break-evens need {plan.baseline} to reach the target; raise max_steps"
+    if search.was_late:
+        yield "warning: the budget may have left contenders without long runs; short ones are too harsh on long periods"
+    too_long = [each for each in search.variants if search.trials.period(each) > MAX_PERIOD]
+    reasons = dict.fromkeys(too_long, f"{MIN_ROUNDS} rounds of over {MAX_PERIOD} steps would take too long")
+    names: dict[str, list[str]] = {}
+    for variant, why in (reasons | search.without_band).items():
+        names.setdefault(why, []).append(variant.name)
+    yield from (f"warning: no band, because {why}: {'; '.join(each)}" for why, each in names.items())
 
 
 def omissions(plan: Plan, search: Search, candidates: Candidates) -> Iterator[str]:
@@ -142,4 +142,4 @@ def _failures(plan: Plan, search: Search, methods: set[str]) -> Iterator[str]:
     for index in search.indices:
         errors = {each.arm.variant.method: why for each, why in search.trials.errors.items() if each.place == index}
         if failed := [method for method in errors if method in methods - {*plan.methods(index)}]:
-            yield f"failed{_at(plan, [index])}: {', '.join(failed)}: {errors[failed[0]]}"
+            yield f"failed{plan.axis.at([index])}: {', '.join(failed)}: {errors[failed[0]]}"

@@ -5,15 +5,18 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Sequence
 from statistics import fmean
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.log import log_progress
+from psgdsim.planning.algorithms import choose_exchanges
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.trials import Arm, Progress, Trial, Trials
 from psgdsim.planning.tuning import Tuning
 
 Objective = Literal["time", "bytes"]
+
+TIE: Final = 1.05
+"""Means within this factor are too close to call, whatever the seeds say."""
 
 CLOSE: Final = 1.25
 """An arm that costs at most this multiple of the best is a finalist, and gets more seeds."""
@@ -28,6 +31,22 @@ PATIENCE: Final = 2
 """A run of this many times the first length is not repeated with more steps if it improves too slowly to win."""
 
 
+class Band(NamedTuple):
+    """The steps that an arm needs in long runs of a small model, as multiples of the baseline's.
+
+    Attributes:
+        ratios: at each length.
+        rounds: the rounds of each length.
+        num_seeds: the seeds of the first length, whose ratio is their geometric mean.
+        wider: the ratio of a second small model at the first length; infinite if that failed, and None if not tried.
+    """
+
+    ratios: tuple[float, ...]
+    rounds: tuple[int, ...]
+    num_seeds: int = 1
+    wider: float | None = None
+
+
 class Search:
     """The state of a search.
 
@@ -40,6 +59,7 @@ class Search:
     Attributes:
         variants: those that fit the scenario.
         left_out: the reason why a variant does not.
+        without_band: the reason why a variant's long runs have given no band.
         was_late: whether the budget has cut the search short.
     """
 
@@ -48,6 +68,8 @@ class Search:
         self.tuning = Tuning(trials, horizon, self.is_late)
         self.variants: list[Variant] = []
         self.left_out: dict[Variant, str] = {}
+        self.without_band: dict[Variant, str] = {}
+        self.meter = trials.runs.meter
         self.indices = range(len(trials.axis.values))
         self.was_late, self._is_over_budget = False, is_late
         self._is_timing = trials.axis.is_timing
@@ -87,6 +109,14 @@ class Search:
             [self.cost(each) if each.is_reached else math.inf for each in self.measured(arm, index)] or [math.inf]
         )
 
+    def band(self, arm: Arm, index: int) -> Band | None:  # noqa: ARG002 - for `LongSearch`
+        """Return the steps of an arm in long runs, which only the search for a large model has."""
+        return None
+
+    def steady_seconds(self, arm: Arm, index: int) -> float | None:  # noqa: ARG002 - likewise
+        """Return the time of a step, if another one counts than that of the arm's runs [s]."""
+        return None
+
     def arms(self, index: int) -> list[Arm]:
         """Return the arms that have been measured at one value of the axis."""
         return [each.arm for each, known in self.trials.progress.items() if each[1:] == (index, 0) and known.length]
@@ -121,11 +151,24 @@ class Search:
         self.variants += found
         return found
 
+    def work_of(self, variant: Variant) -> float:
+        """Return the runs that a variant usually needs until it is measured, as `Meter` counts them."""
+        probes = 5 + 2 * len(self.tuning.own_arm(variant).knobs)
+        return probes * (1 if self._is_timing else len(self.indices)) + len(self.indices)
+
+    def choose_algorithms(self, variants: Iterable[Variant]) -> None:
+        """Give variants their fastest algorithms, unless bytes count: a faster algorithm may send more."""
+        new = [each for each in dict.fromkeys(variants) if each not in self.trials.exchanges]
+        for num, variant in enumerate(new if self.objective == "time" else (), start=1):
+            self.meter.enter(f"timing the algorithms of {variant.name} ({num} of {len(new)})")
+            self.trials.exchanges[variant] = choose_exchanges(self.trials, variant)
+
     def tune(self, variants: Sequence[Variant], first_steps: int) -> None:
         """Find each variant's best settings, and measure them at all values of the axis."""
         if not variants:
             return
-        log_progress(f"tuning {', '.join(dict.fromkeys(each.method for each in variants))}")
+        self.choose_algorithms(variants)
+        self.meter.enter(f"tuning {', '.join(dict.fromkeys(each.method for each in variants))}")
         tuning, places = self.tuning, [len(self.indices) // 2] if self._is_timing else self.indices
         leaders = tuning.tune([(each, place) for each in variants for place in places], first_steps)
         self.trials.measure(dict.fromkeys(leaders, tuning.horizon))
@@ -164,7 +207,7 @@ class Search:
         while hopeful := [trial for trial, lead in self.ahead().items() if self._may_arrive(trial, lead)]:
             if self.is_late():
                 return
-            log_progress(f"continuing {'; '.join(dict.fromkeys(trial.arm.variant.name for trial in hopeful))}")
+            self.meter.enter(f"continuing {'; '.join(dict.fromkeys(trial.arm.variant.name for trial in hopeful))}")
             lengths = {trial: self.tuning.longer(trial.arm.variant, self.trials[trial].length) for trial in hopeful}
             self.trials.measure({each: lengths[trial] for trial in hopeful for each in self.alike(trial)})
 
@@ -207,7 +250,12 @@ class Search:
 
     def _look_again(self) -> None:
         """Try the settings beside the finalists' for as long as they could win, and measure those that do."""
-        every = (Trial(arm, self.home(arm.variant, i)) for i in self.indices for arm in self.finalists(i))
+        every = (
+            Trial(arm, self.home(arm.variant, i))
+            for i in self.indices
+            for arm in self.finalists(i)
+            if not self.band(arm, i)
+        )
         finalists = {(each.arm, self._is_timing or each.place): each for each in every}.values()
         if not finalists or self.is_late():
             return
@@ -250,5 +298,5 @@ class Search:
             missing = {trial: length for trial, length in lengths.items() if trial not in self.trials.progress}
             if not missing or self.is_late():
                 return
-            log_progress(f"confirming {'; '.join(dict.fromkeys(trial.arm.name for trial in missing))}")
+            self.meter.enter(f"confirming {'; '.join(dict.fromkeys(trial.arm.name for trial in missing))}")
             self.trials.measure(missing)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from psgdsim.planning.large_models import MIN_ROUNDS, limits_of
+from psgdsim.planning.large_models import limits_of
+from psgdsim.planning.libraries import longest_delay
 from psgdsim.scenario import Scenario
 from psgdsim.strategies.base import Strategy
 
@@ -14,6 +16,9 @@ FRAGMENTS: Final = 4
 
 SIGNED_RATE: Final = 0.003
 """DeMo's first learning rate, unless the scenario's optimizer is one like Adam."""
+
+PER_SITE: Final = "DiLoCo per site"
+"""The method whose workers are islands, one per site; it is tried only if the network has sites."""
 
 _ALL_REDUCE: Final = {"kind": "all_reduce"}
 _IDENTITY: Final = {"kind": "identity"}
@@ -34,9 +39,9 @@ ONE_STEP: Final = Entry("one-step local SGD", {"kind": "local_sgd", "period": 1}
 """The baseline for a model whose own training code rules out all-reduce."""
 
 
-def entries(base: Scenario, steps: int) -> list[Entry]:
-    """Return the shortlist for a scenario and its number of steps; the first entry is the baseline."""
-    return list(_federated(base) if is_federated(base) else _usual(base, steps))
+def entries(base: Scenario) -> list[Entry]:
+    """Return the shortlist for a scenario; the first entry is the baseline."""
+    return list(_federated(base) if is_federated(base) else _usual(base))
 
 
 def is_federated(base: Scenario) -> bool:
@@ -45,19 +50,13 @@ def is_federated(base: Scenario) -> bool:
     return strategy.steps.has_epochs
 
 
-def longest_period(steps: int) -> int:
-    """Return the longest period that leaves a run `MIN_ROUNDS` rounds."""
-    return FRAGMENTS * max(1, steps // (MIN_ROUNDS * FRAGMENTS))
-
-
-def _usual(base: Scenario, steps: int) -> Iterator[Entry]:
+def _usual(base: Scenario) -> Iterator[Entry]:
     limits = limits_of(base)
 
-    def periods(*values: int, first: tuple[int, ...] = (8, 32)) -> Iterator[tuple[int, str, bool]]:
-        most = longest_period(steps) if limits.has_short_periods else max(values)
-        firsts = {each if 2 * each <= most else most for each in first}
-        for period in sorted({each if 2 * each <= most else most for each in values}):
-            yield period, f"period {period}", period not in firsts
+    def periods(*values: int, first: tuple[int, ...] = (8, 32), unit: int = 1) -> Iterator[tuple[int, str, bool]]:
+        for value in limits.periods or values:
+            period = unit * math.ceil(value / unit)
+            yield period, f"period {period}", value not in (limits.periods[:1] or first)
 
     yield Entry("all-reduce")
     if limits.gains_from_float16:
@@ -66,12 +65,12 @@ def _usual(base: Scenario, steps: int) -> Iterator[Entry]:
     for rank in (16, 4, 1):
         yield Entry("PowerSGD", _ALL_REDUCE, _with_feedback("power_sgd", rank=rank), f"rank {rank}", rank != 4)
     yield from _top_k("top-k", _ALL_REDUCE, 0.01)
-    for method, kind in (("local SGD", "local_sgd"), ("DiLoCo", "diloco")):
+    for method, kind in (("local SGD", "local_sgd"), ("DiLoCo", "diloco"), (PER_SITE, "diloco")):
         for period, detail, is_reserve in periods(2, 8, 32, 128):
             yield Entry(method, {"kind": kind, "period": period}, _IDENTITY, detail, is_reserve)
-    for period, detail, is_reserve in periods(4, 8, 32, 128, first=(8,)):
+    for period, detail, is_reserve in periods(4, 8, 32, 128, first=(8,), unit=FRAGMENTS):
         yield Entry("streaming DiLoCo", _streaming(period), _IDENTITY, detail, is_reserve)
-    for period, detail, is_reserve in periods(4, 8, 32, 128):
+    for period, detail, is_reserve in periods(4, 8, 32, 128, unit=FRAGMENTS):
         yield Entry(
             "4-bit streaming DiLoCo", _streaming(period) | {"algorithm": "direct"}, _quantised(4), detail, is_reserve
         )
@@ -96,7 +95,8 @@ def _top_k(method: str, strategy: Mapping[str, Any], first: float) -> Iterator[E
 
 
 def _streaming(period: int) -> dict[str, Any]:
-    return {"kind": "streaming_diloco", "period": period, "fragments": FRAGMENTS, "delay": period // FRAGMENTS}
+    delay = longest_delay(period, FRAGMENTS)
+    return {"kind": "streaming_diloco", "period": period, "fragments": FRAGMENTS, "delay": delay}
 
 
 def _demo(base: Scenario, chunk: int) -> Iterator[Entry]:

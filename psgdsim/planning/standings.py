@@ -7,15 +7,12 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import fmean
-from typing import Final, NamedTuple
+from statistics import fmean, geometric_mean
+from typing import NamedTuple
 
 from psgdsim.planning.axis import Axis
-from psgdsim.planning.search import CLOSE, Objective
+from psgdsim.planning.search import CLOSE, TIE, Band, Objective
 from psgdsim.report.compare.statistics import CONFIDENCE, paired_chance
-
-TIE: Final = 1.05
-"""Means within this factor are too close to call, whatever the seeds say."""
 
 
 class Point(NamedTuple):
@@ -28,8 +25,12 @@ class Point(NamedTuple):
         nbytes: the bytes sent until then, for each seed.
         steps: the steps until then, for each seed.
         folders: the folder of each seed's run.
-        wider: with `timed_as`, its steps with a wider small model; infinite if that missed, and None if not tried.
+        wider: with `timed_as`, its steps with a wider small model; infinite if that failed, and None if not tried.
         compression: with `timed_as` and a codec, how many times that compresses the small model and the large one.
+        band: with `timed_as`, its steps in long runs; if it has them, they decide its place.
+        steady_seconds: with `timed_as` and a period, the time of a step in a long run [s].
+        library: the library that ships it; None for research code.
+        algorithm: the algorithm of its sums, in words; empty if it has none, or if bytes count.
     """
 
     name: str
@@ -40,6 +41,10 @@ class Point(NamedTuple):
     folders: tuple[Path, ...] = ()
     wider: float | None = None
     compression: tuple[float, ...] = ()
+    band: Band | None = None
+    steady_seconds: float | None = None
+    library: str | None = None
+    algorithm: str = ""
 
     def of(self, objective: Objective) -> tuple[float, ...]:
         """Return the times or the bytes."""
@@ -47,6 +52,8 @@ class Point(NamedTuple):
 
     def per_step(self, objective: Objective) -> float:
         """Return the mean time [s] or bytes of a step."""
+        if objective == "time" and self.steady_seconds:
+            return self.steady_seconds
         return max(fmean(self.of(objective)), 1e-300) / fmean(self.steps)
 
 
@@ -101,30 +108,43 @@ class Standings:
             self.candidates[i] if self.candidates else {each.name: each for each in self.points[i].values()}
             for i in ends
         ]
-        costs = [[self._mean(each.get(name)) for name in winners] for each in known]
+        costs = [[self.cost(each.get(name), i) for name in winners] for each, i in zip(known, ends, strict=True)]
         return self.axis.between(index, costs) if math.isfinite(sum(map(sum, costs))) else None
 
     def mean(self, method: str, index: int) -> float:
         """Return a method's mean time or bytes to the target at one value of the setting; infinite if it misses it."""
-        return self._mean(self.points[index].get(method))
+        return self.cost(self.points[index].get(method), index)
 
-    def _mean(self, point: Point | None) -> float:
-        return math.inf if point is None else max(fmean(point.of(self.objective)), 1e-300)
+    def cost(self, point: Point | None, index: int, objective: Objective | None = None) -> float:
+        """Return a candidate's mean time or bytes to the target; with a band, those in its middle."""
+        objective, baseline = objective or self.objective, self.points[index].get(self.baseline)
+        if point is None:
+            return math.inf
+        if point.band and baseline:
+            return geometric_mean(point.band.ratios) * fmean(baseline.steps) * point.per_step(objective)
+        return max(fmean(point.of(objective)), 1e-300)
+
+    def shipped(self, index: int) -> Point | None:
+        """Return the best candidate that a library ships at one value of the setting, if any reaches the target."""
+        ranked = (self.candidates or self.points)[index].values()
+        return next((point for point in ranked if point.library), None)
 
     def steps(self, method: str, index: int) -> tuple[float, float]:
         """Return the fewest and the most steps that the small models needed, as multiples of the baseline's.
 
-        For a method that has missed the target, the fewest are those that it has made.
+        Without a band, they are those of its own runs; if it has missed the target, at least those that it has made.
         """
-        baseline = self.points[index].get(self.baseline)
+        baseline, point = self.points[index].get(self.baseline), self.point(method, index)
         unit, first = (fmean(baseline.steps), baseline.steps[0]) if baseline else (1, 1)
-        if (point := self.points[index].get(method)) is None:
-            return fmean(self.missed[index][method].steps) / unit, math.inf
-        found = [fmean(point.steps) / unit, *([] if point.wider is None else [point.wider / first])]
+        if point.band and baseline:
+            found = [*point.band.ratios]
+        else:
+            found = [fmean(point.steps) / unit, *([] if method in self.points[index] else [math.inf])]
+        found += [] if point.wider is None else [point.wider / first]
         return min(found), max(found)
 
     def band(self, method: str, index: int) -> tuple[float, float]:
-        """Return a method's least and most time or bytes to the target, from its steps with both small models."""
+        """Return a method's least and most time or bytes to the target, from the fewest and the most steps."""
         baseline, point = self.points[index].get(self.baseline), self.point(method, index)
         scale = point.per_step(self.objective) * (fmean(baseline.steps) if baseline else 1)
         low, high = self.steps(method, index)
@@ -157,7 +177,7 @@ class Standings:
 
     def _is_close(self, winner: str, method: str, index: int) -> bool:
         ratio = self.mean(method, index) / self.mean(winner, index)
-        if not TIE < ratio <= CLOSE:
+        if not TIE < ratio <= CLOSE or any(self.points[index][each].band for each in (winner, method)):
             return ratio <= TIE
         first, second = (self.points[index][each].of(self.objective) for each in (winner, method))
         first, second = first[: len(second)], second[: len(first)]  # the seeds that both have

@@ -14,7 +14,7 @@ from psgdsim.planning.standings import Standings
 from psgdsim.report.compare.plans import ANSWER
 from psgdsim.report.units import bytes_text, time_text
 
-MAX_LINES: Final = 15
+MAX_LINES: Final = 20
 PLOTS: Final = ("plan.svg", "plan.pdf")
 
 
@@ -37,6 +37,7 @@ def blocks(plan: Standings) -> Iterator[Block]:
     yield f"target: {plan.target}"
     header = [plan.axis.key, "winner", "time", "sent", f"against {plan.baseline}"]
     yield Table(header, [_row(plan, *pair) for pair in _spans(plan).items()])
+    yield from _libraries(plan)
     yield from _close_calls(plan)
     if plan.is_timed and (cells := factors.table(plan)):
         yield from ("", factors.caption(plan))
@@ -81,7 +82,7 @@ def _row(plan: Standings, span: range, where: str) -> list[str]:
     if not plan.points[index] or plan.undecided(index):
         return [where, _winner(plan, index), "", "", ""]
     point, baseline = next(iter(plan.points[index].values())), plan.points[index].get(plan.baseline)
-    time, nbytes = fmean(point.times), fmean(point.nbytes)
+    time, nbytes = plan.cost(point, index, "time"), plan.cost(point, index, "bytes")
     against = "which misses the target" if baseline is None else ""
     if baseline is not None and baseline is not point:
         against = (
@@ -96,14 +97,36 @@ def _share(own: float, other: float) -> str:
     return f"1/{1 / share:.0f}" if 0 < share < 0.1 else f"{100 * share:.0f} %"
 
 
+def _libraries(plan: Standings) -> Iterator[str]:
+    """Yield the best candidate that a library ships, for each range in which that is the same."""
+
+    def name(index: int) -> str:
+        point = plan.shipped(index)
+        return f"{point.name.partition(', rate ')[0]} ({point.library})" if point else "none reaches the target"
+
+    for best, same in itertools.groupby((i for i, points in enumerate(plan.points) if points), name):
+        indices = [*same]
+        where = plan.axis.at(indices)
+        if plan.axis.numbers and len(indices) > 2:
+            where = f" from {plan.axis.values[indices[0]]} to {plan.axis.values[indices[-1]]}"
+        yield f"best in a library{where}: {best}{_behind(plan, indices)}"
+
+
+def _behind(plan: Standings, indices: list[int]) -> str:
+    ratios = [plan.cost(plan.shipped(i), i) / plan.mean(next(iter(plan.points[i])), i) for i in indices]
+    if max(ratios) in (1, math.inf):
+        return ""
+    span = " to ".join(dict.fromkeys(f"{each:.3g}" for each in (min(ratios), max(ratios))))
+    return f", with {span} times the best {plan.objective}"
+
+
 def _close_calls(plan: Standings) -> Iterator[str]:
     places: dict[tuple[str, ...], list[int]] = {}
     for index, points in enumerate(plan.points):
         if (rivals := plan.rivals(index)) and not plan.undecided(index):
             places.setdefault((next(iter(points)), *rivals), []).append(index)
     for methods, indices in places.items():
-        at = f" at {', '.join(plan.axis.values[i] for i in indices)}" if plan.axis.key else ""
-        yield f"too close to call{at}: {', '.join(methods)}"
+        yield f"too close to call{plan.axis.at(indices)}: {', '.join(methods)}"
 
 
 def rows(plan: Standings) -> Iterator[dict[str, Any]]:
@@ -111,7 +134,8 @@ def rows(plan: Standings) -> Iterator[dict[str, Any]]:
     for index, points in enumerate(plan.points):
         for place, (method, point) in enumerate(points.items(), start=1):
             known = {**plan.axis.setting(index), "place": place, "method": method, "candidate": point.name}
+            how = {"algorithm": point.algorithm, "library": point.library}
             runs = zip(point.times, point.nbytes, point.steps, point.folders, strict=True)
             for seed, (time, nbytes, steps, folder) in enumerate(runs, start=1):
                 own = {"run": seed, "time_s": time, "nbytes": round(nbytes), "steps": steps, "folder": folder.name}
-                yield known | own | (factors.columns(plan, method, index) if plan.is_timed else {})
+                yield known | own | (factors.columns(plan, method, index) if plan.is_timed else {}) | how

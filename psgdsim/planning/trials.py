@@ -16,6 +16,7 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.core.metrics.base import Criterion
 from psgdsim.planning.axis import Axis
+from psgdsim.planning.meter import Meter
 from psgdsim.planning.methods import Knob, Variant, merged
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.report.metrics import metric_over
@@ -28,6 +29,9 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import has_noise_for_length
 from psgdsim.scenario.yaml.writer import as_yaml
 
+LONG_WORK: Final = 0.4
+"""A step of a long probe takes about this share of the time that a short run, with its start, needs per step."""
+
 _UNTIMED: Final = {"timed_as": "null", "compute": "{kind: constant, time: 1 ms}"}
 _SAVED: Final = {"every": f"{10**9} steps", "keep": 1}
 
@@ -37,6 +41,20 @@ class Cost(NamedTuple):
 
     time: float = math.inf
     bytes: float = math.inf
+
+
+class Exchange(NamedTuple):
+    """The algorithm of a variant at one value of the axis.
+
+    Attributes:
+        name: in words; empty if its strategy has none.
+        setting: the changes to the variant that select it.
+        seconds: the time of a step in a long, undisturbed run; infinite if that is unknown [s].
+    """
+
+    name: str = ""
+    setting: Mapping[str, str] = {}
+    seconds: float = math.inf
 
 
 class Arm(NamedTuple):
@@ -91,20 +109,26 @@ class Runs:
     """The runs in a plan's folder; `run_jobs` runs those that it lacks, and returns all with their folders' names.
 
     Attributes:
+        meter: shows the progress.
         folders: those of all runs so far, by their jobs' keys.
         samples: the number of samples that gradients were computed on.
     """
 
-    def __init__(self, folder: Path, run_jobs: Callable[[Sequence[Job]], Sequence[Job]]) -> None:
+    def __init__(
+        self, folder: Path, run_jobs: Callable[[Sequence[Job]], Sequence[Job]], meter: Meter | None = None
+    ) -> None:
+        self.meter = meter or Meter()
         self._folder, self._run_jobs = folder, run_jobs
         self._jobs: dict[str, Job] = {}
         self.folders: dict[str, Path] = {}
         self.samples = 0
 
-    def add(self, jobs: Sequence[Job]) -> list[Path]:
-        """Run some jobs, and return their folders."""
+    def add(self, jobs: Sequence[Job], work: Sequence[float]) -> list[Path]:
+        """Run some jobs, and return their folders; `work` is that of each, as `Meter` counts it."""
+        self.meter.queue({job.key: each for job, each in zip(jobs, work, strict=True) if job.key not in self._jobs})
         self._jobs |= {job.key: job for job in jobs}
         self.folders = {job.key: self._folder / job.name for job in self._run_jobs([*named([*self._jobs.values()])])}
+        self.meter.reuse_rest()
         return [self.folders[job.key] for job in jobs]
 
 
@@ -123,6 +147,7 @@ class Trials:
     Attributes:
         errors: the first line of the error of each trial that failed.
         target: the value to reach.
+        exchanges: a variant's algorithm at each value of the axis, if the plan has chosen one.
     """
 
     def __init__(
@@ -140,6 +165,7 @@ class Trials:
         self.progress: dict[Trial, Progress] = {}
         self.errors: dict[Trial, str] = {}
         self.target = math.nan
+        self.exchanges: dict[Variant, Sequence[Exchange]] = {}
         self._scenarios: dict[tuple[Variant, int], Scenario] = {}
 
     def __getitem__(self, trial: Trial) -> Progress:
@@ -150,10 +176,22 @@ class Trials:
         self.common["target"], self.target = as_yaml({"metric": self.criterion.metric, "value": target}), target
         self.progress.clear()
 
+    def changes(self, variant: Variant, index: int) -> dict[str, str]:
+        """Return the changes to the scenario for a variant at one value of the axis, before any tuning."""
+        return merged(self.common, variant.setting_at(index), self.axis.setting(index))
+
+    def exchange(self, variant: Variant, index: int) -> Exchange:
+        """Return a variant's algorithm at one value of the axis."""
+        return self.exchanges[variant][index] if variant in self.exchanges else Exchange()
+
+    def period(self, variant: Variant) -> int:
+        """Return the steps of one of a variant's rounds."""
+        return int(self.scenario(variant, 0).strategy.build().steps.period)
+
     def scenario(self, variant: Variant, index: int) -> Scenario:
         """Return a variant's scenario at one value of the axis."""
         if (variant, index) not in self._scenarios:
-            setting = merged(self.common, variant.setting, self.axis.setting(index))
+            setting = self.changes(variant, index)
             self._scenarios[variant, index] = scenario.read(self.source, as_assignments(setting))
         return self._scenarios[variant, index]
 
@@ -163,20 +201,23 @@ class Trials:
 
     def has_decay(self, variant: Variant) -> bool:
         """Whether a variant's learning rate decays over a number of steps, which longer runs stretch."""
-        return "total_steps" in self._schedule(variant)
+        return "total_steps" in self.schedule(variant)
 
-    def _schedule(self, variant: Variant) -> Mapping[str, Any]:
+    def schedule(self, variant: Variant) -> Mapping[str, Any]:
+        """Return the keys of the schedule of a variant's learning rate."""
         schedule = self.scenario(variant, 0).optimizer.parameters.get("schedule")
         return schedule.parameters if schedule else {}
 
-    def setting(self, trial: Trial, length: int) -> dict[str, str]:
+    def setting(self, trial: Trial, length: int, *, is_probe: bool = False) -> dict[str, str]:
         """Return the changes to the scenario for a run of a trial."""
         arm = trial.arm
         own = {RATE: as_yaml(arm.rate), **{knob.key: as_yaml(x) for knob, x in arm.knobs}, "max_steps": str(length)}
         if length > self.steps and self.has_decay(arm.variant):
-            total = self._schedule(arm.variant)["total_steps"] * length / self.steps
+            total = self.schedule(arm.variant)["total_steps"] * length / self.steps
             own["optimizer.schedule.total_steps"] = str(round(total))
-        return merged(self.common, {**arm.variant.setting, **own}, self.axis.setting(trial.place))
+        if not (is_probe and _sums_alike(self.scenario(arm.variant, trial.place))):
+            own |= self.exchange(arm.variant, trial.place).setting
+        return merged(self.common, {**arm.variant.setting_at(trial.place), **own}, self.axis.setting(trial.place))
 
     def probe(self, lengths: Mapping[Trial, int]) -> None:
         """Run trials until the target or a number of steps, unless they have been measured."""
@@ -200,12 +241,14 @@ class Trials:
             for trial, length in lengths.items()
             if trial not in self.errors
         }
-        for trial, folder in zip(jobs, self.runs.add([*jobs.values()]) if jobs else (), strict=True):
+        work = [max(1, LONG_WORK * lengths[trial] / self.steps) if is_probe else 1 for trial in jobs]
+        for trial, folder in zip(jobs, self.runs.add([*jobs.values()], work) if jobs else (), strict=True):
             self.progress[trial] = self._read(trial, folder, 0 if is_probe else lengths[trial])
 
     def _job(self, trial: Trial, length: int, *, is_probe: bool) -> Job:
         arm, before = trial.arm, None
-        own, setting = self.scenario(arm.variant, trial.place), {"trace": "steps", **self.setting(trial, length)}
+        own = self.scenario(arm.variant, trial.place)
+        setting = {"trace": "steps", **self.setting(trial, length, is_probe=is_probe)}
         if has_noise_for_length(own):
             why = "a plan tries runs of several lengths"
             raise ScenarioError(f"{arm.variant.name}: strategy.privacy: expected noise, not epsilon: {why}")
@@ -240,6 +283,11 @@ class Trials:
         """Return the best merit of a run's evaluations up to a step."""
         steps, values = metric_over(run, self.criterion.metric, "step")
         return max(map(self.criterion.merit, values[steps <= until].tolist()), default=-math.inf)
+
+
+def _sums_alike(own: Scenario) -> bool:
+    """Whether all algorithms give a ring's values but for rounding; a probe then keeps the ring's faster engine."""
+    return own.strategy.parameters.get("algorithm") == "ring" and is_time_free(own)
 
 
 def needless_keys(base: Scenario) -> list[str]:

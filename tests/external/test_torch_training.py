@@ -18,6 +18,7 @@ from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.models.pytorch import devices, own_optimizer, worker_state
 from psgdsim.models.pytorch.worker_state import packed, unpacked
+from psgdsim.planning.axis import Axis
 from psgdsim.planning.candidates import Candidates
 from psgdsim.runs.dry_run import dry_run
 from psgdsim.scenario import from_dict
@@ -510,7 +511,7 @@ def test_a_plan_has_the_methods_that_the_code_allows(brings, baseline, tiny):
     settings = tiny | {"plugins": ["drawn_own_code"], "model": {"kind": "own_code", "brings": brings}}
     settings |= {"strategy": {"kind": "diloco", "period": 2}}
     base = from_dict(settings)
-    found = Candidates(settings, {}, base, build(base, is_timed=False), "")
+    found = Candidates(settings, {}, base, build(base, is_timed=False), Axis())
     methods = [each.method for each in found.variants]
     assert methods[0] == baseline
     assert "DiLoCo" in methods

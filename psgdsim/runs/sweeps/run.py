@@ -176,8 +176,9 @@ def session(
     *,
     is_quiet: bool = False,
     recompute_old: bool = False,
+    on_done: Callable[[str], None] = lambda _key: None,
 ) -> Iterator[RunJobs]:
-    """Yield a function that runs jobs.
+    """Yield a function that runs jobs; `on_done` gets the key of each job that has been computed.
 
     The folder stays locked, and the workers keep their compiled programs, from one call to the next.
     """
@@ -187,7 +188,7 @@ def session(
     def run(planned: Sequence[Job], below: Path | None = None) -> list[Job]:
         is_silent = is_quiet or below is not None
         found = _reuse(below or folder, mode, planned, is_here=is_here, is_quiet=is_silent, recompute_old=recompute_old)
-        return _run_missing(mode, below or folder, workers, hosts, found, is_quiet=is_silent)
+        return _run_missing(mode, below or folder, workers, hosts, found, is_quiet=is_silent, on_done=on_done)
 
     with _alone(folder) as lock, signals_to(_end):
         workers = [place.worker(lock) for _ in range(num)]
@@ -283,6 +284,7 @@ def _run_missing(
     found: _Found,
     *,
     is_quiet: bool,
+    on_done: Callable[[str], None],
 ) -> list[Job]:
     jobs, kept, old = found
     say = logger.debug if is_quiet else logger.info
@@ -309,6 +311,7 @@ def _run_missing(
         record.write()
         table.add(record)
         sharing.add(job, error)
+        on_done(job.key)
         num = next(num_done)
         latest.append(seconds)
         left = duration(fmean(latest) * (len(missing) - num) / at_once)

@@ -190,13 +190,13 @@ def test_a_users_plain_sgd_serves_a_strategy_with_its_own_moments(tiny, tmp_path
 @pytest.mark.parametrize(("fact", "rate"), [("is_like_adam", 0.02), (None, SIGNED_RATE)])
 def test_demo_starts_at_the_rate_of_a_users_optimizer_like_adam(fact, rate, tiny):
     base = from_dict({**tiny, "optimizer": {"kind": "declared_optimizer", "fact": fact}})
-    assert {each.more["optimizer"]["learning_rate"] for each in entries(base, 100) if each.method == "DeMo"} == {rate}
+    assert {each.more["optimizer"]["learning_rate"] for each in entries(base) if each.method == "DeMo"} == {rate}
 
 
 def test_a_users_federated_strategy_is_planned_against_federated_methods(tiny):
     own = from_dict({**tiny, "strategy": {"kind": "declared_federation"}})
     built_in = from_dict({**tiny, "strategy": {"kind": "fedavg", "local_epochs": 1, "client_fraction": 1.0}})
-    assert entries(own, 100) == entries(built_in, 100)
+    assert entries(own) == entries(built_in)
 
 
 def test_a_users_unequal_blocks_with_equal_weights_are_said(tiny):

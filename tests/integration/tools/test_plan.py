@@ -38,7 +38,7 @@ def test_the_winner_takes_the_time_that_the_plan_says_and_the_plan_resumes(timed
     found = psgdsim.plan(settings, metric="f1", **arguments)
     assert [set(points) for points in found.points] == [{"all-reduce", "local SGD", "server"}] * 3
     assert found.ranges[0].method == "local SGD"
-    assert timed_as or len(str(found).splitlines()) <= 15
+    assert timed_as or len(str(found).splitlines()) <= 20
     assert (found.points[0]["local SGD"].wider is not None) == ("breaks even" in str(found)) == bool(timed_as)
     assert "left out: unfit: " in str(found)
     assert "<svg" in (found.folder / "plan.svg").read_text()
@@ -47,9 +47,9 @@ def test_the_winner_takes_the_time_that_the_plan_says_and_the_plan_resumes(timed
     compared = psgdsim.compare(found.folder)
     for part, points in zip(compared.parts, found.points, strict=True):
         times = {compared.rows[i].settings["method"]: compared.rows[i].measures[compared.by].mean for i in part}
-        assert [*times] == [*points]
-        assert [*times.values()] == pytest.approx([sum(each.times) / len(each.times) for each in points.values()])
-    for index, part in enumerate(compared.parts):
+        assert timed_as or [*times] == [*points]
+        assert times == pytest.approx({name: sum(each.times) / len(each.times) for name, each in points.items()})
+    for index, part in enumerate(() if timed_as else compared.parts):
         assert [compared.rows[i].settings["method"] for i in part[1:] if not compared.behind[i]] == [
             method for method in found.methods(index) if method in (*found.rivals(index), *found.undecided(index))
         ]
@@ -70,6 +70,22 @@ def test_the_winner_takes_the_time_that_the_plan_says_and_the_plan_resumes(timed
     assert any("continued_from" in file.read_text() for file in runs)
     assert psgdsim.plan(settings, metric="f1", **arguments).points == found.points
     assert {file: file.stat().st_mtime_ns for file in found.folder.glob("*/summary.json")} == runs
+
+
+@pytest.mark.real
+def test_the_baseline_fits_two_sites(tiny, tmp_path, monkeypatch):
+    monkeypatch.setattr("psgdsim.planning.figure.save", lambda *_: None)
+    far = {"bottleneck_bandwidth": "10 Gbit/s", "bottleneck_latency": "40 ms"}
+    settings = tiny | PROBLEM | {"world_size": 4, "max_steps": 4, "sweep": {"settings": [{"name": "all-reduce"}]}}
+    settings["topology"] = {"kind": "dumbbell", "bandwidth": "10 Gbit/s", "latency": "0 s", **far}
+    said = []
+    found = psgdsim.plan(settings, target_loss=9, seeds=1, out=tmp_path, jobs=1, announce=said.append)
+    # A step computes for 5 ms, and must cross the long link once.
+    assert found.points[0]["all-reduce"].per_step("time") == pytest.approx(0.045, rel=0.01)
+    assert "the network has 2 sites of 2 workers\nalgorithms: recursive_doubling for all-reduce" in str(found)
+    assert "no TCP window on its long links" in str(found)
+    assert "best in a library: all-reduce (PyTorch DDP)" in str(found)
+    assert "runs: 0; timing the algorithms of all-reduce (1 of 1)" in said
 
 
 @pytest.mark.real
@@ -115,7 +131,9 @@ def test_a_plan_of_an_earlier_release_opens_and_continues(tmp_path, monkeypatch)
     with Path("plan/plan.csv").open(newline="") as file:
         after = list(csv.DictReader(file))
     assert [*after[0]][: len(before[0])] == [*before[0]]
-    assert [float(row["time_s"]) for row in after] == pytest.approx([float(row["time_s"]) for row in before])
+    # All candidates compute for 80 ms. Two ranks need one hop for a sum, where that release's ring took two.
+    waits = [[float(row["time_s"]) - 0.08 for row in rows] for rows in (before, after)]
+    assert [2 * each for each in waits[1]] == pytest.approx(waits[0], rel=1e-3)
     completed = {file: text for file, text in runs.items() if b'"status": "completed"' in text}
     assert {file: file.read_bytes() for file in completed} == completed
     assert any(file.parent.name in load_sweep(found.folder).table["folder"] for file in completed)

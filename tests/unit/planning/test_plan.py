@@ -17,7 +17,7 @@ from psgdsim.planning.axis import Axis, read_axis
 from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.methods import Variant, neighbour, of_sweep
 from psgdsim.planning.notes import UNSTEADY, cautions
-from psgdsim.planning.search import Search
+from psgdsim.planning.search import Band, Search
 from psgdsim.planning.standings import Point
 from psgdsim.planning.trials import Arm, Cost, Progress, Runs, Trial, Trials
 from psgdsim.runs.sweeps.plan import as_assignments
@@ -70,7 +70,7 @@ def test_bad_arguments_are_refused_before_any_run(arguments, message, tiny, tmp_
 def candidates_of(settings):
     """Return the candidates of a scenario, and each one's scenario by name."""
     base = scenario.read(settings)
-    found = Candidates(settings, {}, base, build(base, is_timed=False), "")
+    found = Candidates(settings, {}, base, build(base, is_timed=False), Axis())
     return found, {each.name: scenario.read(settings, as_assignments(each.setting)) for each in found.variants}
 
 
@@ -88,6 +88,8 @@ def test_the_shortlist_fits_an_ordinary_scenario_whose_method_is_the_baseline(ti
     }
     streaming = [each.strategy.parameters for each in scenarios.values() if each.strategy.kind == "streaming_diloco"]
     assert {each["period"] % each["fragments"] for each in streaming} == {0}
+    assert all(each["delay"] < each["period"] // each["fragments"] for each in streaming)  # or torchft raises
+    assert "DiLoCo per site" not in {each.method for each in found.variants}
 
 
 def test_candidates_inherit_what_they_can_of_the_scenarios_own_method(tiny):
@@ -97,20 +99,19 @@ def test_candidates_inherit_what_they_can_of_the_scenarios_own_method(tiny):
     assert scenarios[found.own.name].strategy.kind == "slow_mo"
     assert found.own.name == "your slow_mo"
     algorithms, survival = having(scenarios, "algorithm"), having(scenarios, "on_peer_loss")
-    assert [algorithms[each] for each in ("all-reduce", "DiLoCo", "8-bit all-reduce")] == ["hierarchical"] * 2 + [
-        "direct"
-    ]
+    assert [algorithms[each] for each in ("all-reduce", "DiLoCo", "8-bit all-reduce")] == ["hierarchical"] * 3
+    assert not any(each.has_default_algorithm for each in found.variants)
     assert [survival[each] for each in ("all-reduce", "top-k", "gossip")] == ["wait"] * 3
     assert len(survival) == len({each.method for each in found.variants})
     assert found.left_out == {"DeMo": "it has no strategy.on_peer_loss"}
 
 
-def test_a_large_model_has_buckets_dozens_of_rounds_and_a_rank_that_follows_its_width(tiny):
+def test_a_large_model_has_buckets_the_periods_of_practice_and_a_rank_that_follows_its_width(tiny):
     found, scenarios = candidates_of(tiny | {"timed_as": {"parameters": 10**7}, "max_steps": 480})
     assert having(scenarios, "bucket_size").keys() >= {"float16", "8-bit all-reduce", "PowerSGD", "top-k"}
     assert scenarios["all-reduce"].strategy.parameters["bucket_size"] == 25 * 2**20
     assert found.own == Variant("all-reduce", "your keys")
-    assert max(each.strategy.parameters.get("period") or 0 for each in scenarios.values()) == 20
+    assert {each.strategy.parameters.get("period") for each in scenarios.values()} == {None, 30, 32, 100}
     assert {name for name, each in scenarios.items() if each.timed_as.scale_rank} == {
         f"PowerSGD, rank {r}" for r in (1, 4, 16)
     }
@@ -206,6 +207,11 @@ class Curves(Trials):
             self.progress[trial] = Progress(
                 steps, steps == needed, self._early(trial.arm), cost, None, length, self.gain
             )
+
+
+@pytest.fixture(autouse=True)
+def _without_timing(monkeypatch):
+    monkeypatch.setattr(Search, "choose_algorithms", lambda *_: None)
 
 
 def test_an_override_within_a_part_does_not_reach_the_methods_that_replace_it(tiny):
@@ -357,10 +363,10 @@ def test_seeds_are_paired_to_tell_a_rival_from_the_winner(other, is_close):
     assert plan_of({"first": (10, 20, 30), "other": other}).rivals(0) == ["other"] * is_close
 
 
-def test_the_answer_has_at_most_15_lines_and_names_values_without_a_winner():
-    plan = plan_of({}, *({f"method {i}": (1,), "close": (1,)} for i in range(9)))
+def test_the_answer_has_at_most_20_lines_and_names_values_without_a_winner():
+    plan = plan_of({}, *({f"method {i}": (1,), "close": (1,)} for i in range(12)))
     lines = str(plan).splitlines()
-    assert (len(lines), lines[-2]) == (15, f"more in {Path('runs/plan.txt')}")
+    assert (len(lines), lines[-2]) == (20, f"more in {Path('runs/plan.txt')}")
     assert "no method reaches the target" in lines[2]
 
 
@@ -393,7 +399,7 @@ def test_a_large_models_answer_has_both_factors_and_the_break_even():
     assert (plan.band("PowerSGD", 0), plan.break_even("PowerSGD", 0)) == (pytest.approx((130, 190)), pytest.approx(3.1))
     lines = [" ".join(line.split()) for line in str(plan).splitlines()]
     assert lines[2].startswith("1 Mbit/s PowerSGD, rank 4, rate 1")
-    assert "PowerSGD, rank 4 1.30 to 1.90 1 s (3.1)" in lines
+    assert "PowerSGD, rank 4 1.30 to 1.90 short run 1 s (3.1)" in lines
     assert (
         "PowerSGD beats all-reduce if it needs fewer than 3.1 times its steps; the small models needed 1.30 to 1.90"
         in str(plan)
@@ -412,7 +418,9 @@ def test_a_candidate_has_one_row_although_the_baselines_steps_differ():
     plan = timed_plan(1.0, 190)
     other = plan.points[0] | {"all-reduce": Point("all-reduce, your keys, rate 1", {}, (260.0,), (9.0,), (130,))}
     plan = replace(plan, axis=plan_of({}, {}).axis, points=(plan.points[0], other), missed=({}, {}))
-    assert "PowerSGD, rank 4 1.00 to 1.90 1 s (3.1) 1 s (2)" in [" ".join(x.split()) for x in str(plan).splitlines()]
+    assert "PowerSGD, rank 4 1.00 to 1.90 short run 1 s (3.1) 1 s (2)" in [
+        " ".join(x.split()) for x in str(plan).splitlines()
+    ]
     assert "ranks grow" not in str(plan)
 
 
@@ -442,3 +450,30 @@ def test_the_plot_shows_missed_methods_and_single_seeds():
     assert {(2, False), (4, True), (9, False)} <= marks
     assert (4, False) not in marks
     assert (axes.get_xlabel(), axes.get_title("left") or axes.get_title()) == ("bandwidth", "test loss ≤ 2")
+
+
+def test_a_band_replaces_the_steps_of_the_short_run():
+    plan = timed_plan(1.0, None)
+    point = plan.points[0]["PowerSGD"]._replace(band=Band((4.0, 1.0), (100, 200)), steady_seconds=0.5)
+    plan = replace(plan, points=(plan.points[0] | {"PowerSGD": point},))
+    assert (*plan.band("PowerSGD", 0), plan.mean("PowerSGD", 0)) == pytest.approx((50, 200, 100))
+    assert "PowerSGD, rank 4 1.00 to 4.00 100, 200 500 ms (6.2)" in " ".join(str(plan).split())
+
+
+def test_the_best_method_in_a_library_is_named_beside_the_winner():
+    plan = plan_of({"new": (1,), "all-reduce": (8,)}, {"new": (1,), "all-reduce": (2,)}, {"new": (1,)})
+    for points in plan.points[:2]:
+        points["all-reduce"] = points["all-reduce"]._replace(library="DDP")
+    assert str(plan).splitlines()[3:5] == [
+        "best in a library at 1 Mbit/s, 10 Mbit/s: all-reduce (DDP), with 2 to 8 times the best time",
+        "best in a library at 100 Mbit/s: none reaches the target",
+    ]
+
+
+@pytest.mark.parametrize(("second", "is_close"), [(1.02, True), (2, False)])
+def test_the_plot_greys_the_losers_and_shades_a_close_crossover(second, is_close):
+    rest = {"c": (5,), "all-reduce": (9,)}
+    axes = plan_of({"a": (1,), "b": (3,)} | rest, {"b": (1,), "a": (second,)} | rest).plot()
+    assert [line.get_label() for line in axes.lines if line.get_color() == "0.72"] == ["c"]
+    assert [text.get_text() for text in axes.texts] == ["?" if is_close else "2.5 Mbit/s"]
+    assert len(axes.patches) == is_close

@@ -1,0 +1,110 @@
+"""Give a variant the algorithm that sums its updates fastest at each value of the axis, timed without values."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, get_args
+
+from psgdsim import scenario
+from psgdsim.base.errors import Interrupted, PsgdsimError
+from psgdsim.planning.methods import Variant, merged
+from psgdsim.planning.sites import groupings
+from psgdsim.planning.trials import Exchange, Trials
+from psgdsim.runs.sweeps.plan import as_assignments
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.spec import specs_in
+from psgdsim.scenario.sweep import Setting
+from psgdsim.strategies.common.averaging import Algorithm
+
+AS_GOOD: Final = 1.02
+"""An algorithm within this factor of the fastest step may stay, because each further one trains the variant again."""
+
+MAX_PEERS: Final = 256
+"""With more workers, algorithms in which each sends to all others are not tried: a run would take too long."""
+
+_GROUPED: Final = ("hierarchical", "leaders")
+_ALL_TO_ALL: Final = ("broadcast", "direct")
+_OF_ONE_ALGORITHM: Final = ("group_size", "segments", "chunk", "channels")
+
+
+def choose_exchanges(trials: Trials, variant: Variant) -> list[Exchange]:
+    """Return a variant's exchange at each value of the axis."""
+    scenarios = [trials.scenario(variant, index) for index in range(len(trials.axis.values))]
+    first = scenarios[0]
+    options: dict[str, Setting] = {algorithm_of(first): {}}
+    if is_open(variant, first) and not needs_broadcast(first):
+        options |= {name: keys for each in scenarios for name, keys in _options(each) if name not in options}
+    elif first.timed_as is None or trials.period(variant) == 1:  # nothing reads the time of its step
+        return [Exchange(algorithm_of(each)) for each in scenarios]
+    seconds = {name: list(_step_times(trials, variant, setting)) for name, setting in options.items()}
+    return [Exchange(name, options[name], seconds[name][i]) for i, name in enumerate(fewest_good(seconds))]
+
+
+def algorithm_of(own: Scenario) -> str:
+    """Return the name of a scenario's algorithm; empty if its strategy has none."""
+    return str(own.strategy.parameters.get("algorithm", ""))
+
+
+def is_open(variant: Variant, own: Scenario) -> bool:
+    """Whether the user has left the algorithm of a variant, whose scenario is `own`, to the plan."""
+    return variant.has_default_algorithm or "algorithm" in own.strategy.chosen
+
+
+def needs_broadcast(own: Scenario) -> bool:
+    """Whether every other algorithm would encode each mean again, which only quantisers are known to bear."""
+    return algorithm_of(own) == "broadcast" and all(each.kind != "block_quantize" for each in specs_in(own.codec))
+
+
+def fewest_good(seconds: Mapping[str, Sequence[float]]) -> list[str]:
+    """Return for each value an algorithm that is as good as the fastest; few different ones, the first if it will do.
+
+    Example:
+        >>> fewest_good({"ring": [9.0, 2.0, 1.5], "tree": [20.0, 3.0, 1.0], "direct": [9.1, 1.5, 1.1]})
+        ['direct', 'direct', 'tree']
+    """
+    limits = [AS_GOOD * min(times) for times in zip(*seconds.values(), strict=True)]
+    chosen: dict[int, str] = {}
+    while left := [i for i in range(len(limits)) if i not in chosen]:
+        good = [(name, [i for i in left if times[i] <= limits[i]]) for name, times in seconds.items()]
+        name, indices = max(good, key=lambda pair: len(pair[1]))
+        chosen |= dict.fromkeys(indices, name)
+    return [chosen[i] for i in range(len(limits))]
+
+
+def _options(own: Scenario) -> Iterator[tuple[str, Setting]]:
+    """Yield the name and the keys of each algorithm; `broadcast` is the last, because it sends the most."""
+    cleared = {f"strategy.{key}": "null" for key in _OF_ONE_ALGORITHM if own.strategy.parameters.get(key)}
+    for size in _group_sizes(own):
+        for name in _GROUPED:
+            keys = {"strategy.algorithm": name, "strategy.group_size": str(size)}
+            yield f"{name} in groups of {size}", cleared | keys
+    skipped = {"auto", *_GROUPED, *(_ALL_TO_ALL if own.world_size > MAX_PEERS else ())}
+    for name in sorted(get_args(Algorithm), key="broadcast".__eq__):
+        if name not in skipped:
+            yield name, cleared | {"strategy.algorithm": name}
+
+
+def _group_sizes(own: Scenario) -> list[int]:
+    """Return the sizes that follow the network. With `shard`, an algorithm's members are whole groups of shards."""
+    shard = own.strategy.build().models.shard
+    unit = 1 if shard is None else shard.group_size(own.world_size)
+    sizes = {size // unit for level in groupings(own) for size in (math.gcd(*level), level[0])}
+    return sorted(sizes - {0, 1}, reverse=True)
+
+
+def _step_times(trials: Trials, variant: Variant, setting: Setting) -> Iterator[float]:
+    """Yield the time of a step at each value of the axis [s]; infinite where the scenario refuses the setting."""
+    from psgdsim.sim.step_time import StepTimer
+
+    timer = StepTimer()
+    for index in range(len(trials.axis.values)):
+        changes = merged(trials.changes(variant, index), setting)
+        if trials.scenario(variant, index).compute.kind == "measured":  # its noise must not choose the algorithm
+            changes = merged(changes, {"compute": "{kind: constant, time: 1 ms}"})
+        try:
+            yield timer(scenario.read(trials.source, as_assignments(changes))).seconds
+        except Interrupted:
+            raise
+        except PsgdsimError:
+            yield math.inf

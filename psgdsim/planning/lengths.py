@@ -1,0 +1,128 @@
+"""Train a small model for many rounds, and find how many times the baseline's steps a method needs there.
+
+Each run has a whole schedule and no target. The baseline runs at lengths that differ by factors of 2. Between the two
+that enclose a method's result, its steps are interpolated on a logarithmic scale. So one run per method is enough.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from psgdsim.planning.methods import merged, neighbour
+from psgdsim.planning.trials import Arm, Trial, Trials
+from psgdsim.runs.retiming import is_time_free
+
+EVALUATIONS: Final = 10
+MIN_ROWS: Final = 2000
+"""Without a decay, a run's result is the best of this many evaluations. Each has at least this many samples."""
+
+MAX_MOVES: Final = 2
+"""How often a learning rate may move to a better neighbour."""
+
+MAX_TUNED: Final = 4000
+"""Longer runs than this, and than the scenario's own, keep the settings of a shorter one [steps]."""
+
+_IN_STEPS: Final = ("total_steps", "warmup_steps", "every_steps", "half_life", "steps")
+
+
+class _Stretched(Trials):
+    """Probes whose whole schedule is scaled to their length."""
+
+    def setting(self, trial: Trial, length: int, *, is_probe: bool = False) -> dict[str, str]:
+        variant = trial.arm.variant
+        own, schedule = self.scenario(variant, trial.place), self.schedule(variant)
+        scaled = {key: math.ceil(schedule[key] * length / self.steps) for key in _IN_STEPS if schedule.get(key)}
+        if scaled.keys() >= {"warmup_steps", "total_steps"}:
+            scaled["warmup_steps"] = min(scaled["warmup_steps"], scaled["total_steps"] - 1)
+        keys = {f"optimizer.schedule.{key}": str(steps) for key, steps in scaled.items()}
+        keys["evaluate.every"] = f"{length if self.has_decay(variant) else math.ceil(length / EVALUATIONS)} steps"
+        if own.evaluate.max_rows:
+            keys["evaluate.max_rows"] = str(max(own.evaluate.max_rows, MIN_ROWS))
+        if own.codec.kind == "identity" and is_time_free(own):  # they change no value, but need a slower engine
+            keys |= {f"strategy.{key}": "null" for key in ("bucket_size", "chunk") if own.strategy.parameters.get(key)}
+        return merged(super().setting(trial, length, is_probe=is_probe), keys)
+
+
+class Lengths:
+    """The runs of one small model at several lengths.
+
+    Args:
+        trials: those of the plan's search.
+        model: the changes to the scenario that give this small model.
+    """
+
+    def __init__(self, trials: Trials, model: Mapping[str, str]) -> None:
+        self._short, self._model = trials, model
+        self._trials: dict[int, Trials] = {}
+        self._baselines: dict[tuple[Trial, int], Arm] = {}
+
+    def at(self, length: int) -> Trials:
+        """Return the trials of one length."""
+        if length not in self._trials:
+            short = self._short
+            common = merged(short.common, self._model, {"target": "null", "trace": '"off"'})
+            labels = {**self._model, "target": "null"}
+            own = _Stretched(short.source, common, short.axis, short.runs, short.criterion, short.steps, labels)
+            own.exchanges = short.exchanges
+            self._trials[length] = own
+        return self._trials[length]
+
+    def merit(self, trial: Trial, length: int) -> float:
+        """Return the result of a run, as in `Criterion.merit`; minus infinity if it fails."""
+        return self.at(length)[self.best([trial], length)].merit
+
+    def best(self, group: Iterable[Trial], length: int) -> Trial:
+        """Return the trial with the best result; the first among equals."""
+        trials, every = self.at(length), list(group)
+        trials.probe({trial: length for trial in every if trial not in trials.progress})
+        return max(every, key=lambda trial: trials[trial].merit)
+
+    def with_best_rate(self, trial: Trial, length: int, directions: Sequence[int] = (-1, 1)) -> Trial:
+        """Return a trial with the learning rate that suits a length."""
+        if length > max(MAX_TUNED, self._short.steps):
+            return trial
+        for _ in range(MAX_MOVES):
+            beside = {trial._replace(arm=trial.arm._replace(rate=neighbour(trial.arm.rate, d))): d for d in directions}
+            trial = self.best([trial, *beside], length)
+            directions = [beside[trial]] if trial in beside else []
+        return trial
+
+    def ratio(self, trial: Trial, length: int, baseline: Trial) -> float | None:
+        """Return a run's steps over those that the baseline needs for its result.
+
+        It is infinite if the run fails. It is None if more steps no longer improve the baseline, or that fails.
+        """
+        merit = self.merit(trial, length)
+        if merit == -math.inf:
+            return math.inf
+
+        def reached(doublings: int) -> float:
+            arm = self._baseline(baseline, doublings)
+            return self.merit(Trial(arm, baseline.place, trial.seed), self._steps(doublings))
+
+        high = 0
+        while reached(high) < merit and self._steps(high) < 2 * length:
+            high += 1
+            if high > 1 and reached(high) <= reached(high - 2):  # one doubling may be lost in the noise
+                return None
+        while self._steps(high) > 1 and reached(high - 1) >= merit:
+            high -= 1
+        below, above = reached(high - 1), reached(high)
+        share = (above - merit) / (above - below) if below < merit < above else 0.0
+        if merit == above and reached(high + 1) <= above:  # such as an accuracy of 1
+            return None
+        return length / self._steps(high) * math.pow(2, share)
+
+    def _steps(self, doublings: int) -> int:
+        return math.ceil(self._short.steps * 2.0**doublings)
+
+    def _baseline(self, baseline: Trial, doublings: int) -> Arm:
+        """Return the baseline's tuned arm at one length; each starts from that of the length before."""
+        doublings = max(doublings, 0)
+        if (baseline, doublings) not in self._baselines:
+            start = baseline._replace(arm=self._baseline(baseline, doublings - 1)) if doublings else baseline
+            directions = (-1,) if doublings else (-1, 1)  # a longer run has no use for a higher rate
+            self._baselines[baseline, doublings] = self.with_best_rate(start, self._steps(doublings), directions).arm
+        return self._baselines[baseline, doublings]

@@ -1,0 +1,195 @@
+"""The search for a large model: short runs tune and time the variants, and long ones give the contenders' steps.
+
+A few rounds make local methods look much worse than they are in a real run. Long runs are dear, so a variant gets them
+only while it could win with the fewest steps that it may need (branch and bound).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from statistics import fmean, geometric_mean
+
+from psgdsim.planning.large_models import MAX_PERIOD, MIN_ROUNDS
+from psgdsim.planning.lengths import MAX_TUNED, Lengths
+from psgdsim.planning.libraries import library_of
+from psgdsim.planning.methods import Variant
+from psgdsim.planning.search import TIE, Band, Objective, Search
+from psgdsim.planning.trials import LONG_WORK, Arm, Trial, Trials
+from psgdsim.planning.widths import widened
+
+
+class LongSearch(Search):
+    """A search that ranks the arms with a band by its middle. `wider` has the changes for a second small model."""
+
+    def __init__(
+        self, trials: Trials, horizon: int, objective: Objective, is_late: Callable[[], bool], wider: Mapping[str, str]
+    ) -> None:
+        super().__init__(trials, horizon, objective, is_late)
+        self._lengths = Lengths(trials, {})
+        self._wider = Lengths(trials, wider) if wider else None
+        self._tried: set[tuple[Variant, int]] = set()
+        self._bands: dict[tuple[Variant, int], tuple[Arm, Band]] = {}
+        self._references: dict[int, Trial] = {}
+
+    # --- costs ------------------------------------------------------------------------------------------------
+
+    def band(self, arm: Arm, index: int) -> Band | None:
+        """Return the steps of an arm in long runs, if it has had them."""
+        own, band = self._bands.get(self._key(arm.variant, index), (None, None))
+        return band if own == arm else None
+
+    def arms(self, index: int) -> list[Arm]:
+        """Return the measured arms at one value of the axis; one with a band stands for its whole variant."""
+        every = super().arms(index)
+        settled = {arm.variant for arm in every if self.band(arm, index)}
+        return [arm for arm in every if arm.variant not in settled or self.band(arm, index)]
+
+    def score(self, arm: Arm, index: int) -> float:
+        """Return the cost in the middle of an arm's band, or else that of its own runs."""
+        band, own = self.band(arm, index), super().score(arm, index)
+        if band is None or own == math.inf or self._baseline(index) is None:
+            return own
+        return self._cost_at(arm, index, geometric_mean(band.ratios))
+
+    def steady_seconds(self, arm: Arm, index: int) -> float | None:
+        """Return the time of a step in a long run, where a few rounds would distort it [s]."""
+        own, seconds = self.trials.scenario(arm.variant, index), self.trials.exchange(arm.variant, index).seconds
+        is_steady = not (own.faults or own.changes or own.checkpoint)
+        return seconds if is_steady and self.trials.period(arm.variant) > 1 and seconds < math.inf else None
+
+    def _key(self, variant: Variant, index: int) -> tuple[Variant, int]:
+        return variant, self.home(variant, index)
+
+    def _baseline(self, index: int) -> Arm | None:
+        own = [arm for arm in super().arms(index) if arm.variant.method == self.variants[0].method]
+        scores = {arm: Search.score(self, arm, index) for arm in own}
+        return min((arm for arm in own if scores[arm] < math.inf), key=scores.__getitem__, default=None)
+
+    def _unit(self, index: int) -> float:
+        """Return the baseline's steps to the target."""
+        baseline = self._baseline(index)
+        return fmean(each.steps for each in self.measured(baseline, index)) if baseline else math.inf
+
+    def _cost_at(self, arm: Arm, index: int, ratio: float) -> float:
+        """Return an arm's cost if it needs `ratio` times the baseline's steps."""
+        seeds = self.measured(arm, index)
+        per_step = self.steady_seconds(arm, index) or sum(map(self.cost, seeds)) / sum(each.steps for each in seeds)
+        return ratio * self._unit(index) * per_step
+
+    # --- the contenders -----------------------------------------------------------------------------------------
+
+    def work_of(self, variant: Variant) -> float:
+        """Return the work that a variant probably needs, with four runs of the first length and one of the second."""
+        length = self._first_length(variant) if self.trials.period(variant) <= MAX_PERIOD else 0
+        return super().work_of(variant) + 6 * LONG_WORK * length / self.trials.steps
+
+    def race(self) -> None:
+        """Give long runs to the arms that could win, and more steps to those that are ahead of the winner."""
+        self._train_contenders()
+        super().race()
+        self._train_contenders()
+        for (_, home), (arm, band) in list(self._bands.items()):
+            if len(self.measured(arm, home)) > band.num_seeds and not self.is_late():
+                self._add_band(Trial(arm, home))
+
+    def widen(self, variants: Sequence[Variant], first_steps: int) -> None:
+        """Let each longer period in reserve start with the settings of a shorter one, and tune the other reserves."""
+        for variant in variants:
+            shorter = [
+                Trial(arm, home) for (own, home), (arm, _) in self._bands.items() if own.method == variant.method
+            ]
+            is_new = variant not in (*self.variants, *self.left_out)
+            if is_new and shorter and self.trials.period(shorter[0].arm.variant) > 1 and not self.is_late():
+                heirs = self.admit([variant])
+                self.choose_algorithms(heirs)
+                self.enter(each._replace(arm=each.arm._replace(variant=heir)) for heir in heirs for each in shorter)
+        self.race()
+        super().widen(variants, first_steps)
+
+    def _train_contenders(self) -> None:
+        while hopes := sorted(self._hopes(), key=lambda pair: pair[0]):
+            if self.is_late():
+                return
+            arm, index, _ = hopes[0][1]
+            self._tried.add(key := self._key(arm.variant, index))
+            length = self._first_length(arm.variant)
+            self.meter.enter(f"training {arm.variant.name} for {length:,} and {2 * length:,} steps")
+            self._references.setdefault(key[1], self._reference(index))
+            self._add_band(self._retuned(Trial(arm, key[1])))
+
+    def _hopes(self) -> Iterator[tuple[float, Trial]]:
+        """Yield each trial that could win, or be the best that a library ships, with its least cost over the best."""
+        for index in self.indices:
+            if self._baseline(index) is None:
+                continue
+            arms = self._contenders(index)
+            shipped = [arm for arm in arms if library_of(self.trials.scenario(arm.variant, index))]
+            for group in (arms, shipped):
+                best = min((self.score(arm, index) for arm in group if not self._is_open(arm, index)), default=math.inf)
+                for arm in group:
+                    if self._is_open(arm, index) and (least := self._least_cost(arm, index)) < best:
+                        yield least / best, Trial(arm, index)
+
+    def _is_open(self, arm: Arm, index: int) -> bool:
+        variant = arm.variant
+        is_affordable = self.trials.period(variant) <= MAX_PERIOD
+        is_new = self._key(variant, index) not in self._tried
+        return is_new and is_affordable and variant.method != self.variants[0].method
+
+    def _least_cost(self, arm: Arm, index: int) -> float:
+        """Return an arm's cost with the steps of a shorter period, or else of the baseline, or its own if fewer."""
+        period, known = self.trials.period(arm.variant), self.trials[Trial(arm, index)]
+        shorter = [
+            TIE * geometric_mean(band.ratios)
+            for other in self.arms(index)
+            if other.variant.method == arm.variant.method and self.trials.period(other.variant) < period
+            if (band := self.band(other, index))
+        ]
+        return min(
+            self._cost_at(arm, index, min(shorter, default=1)), self.cost(known) if known.is_reached else math.inf
+        )
+
+    # --- their long runs ----------------------------------------------------------------------------------------
+
+    def _first_length(self, variant: Variant) -> int:
+        period = self.trials.period(variant)
+        return period * max(MIN_ROUNDS, math.ceil(self.trials.steps / period))
+
+    def _reference(self, index: int) -> Trial:
+        arm = self._baseline(index) or self.tuning.own_arm(self.variants[0])
+        return Trial(arm, self.home(arm.variant, index))
+
+    def _retuned(self, trial: Trial) -> Trial:
+        """Tune a trial again if its long runs are longer: a few rounds favour too little outer momentum."""
+        length = self._first_length(trial.arm.variant)
+        has_inherited = trial.arm.variant.is_reserve and length > MAX_TUNED
+        if length <= self.tuning.horizon or has_inherited:
+            return trial
+        usual = trial.arm._replace(knobs=self.tuning.own_arm(trial.arm.variant).knobs)
+        return self._lengths.with_best_rate(self._lengths.best([trial, trial._replace(arm=usual)], length), length)
+
+    def _add_band(self, trial: Trial) -> None:
+        """Find a trial's band with as many seeds as it has, and let it run to the target."""
+        variant, reference = trial.arm.variant, self._references[trial.place]
+        length, num_seeds = self._first_length(variant), max(1, len(self.measured(trial.arm, trial.place)))
+        tried = [self._lengths.ratio(trial._replace(seed=seed), length, reference) for seed in range(num_seeds)]
+        firsts = [ratio for ratio in tried if ratio is not None]
+        second = self._lengths.ratio(trial, 2 * length, reference) if firsts else None
+        if second is None or math.inf in (*firsts, second):
+            stalls = f"more steps no longer improve {reference.arm.variant.method}"
+            self.without_band[variant] = stalls if second is None else "a long run has failed"
+            self._bands.pop((variant, trial.place), None)
+            return
+        rounds = length // self.trials.period(variant)
+        ends = geometric_mean(firsts), second
+        band = Band(ends, (rounds, 2 * rounds), num_seeds, self._wider_ratio(trial, length))
+        self._bands[variant, trial.place] = trial.arm, band
+        enough = self.tuning.rounded(variant, max(length, max(ends) * self.trials.steps))
+        self.trials.measure(dict.fromkeys(self.alike(trial), min(enough, 2 * length)))
+
+    def _wider_ratio(self, trial: Trial, length: int) -> float | None:
+        if self._wider is None:
+            return None
+        wide = self._wider.with_best_rate(widened(trial, self.trials, self._wider.at(length)), length)
+        return self._wider.ratio(wide, length, self._references[trial.place])

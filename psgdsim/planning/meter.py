@@ -1,0 +1,78 @@
+"""The line of progress of a plan: its stage, the count of its runs, and the time left."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from psgdsim.base.log import log_progress
+from psgdsim.runs.sweeps.run import duration
+
+INTERVAL: Final = 10.0
+"""The least time between two lines of one stage [s]."""
+
+MIN_RUNS: Final = 5
+"""The time left is not estimated from fewer runs, because the first ones compile."""
+
+
+class Meter:
+    """Counts work in runs of the scenario's own length.
+
+    A search decides on its runs as it goes. So the time left is that of the work that it expects, at the pace so far.
+    Once the runs in the queue exceed that, their time is a lower bound.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._started = self._shown = clock()
+        self._stage = ""
+        self._num_runs = self._num_computed = 0
+        self._expected = self._computed = 0.0
+        self._queued: dict[str, float] = {}
+
+    def expect(self, work: float) -> None:
+        """Set the work that the rest of the plan probably needs."""
+        self._expected = work
+
+    def enter(self, stage: str) -> None:
+        """Show that a stage begins."""
+        self._stage = stage
+        self._show()
+
+    def queue(self, work: dict[str, float]) -> None:
+        """Record the work of the next runs, by their keys."""
+        self._queued = work
+        if not self._num_computed:  # what came before says nothing about the pace
+            self._started = self._clock()
+
+    def finish(self, key: str) -> None:
+        """Record a run that has been computed."""
+        if key in self._queued:
+            self._computed += self._take(key)
+            self._num_computed += 1
+        if self._clock() >= self._shown + INTERVAL:
+            self._show()
+
+    def reuse_rest(self) -> None:
+        """Record that the folder already had the other runs in the queue."""
+        for key in list(self._queued):
+            self._take(key)
+
+    def _take(self, key: str) -> float:
+        work = self._queued.pop(key)
+        self._num_runs += 1
+        self._expected -= work
+        return work
+
+    def _show(self) -> None:
+        self._shown = self._clock()
+        log_progress(f"runs: {self._num_runs}{self._left()}; {self._stage}")
+
+    def _left(self) -> str:
+        queued = sum(self._queued.values())
+        work = max(queued, self._expected)
+        if self._num_computed < MIN_RUNS or work <= 0:
+            return ""
+        seconds = work * (self._clock() - self._started) / self._computed
+        return f", {'about' if work > queued else 'at least'} {duration(seconds)} left"
