@@ -168,7 +168,7 @@ class Search:
         if not variants:
             return
         self.choose_algorithms(variants)
-        self.meter.enter(f"tuning {', '.join(dict.fromkeys(each.method for each in variants))}")
+        self.meter.enter(f"tuning {_some(each.method for each in variants)}")
         tuning, places = self.tuning, [len(self.indices) // 2] if self._is_timing else self.indices
         leaders = tuning.tune([(each, place) for each in variants for place in places], first_steps)
         self.trials.measure(dict.fromkeys(leaders, tuning.horizon))
@@ -207,7 +207,7 @@ class Search:
         while hopeful := [trial for trial, lead in self.ahead().items() if self._may_arrive(trial, lead)]:
             if self.is_late():
                 return
-            self.meter.enter(f"continuing {'; '.join(dict.fromkeys(trial.arm.variant.name for trial in hopeful))}")
+            self.meter.enter(f"continuing {_some(trial.arm.variant.method for trial in hopeful)}")
             lengths = {trial: self.tuning.longer(trial.arm.variant, self.trials[trial].length) for trial in hopeful}
             self.trials.measure({each: lengths[trial] for trial in hopeful for each in self.alike(trial)})
 
@@ -298,5 +298,11 @@ class Search:
             missing = {trial: length for trial, length in lengths.items() if trial not in self.trials.progress}
             if not missing or self.is_late():
                 return
-            self.meter.enter(f"confirming {'; '.join(dict.fromkeys(trial.arm.name for trial in missing))}")
+            self.meter.enter(f"confirming {_some(trial.arm.variant.method for trial in missing)}")
             self.trials.measure(missing)
+
+
+def _some(methods: Iterable[str]) -> str:
+    """Name some methods, or count them if they would not fit into a line of progress."""
+    names = dict.fromkeys(methods)
+    return ", ".join(names) if len(names) <= 3 else f"{len(names)} methods"
