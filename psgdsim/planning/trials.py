@@ -1,7 +1,7 @@
 """The training runs of a plan, which are the runs of one sweep.
 
-A *probe* only ranks settings: it may continue a shorter one, and leaves out the clock of `timed_as`. Every time in the
-answer is that of a *measurement*, a plain run of exactly the listed scenario, which the sweep retimes where it can.
+A *probe* only ranks settings: it may continue a shorter one, and leaves out the clock of `timed_as`. Every listed time
+is that of a *measurement*, a plain run of exactly the listed scenario, which the sweep retimes where it can.
 """
 
 from __future__ import annotations
