@@ -166,10 +166,10 @@ def test_experts_compute_with_their_active_parameters_and_send_all(tmp_path: Pat
         read(job, ["model.parameters=999999"])
 
 
-@pytest.mark.parametrize(("per_site", "sharing"), [(False, 1), (True, 3)])
-def test_sites_have_a_link_to_each_other_or_one_for_all(per_site: bool, sharing: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("sharing", [1, 3])
+def test_sites_have_a_link_to_each_other_or_one_for_all(sharing: int, tmp_path: Path) -> None:
     links = {"bandwidth": "1 Gbit/s", "latency": "20 ms", "local_bandwidth": None, "local_latency": "0 s"}
-    topology = {"kind": "wan", "sites": 4, "hosts_per_site": 1, "per_site": per_site, **links}
+    topology = {"kind": "wan", "sites": 4, "hosts_per_site": 1, "per_site": sharing > 1, **links}
     changes = {"world_size": 4, "topology": topology, "strategy": {"kind": "all_reduce", "algorithm": "direct"}}
     summary = psgdsim.run(SCENARIO | changes, out=tmp_path / "run").summary
     assert summary["step_s"] == pytest.approx(COMPUTE + 2 * (0.02 + sharing * 4), rel=1e-5)

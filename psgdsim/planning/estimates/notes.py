@@ -18,8 +18,8 @@ from psgdsim.scenario.building.flops import TOKENS_OF_BATCH
 from psgdsim.scenario.experiment import Experiment
 
 ERROR: Final = (
-    "Data sheets gave measured steps on A100 and H100 clusters within 10 % in the median, and 100 % at worst. On a "
-    "cloud's ordinary network, real steps took up to 9 times as long, because links fell short of their data sheet."
+    "Error to expect from data sheets: 8 % in the median on A100 and H100 clusters, from 39 % too fast to 77 % too "
+    "slow. On ordinary cloud networks, real steps took 2 to 5 times as long."
 )
 """From `benchmarks/estimates.py`."""
 

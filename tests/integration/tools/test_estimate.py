@@ -16,7 +16,7 @@ from psgdsim.errors import PsgdsimError
 from psgdsim.planning.estimates.bandwidth import needed
 
 FEW_LAYERS = {"model.layers": 4, "model.width": 4096}
-SITES = {"sites": 2, "gpus": 2, "bandwidth": "2 Gbit/s", "period": 12, "overrides": FEW_LAYERS}
+SITES = {"sites": 2, "gpus": 2, "bandwidth": "2 Gbit/s", "period": 8, "overrides": FEW_LAYERS}
 METHODS = [
     "DDP",
     "DDP, 16 bits",
@@ -52,10 +52,19 @@ def test_two_rows_by_hand() -> None:
 
 @pytest.mark.parametrize("method", METHODS)
 def test_a_row_is_the_steady_step_of_its_scenario(method: str) -> None:
-    [row] = psgdsim.estimate("1B", methods=method, batch_size=8, **SITES | {"period": 28})
+    [row] = psgdsim.estimate("1B", methods=method, batch_size=8, **SITES)
     summary = psgdsim.run(row.scenario, overrides="trace=steps", quiet=True).summary
     assert row.seconds_per_step == pytest.approx(summary["step_s"], rel=0.01)
     assert row.utilisation == pytest.approx(summary["utilisation"], rel=0.01)
+
+
+@pytest.mark.parametrize("delay", [0, 1, 3])
+def test_the_shortest_period_of_streaming_tells_a_long_one(delay: int) -> None:
+    strategy = {"kind": "streaming_diloco", "period": 20, "fragments": 3, "delay": delay}
+    [row] = psgdsim.estimate(
+        "1B", sites=2, gpus=1, methods="your scenario", overrides=FEW_LAYERS | {"strategy": strategy}
+    )
+    assert row.seconds_per_step == pytest.approx(psgdsim.run(row.scenario, quiet=True).summary["step_s"])
 
 
 @pytest.mark.parametrize("method", ["DDP", "DiLoCo", "streaming DiLoCo"])
@@ -77,7 +86,9 @@ def test_the_search_passes_a_kink_from_either_side(start: float) -> None:
 
 
 def test_the_baseline_fits_into_memory() -> None:
-    found = psgdsim.estimate("8B", gpus=16, bandwidth="10 Gbit/s", batch_size=16, methods=["DDP", "FSDP"])
+    found = psgdsim.estimate(
+        "8B", gpus=16, bandwidth="10 Gbit/s", batch_size=16, methods=["DDP", "FSDP"], overrides=FEW_LAYERS
+    )
     ddp, fsdp = found
     assert ddp.seconds_per_step < fsdp.seconds_per_step
     assert (ddp.fits, fsdp.fits, fsdp.break_even) == (False, True, 1)
