@@ -88,7 +88,8 @@ class StepTimer:
             PsgdsimError: the scenario cannot be built, or its run fails.
         """
         experiment, built = self._build(scenario)
-        turns = experiment.strategy.steps.turns
+        # A user's strategy may wrap one with turns, and have no key for its period.
+        turns = experiment.strategy.steps.turns if scenario.strategy.part.is_built_in else None
         if turns is not None and _is_regular(experiment) and not _has_slow_start(experiment):
             return self._of_turns(experiment, built, turns)
         window = _window(experiment)

@@ -44,7 +44,8 @@ def draw(title: str, rows: Sequence[Row], axis: Axis, ax: Axes | None) -> Axes:
     axes.set(xscale="log" if axis.numbers else "linear", ylim=(0, 102))
     axes.set(xlabel=as_typed(in_words(axis.key)), ylabel="share of the time spent computing [%]")
     every = -(-len(places) // MAX_TICKS)
-    axes.set_xticks(places[::every], [as_typed(value) for value in axis.values[::every]], fontsize="small")
+    labels = [*map(axis.dimension.format, axis.numbers)] if axis.dimension else [*map(as_typed, axis.values)]
+    axes.set_xticks(places[::every], labels[::every], fontsize="small")
     axes.minorticks_off()
     axes.legend(frameon=False, loc="upper left", bbox_to_anchor=(1, 1), fontsize="small")
     return finish(axes, as_typed(title))

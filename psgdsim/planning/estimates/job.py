@@ -12,11 +12,10 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import shown
-from psgdsim.base.layout import matrix_shape
-from psgdsim.base.lazy import jax
 from psgdsim.planning.estimates.arguments import option, read_whole, refused
 from psgdsim.planning.estimates.cluster import Cluster
-from psgdsim.planning.estimates.models import Subject, with_arrays
+from psgdsim.planning.estimates.models import Subject, like_trained
+from psgdsim.planning.sites import island_size
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.flops import tokens_per_step
 from psgdsim.scenario.examples import examples
@@ -155,13 +154,9 @@ def job_of_scenario(source: Source, overrides: Sequence[str]) -> Job:
 
 def _without_values(experiment: Experiment, keys: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keys that replace a trained model by the arrays that it sends, with the same compute time."""
-    task = experiment.clock_task
-    leaves = jax.tree.leaves(jax.eval_shape(task.model.layout.oriented, task.backward.shapes))
-    arrays = [[matrix_shape(leaf.shape) if leaf.ndim > 1 else (leaf.size,)] for leaf in leaves if leaf.size]
-    dtype = max(leaves, key=lambda leaf: leaf.size).dtype.name
     optimizer = keys.get("optimizer") or experiment.scenario.optimizer.document()
     return {
-        "model": with_arrays(arrays, None) | {"dtype": dtype},
+        "model": like_trained(experiment.clock_task),
         "compute": experiment.scenario.compute.document(),
         "optimizer": {key: value for key, value in optimizer.items() if key not in ("groups", "schedule")},
     }
@@ -169,8 +164,6 @@ def _without_values(experiment: Experiment, keys: Mapping[str, Any]) -> dict[str
 
 def _site(found: Scenario) -> int:
     """Return the workers of a site; all of them if the network has no level above its machines."""
-    from psgdsim.planning.sites import island_size
-
     size = island_size(found)
     return size if size > found.hosts.ranks_per_host or (size > 1 and long_latency(found)) else found.world_size
 

@@ -190,7 +190,8 @@ class Shortlist:
             "DDP": f"Sums {dtype or 'float32'} {how}, in buckets of {self._bucket}. PowerSGD has rank {RANK}, and "
             "one bucket.",
             "shards": f"All other methods send {dtype or 'bfloat16'}, unless they compress it. FSDP divides the model "
-            f"among all GPUs, and the rest within islands of {self._island:,} ({option('island')}).",
+            f"among all GPUs, and the rest within islands of {self._island:,} ({option('island')}). Between islands, "
+            "sums use rings; 8 bits and SparseLoCo go all-to-all, which suffers less from latency.",
             "rounds": f"DiLoCo has {self._period} local steps, and SparseLoCo {self._sparse_period} "
             f"({option('period')}), of which it sends 3.1 % in 2 bits. Streaming overlaps each of {self._fragments} "
             f"fragments with {self._delay} steps.",

@@ -11,6 +11,9 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.base.layout import matrix_shape
+from psgdsim.base.lazy import jax
+from psgdsim.core.task import Task
 from psgdsim.models import hub
 from psgdsim.models.pytorch.hugging_face.outline import outline_of
 from psgdsim.models.sized import transformer_shape
@@ -58,7 +61,7 @@ def _of_size(parameters: int, given: object) -> Subject:
 
 def _of_config(name: str) -> Subject:
     outline = outline_of(hub.config_of(name))
-    keys = with_arrays(outline.blocks, outline.attention)
+    keys = _with_arrays(outline.blocks, outline.attention)
     line = f"{outline.architecture}, {keys['parameters']:,} parameters in {sum(map(len, outline.blocks)):,} arrays."
     if outline.idle is None:
         line += " Its experts per token are unknown, so all count as active; set model.active_parameters."
@@ -74,7 +77,21 @@ def _short_name(name: str) -> str:
     return re.sub(r"[^A-Za-z0-9._-]+", "-", stem).strip(".-")[:48] or "model"
 
 
-def with_arrays(blocks: Sequence[Sequence[Sequence[int]]], attention: tuple[int, int] | None) -> dict[str, Any]:
+def like_trained(task: Task) -> dict[str, Any]:
+    """Return the section of a model with a task's trained arrays, each beside an equal share of its frozen values."""
+    leaves = [
+        leaf for leaf in jax.tree.leaves(jax.eval_shape(task.model.layout.oriented, task.backward.shapes)) if leaf.size
+    ]
+    blocks = [[matrix_shape(leaf.shape) if leaf.ndim > 1 else (leaf.size,)] for leaf in leaves]
+    keys: dict[str, Any] = {"dtype": max(leaves, key=lambda leaf: leaf.size).dtype.name}
+    prepared = task.model.setup.prepared
+    if prepared is not None and (frozen := prepared.num_frozen // len(blocks)):
+        blocks = [[*block, (frozen,)] for block in blocks]
+        keys["trainable"] = ["layers.*.0"]
+    return _with_arrays(blocks, None) | keys
+
+
+def _with_arrays(blocks: Sequence[Sequence[Sequence[int]]], attention: tuple[int, int] | None) -> dict[str, Any]:
     """Return the section of a model with these shapes in each block, and this number and width of attention layers."""
     parameters = sum(math.prod(shape) for block in blocks for shape in block)
     runs = [{"shapes": [*map(list, block)], "repeat": len([*alike])} for block, alike in itertools.groupby(blocks)]

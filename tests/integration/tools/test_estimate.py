@@ -14,6 +14,7 @@ from psgdsim import scenario
 from psgdsim.cli.app import app
 from psgdsim.errors import PsgdsimError
 from psgdsim.planning.estimates.bandwidth import needed
+from psgdsim.report.fidelity.job import fit_steps
 
 FEW_LAYERS = {"model.layers": 4, "model.width": 4096}
 SITES = {"sites": 2, "gpus": 2, "bandwidth": "2 Gbit/s", "period": 8, "overrides": FEW_LAYERS}
@@ -129,6 +130,17 @@ def test_a_scenario_that_trains_keeps_its_step(more: dict) -> None:
     summary = psgdsim.run("ring_8nodes", overrides=changes, quiet=True).summary
     assert row.seconds_per_step == pytest.approx(summary["time_s"] / 2, rel=0.01)
     assert (row.tokens_per_second, row.fits) == (None, None)
+
+
+def test_frozen_parameters_take_memory_and_are_not_summed() -> None:
+    changes = ["world_size=2", "model.lora={rank: 2, targets: ['*']}", "timed_as={parameters: 100000000}"]
+    summary = psgdsim.run("ring_8nodes", overrides=[*changes, "max_steps=1"], quiet=True).summary
+    [row] = psgdsim.estimate("ring_8nodes", overrides=changes, methods="your scenario")
+    assert row.seconds_per_step == pytest.approx(summary["time_s"], rel=0.01)
+    assert row.memory == pytest.approx(4e8, rel=0.01)
+    fit = fit_steps("ring_8nodes", {2: summary["time_s"]}, overrides=changes)
+    fitted = scenario.read("ring_8nodes", [f"topology.bandwidth={fit.settings['topology']['bandwidth']}"])
+    assert fitted.topology == scenario.read("ring_8nodes").topology
 
 
 def test_the_sites_of_a_scenario_become_islands_and_its_faults_are_named() -> None:

@@ -69,7 +69,7 @@ class RowTimer:
 def _large_alone(experiment: Experiment) -> dict[str, Any]:
     """Return the keys that replace `timed_as` by its model: the small one's data may not suffice for a large row."""
     large = experiment.large
-    if large is None or experiment.task.partition.has_rates or experiment.task.optimizer.groups:
+    if large is None or large.tuning or experiment.task.partition.has_rates or experiment.task.optimizer.groups:
         return {}
     shape = {name: getattr(large, name) for name in ("parameters", "dtype", "layers", "width")}
     codec = {} if large.codec is None else {"codec": large.codec.document()}
