@@ -99,6 +99,15 @@ def test_a_double_buffer_takes_the_longer_of_a_gradient_and_the_sum_between_grou
     assert long - short == pytest.approx(max(seconds, NBYTES / BYTES_PER_S), rel=1e-3)
 
 
+@pytest.mark.parametrize(("stage", "seconds"), [(1, 0), (2, 9), (3, 0)])
+def test_a_double_buffer_hides_the_sums_of_a_single_group(stage, seconds, run):
+    keys = {"strategy": all_reduce(stage, double_buffer=True), "compute": {"kind": "constant", "time": f"{seconds} s"}}
+    volume = max(2, stage) * 7 / 8
+    result = run(max_steps=4, **keys)
+    assert sent(result) == 4 * volume
+    assert result.summary["step_s"] == pytest.approx(max(seconds, volume * NBYTES / BYTES_PER_S), rel=1e-3)
+
+
 def test_a_block_of_arrays_is_one_unit_and_its_shards_have_no_padding(run):
     blocks = [{"shapes": [[2, 2_000_000], [3999, 1000], [1000]], "repeat": LAYERS}]
     scenario = SIZED | {"strategy": all_reduce(3, 4), "topology": SIZED["topology"] | {"latency": "10 ms"}}
@@ -150,6 +159,7 @@ CRASH = {
     ("strategy", "plain"),
     [
         (all_reduce(3, 3), {"kind": "all_reduce"}),
+        (all_reduce(2, double_buffer=True), {"kind": "all_reduce", "double_buffer": True}),
         (all_reduce(1, 3, double_buffer=True), {"kind": "all_reduce", "double_buffer": True}),
         ({"kind": "diloco", "period": 2, "shard": {"group": 3}}, {"kind": "diloco", "period": 2, "replicas": 3}),
     ],
@@ -172,7 +182,6 @@ def test_timed_as_has_the_clock_of_sized_and_the_values_of_no_shards(strategy, p
         ({"strategy": all_reduce(3, bucket_size="1 MiB")}, "bucket_size: expected none beside shard"),
         ({"strategy": all_reduce(3, on_peer_loss="drop")}, "on_peer_loss: expected fail, or a shard.group"),
         ({"strategy": all_reduce(3), "codec": {"kind": "random_k", "ratio": 0.1}}, "other than a plain cast"),
-        ({"strategy": all_reduce(3, double_buffer=True)}, "beside double_buffer, which applies between groups"),
         ({"strategy": {"kind": "diloco", "shard": {"stage": 3}}}, "shard.group: required"),
         ({"strategy": {"kind": "diloco", "replicas": 2, "shard": {"group": 4}}}, "expected a divisor of replicas"),
         (SMALL | {"strategy": all_reduce(3)}, "strategy.shard: expected the model 'sized', or timed_as"),

@@ -119,6 +119,7 @@ LARGE_JOBS: list[Settings] = [
     {"strategy.algorithm": "hierarchical", "strategy.group_size": 2, "codec": {"kind": "block_quantize"}},
     {"strategy.shard": {"stage": 3}, "codec": {"kind": "cast"}, "timed_as": LARGE},
     {"strategy.shard": {"group": 2}, "strategy.double_buffer": True, "timed_as": LARGE},
+    {"strategy.shard": {"stage": 2}, "strategy.double_buffer": True, "timed_as": LARGE},
     {"model.lora": {"rank": 1}, "timed_as": LARGE},
 ]
 

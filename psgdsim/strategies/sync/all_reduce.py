@@ -100,8 +100,9 @@ def all_reduce(
         chunk: for `ring`: the amount each channel forwards at once while more is in flight, such as 1 MiB, as in NCCL;
             null forwards whole parts. Affects only simulated times.
         shard: such as `{stage: 3, group: 8}`: groups of neighbouring ranks divide the model, as in ZeRO, FSDP and HSDP.
-            `algorithm`, `double_buffer` and the codec then apply between the groups; with one group, the codec `cast`
-            sets the type of its sums. For the model `sized`, or with `timed_as`; affects only times, bytes and memory.
+            `algorithm`, `double_buffer` and the codec then apply between the groups; with one group, `double_buffer`
+            and the codec `cast` apply to its own sums. For the model `sized`, or with `timed_as`; affects only times,
+            bytes and memory.
         round_time: fixed overhead per step besides compute and network time, such as Hivemind's search for peers.
         extra_bytes: size of additional data summed in each step, such as a model's buffers. It uses the same algorithm
             but no codec, consists of zeros, and affects only time and bytes.
@@ -196,8 +197,6 @@ class _Plan:
 
     def _between_groups(self, codec: Codec) -> str | None:
         """Name a setting that needs several groups of `shard`, if there is one."""
-        if self.double_buffer:
-            return "double_buffer"
         if not (codec.is_identity or is_cast(codec)):
             return "a codec other than a plain cast to 16 bits"
         return None if self.reducer.algorithm in ("auto", "ring") else f"algorithm {self.reducer.algorithm!r}"
@@ -243,7 +242,9 @@ class _Plan:
         else:
             contribution = Blocks(node, task, assign(self.assignment, node.world_size, self.redundancy))
         if self.double_buffer:
-            return DoubleBuffer(node, task, self.reducer, contribution)
+            return DoubleBuffer(
+                node, task, self.reducer.coder(node, task, task.uplink, contribution.rows), contribution
+            )
         return InTurn(node, task, self.reducer, contribution)
 
     async def _extra_data(self, node: Node) -> Array | None:

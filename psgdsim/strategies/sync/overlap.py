@@ -87,10 +87,10 @@ class DoubleBuffer(MeanGradient):
 
     kept = saved_as(channel="_channel")
 
-    def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:
+    def __init__(self, node: Node, task: Task, coder: Coder, contribution: Contribution) -> None:
         super().__init__(node, task)
         self._contribution = contribution
-        self._channel = Channel(node, reducer.coder(node, task, task.uplink, contribution.rows), "gradient")
+        self._channel = Channel(node, coder, "gradient")
 
     async def start(self, params: Params) -> None:
         """Initialize the codec state."""

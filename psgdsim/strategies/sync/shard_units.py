@@ -75,6 +75,12 @@ def passes(units: Sequence[Unit], stage: int, accumulation: int) -> Iterator[Wor
     yield from back()
 
 
+def without_update(plan: Sequence[Work], num_units: int, stage: int) -> list[Work]:
+    """Return a step without its last reduce-scatters; below stage 3, also without the gathers of their result."""
+    rest = [*plan[:-num_units], *(work._replace(scattered=None) for work in plan[-num_units:])]
+    return rest if stage == 3 else [work._replace(gathered=None) for work in rest]
+
+
 def shards_kernel(task: Task) -> Kernel:
     """Return `(params, group) -> shards`, the first rank's part of each array."""
     has_blocks = any(len(leaves) > 1 for leaves in leaves_of_units(task))

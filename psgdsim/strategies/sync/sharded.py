@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -27,7 +27,7 @@ from psgdsim.strategies.common.members import Members
 from psgdsim.strategies.common.ops import placeholder
 from psgdsim.strategies.common.summable_payloads import Coder
 from psgdsim.strategies.sync.overlap import Channel
-from psgdsim.strategies.sync.shard_units import Unit, passes, shards_kernel, units_of
+from psgdsim.strategies.sync.shard_units import Unit, passes, shards_kernel, units_of, without_update
 
 
 @dataclass(frozen=True)
@@ -72,6 +72,7 @@ class ShardedGradient:
         peers: the ranks with which this one averages its shard, unit by unit.
         coder: makes the coder of one unit, given the node of these ranks.
         casts: whether the task's codec, a cast, applies to the reduce-scatters.
+        is_late: whether a call leaves the messages of the update to `exchange`.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class ShardedGradient:
         coder: Callable[[Node], Coder],
         *,
         casts: bool = False,
+        is_late: bool = False,
     ) -> None:
         self._node = node
         self._cast = task.uplink if casts else None
@@ -97,6 +99,8 @@ class ShardedGradient:
             between = Members(node, peers)
             self._channels = [Channel(between, coder(between), f"shard {i}") for i in range(len(self._units))]
         self._plan = list(passes(self._units, self._stage, task.accumulation))
+        if is_late:
+            self._plan = without_update(self._plan, len(self._units), self._stage)
         self._queued: Job | None = None
 
     async def start(self, shards: Params) -> None:
@@ -138,6 +142,16 @@ class ShardedGradient:
             await channel.end()
         return loss, shards
 
+    async def summands(self, step: int) -> list[Array]:
+        """Return the gradient of each unit, for `exchange`."""
+        return [await self._summand(unit, step) for unit in range(len(self._units))]
+
+    async def exchange(self, summands: Sequence[Array], tag: str) -> None:
+        """Send the messages of a late update, which share the links with those of the next gradient."""
+        updated = [] if self._stage == 3 else self._params
+        for i, vector in enumerate([*summands, *updated]):
+            await self._pass(vector, f"{tag}.{i}")
+
     async def _summand(self, unit: int, step: int) -> Array:
         """Return a unit's gradient in the type in which its group sums it."""
         if self._cast is None:
@@ -158,11 +172,14 @@ class ShardedGradient:
 
         async def run(before: Job | None) -> None:
             await _after(before)
-            if ring := self._group.shortcut(Pattern.RING_PASS, vector, tag, self._chunk):
-                await ring
+            await self._pass(vector, tag)
 
         self._queued = self._node.spawn(run(self._queued))
         return self._queued
+
+    async def _pass(self, vector: Array, tag: str) -> None:
+        if ring := self._group.shortcut(Pattern.RING_PASS, vector, tag, self._chunk):
+            await ring
 
 
 async def _after(*jobs: Job | None) -> None:

@@ -16,7 +16,8 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.averaging import Reducer
 from psgdsim.strategies.common.members import Members
-from psgdsim.strategies.common.summable_payloads import Coder
+from psgdsim.strategies.common.state import Stateful
+from psgdsim.strategies.common.summable_payloads import Coder, Run
 from psgdsim.strategies.sync.means import MeanGradient
 from psgdsim.strategies.sync.overlap import DoubleBuffer
 from psgdsim.strategies.sync.sharded import ShardedGradient, Sharding
@@ -28,8 +29,18 @@ def sharded_mean(node: Node, task: Task, reducer: Reducer, sharding: Sharding, *
     peers = sharding.peers(node, range(node.world_size))
     if not is_late:
         return _ByUnits(node, task, reducer, sharding, peers)
+    if _is_one_group(node, task, sharding):
+        of_group = _ByUnits(node, task, reducer, sharding, peers, is_late=True)
+        return _Late(node, task, _WithinGroup(of_group.gradient), of_group)
     of_group = _ByUnits(node, task, reducer, sharding, range(node.rank, node.rank + 1))
-    return _Late(Members(node, peers), task, reducer, of_group)
+    between = Members(node, peers)
+    return _Late(between, task, reducer.coder(between, task, task.uplink, of_group.rows), of_group)
+
+
+def _is_one_group(node: Node, task: Task, sharding: Sharding) -> bool:
+    """Return whether the run has only one group; one that has lost all others keeps its way of summing."""
+    has_all_workers = sum(task.blocks(node.world_size).rows) == task.global_rows
+    return has_all_workers and sharding.shard.group_size(node.world_size) == node.world_size > 1
 
 
 def is_cast(codec: Codec) -> bool:
@@ -47,13 +58,15 @@ def is_cast(codec: Codec) -> bool:
 
 
 class _ByUnits(MeanGradient):
-    """The mean gradient of the groups of some `peers`, which is complete when the step ends.
+    """The mean gradient of the groups of some `peers`, which is complete when the step ends unless it `is_late`.
 
     Attributes:
         rows: the weight of each of the run's groups, as in a `Contribution`.
     """
 
-    def __init__(self, node: Node, task: Task, reducer: Reducer, sharding: Sharding, peers: range) -> None:
+    def __init__(
+        self, node: Node, task: Task, reducer: Reducer, sharding: Sharding, peers: range, *, is_late: bool = False
+    ) -> None:
         super().__init__(node, task)
         self._sharding = sharding
         self._blocks = task.blocks(node.world_size)
@@ -62,27 +75,43 @@ class _ByUnits(MeanGradient):
         def coder(between: Node) -> Coder:
             return reducer.coder(between, task, task.uplink, self.rows)
 
-        # A group that has lost all others keeps its type of sums.
-        has_all_workers = sum(self._blocks.rows) == task.global_rows
-        is_one_group = has_all_workers and len(self.rows) == 1 < node.world_size
-        casts = is_one_group and not task.codec.is_identity
-        self._gradient = ShardedGradient(node, task, sharding, peers, coder, casts=casts)
+        casts = _is_one_group(node, task, sharding) and not task.codec.is_identity
+        self.gradient = ShardedGradient(node, task, sharding, peers, coder, casts=casts, is_late=is_late)
 
     async def init(self) -> TrainState:
         return await self._sharding.init(self._node, self._task, 0, None)
 
     async def start(self, params: Params) -> None:
-        await self._gradient.start(params)
+        await self.gradient.start(params)
 
     async def __call__(self, params: Params, step: int) -> tuple[Array, Params]:
-        return await self._gradient(params, self._blocks.ids(step, self._node.rank), step)
+        return await self.gradient(params, self._blocks.ids(step, self._node.rank), step)
+
+
+class _WithinGroup(Stateful):
+    """The `Coder` of a single group, which sends what its late gradient has left out."""
+
+    def __init__(self, gradient: ShardedGradient) -> None:
+        self._gradient = gradient
+
+    async def start(self, like: Params) -> None:
+        self._shards = like
+
+    async def encode(self, _own: Params, step: int, /) -> list[Array]:
+        return await self._gradient.summands(step)
+
+    async def exchange(self, coded: list[Array], tag: str, _run: Run, /) -> None:
+        await self._gradient.exchange(coded, tag)
+
+    async def decode(self, _exchanged: None, /) -> Params:
+        return self._shards
 
 
 class _Late(DoubleBuffer):
-    """A double buffer among the ranks with the same shard, to which each contributes the mean of its group."""
+    """A double buffer whose gradients are those of a group."""
 
-    def __init__(self, peers: Node, task: Task, reducer: Reducer, of_group: _ByUnits) -> None:
-        super().__init__(peers, task, reducer, of_group)
+    def __init__(self, peers: Node, task: Task, coder: Coder, of_group: _ByUnits) -> None:
+        super().__init__(peers, task, coder, of_group)
         self._of_group = of_group
 
     async def init(self) -> TrainState:
