@@ -124,8 +124,8 @@ def type_text(schema: dict[str, Any]) -> str:
     """
     if FAMILY_KEY in schema:
         return str(schema[FAMILY_KEY])
-    if "anyOf" in schema:
-        return " or ".join(type_text(each) for each in schema["anyOf"])
+    if choices := schema.get("anyOf") or schema.get("oneOf"):
+        return " or ".join(type_text(each) for each in choices)
     if "enum" in schema:
         return " | ".join(str(each) for each in schema["enum"])
     if "const" in schema:

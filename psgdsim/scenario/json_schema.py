@@ -28,7 +28,8 @@ def json_schema() -> dict[str, Any]:
     files = {"type": ["string", "array", "null"], "items": {"type": "string"}}
     schema["properties"]["include"] = {"description": "files whose keys replace those above this line", **files}
     schema["required"] = [key for key in schema["required"] if key not in STAND_INS]
-    schema["anyOf"] = [{"required": list(STAND_INS)}, {"required": ["script"]}]
+    sized = {"required": ["model", "strategy"], "properties": {"model": {"properties": {"kind": {"const": "sized"}}}}}
+    schema["anyOf"] = [{"required": list(STAND_INS)}, {"required": ["script"]}, sized]
     definitions = schema.pop("$defs", {})
     for family in FAMILIES.values():
         definitions[_key(family.name)] = {

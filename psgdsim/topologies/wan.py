@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence, Sized
 from itertools import permutations
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeVar
 
-from pydantic import Field
+from pydantic import Discriminator, Field, Tag
 
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
@@ -19,6 +19,12 @@ _Values = _Matrix | float | None
 _Links = dict[tuple[str, str], tuple[float, float]]
 """The bandwidth and the latency of each link, by the switches at its ends."""
 
+# The form of a value chooses its type, so that an error speaks of only that form.
+_Entry = TypeVar("_Entry")
+_Matrices = Annotated[Sequence[Sequence[_Entry | None]], Tag("matrix")]
+_ONE: Final = Tag("one")
+_BY_FORM: Final = Discriminator(lambda value: "matrix" if isinstance(value, list | tuple) else "one")
+
 MAX_SITES: Final = 100
 BACKBONE: Final = "backbone"
 
@@ -27,8 +33,8 @@ BACKBONE: Final = "backbone"
 def wan(
     sites: Annotated[Sequence[str], Field(min_length=1, max_length=MAX_SITES)] | Count,
     hosts_per_site: Count | Sequence[Count],
-    bandwidth: Sequence[Sequence[Bandwidth | None]] | Bandwidth | None,
-    latency: Sequence[Sequence[Duration | None]] | Duration,
+    bandwidth: Annotated[_Matrices[Bandwidth] | Annotated[Bandwidth | None, _ONE], _BY_FORM],
+    latency: Annotated[_Matrices[Duration] | Annotated[Duration, _ONE], _BY_FORM],
     local_bandwidth: Bandwidth | None,
     local_latency: Duration,
     multicast: Multicast = "unicast",
