@@ -134,6 +134,7 @@ def test_a_scenario_that_trains_keeps_its_step(more: dict) -> None:
 
 def test_frozen_parameters_take_memory_and_are_not_summed() -> None:
     changes = ["world_size=2", "model.lora={rank: 2, targets: ['*']}", "timed_as={parameters: 100000000}"]
+    changes.append("compute={kind: constant, time: 5 ms}")
     summary = psgdsim.run("ring_8nodes", overrides=[*changes, "max_steps=1"], quiet=True).summary
     [row] = psgdsim.estimate("ring_8nodes", overrides=changes, methods="your scenario")
     assert row.seconds_per_step == pytest.approx(summary["time_s"], rel=0.01)
