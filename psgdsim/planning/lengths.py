@@ -40,7 +40,8 @@ class _Stretched(Trials):
         keys["evaluate.every"] = f"{length if self.has_decay(variant) else math.ceil(length / EVALUATIONS)} steps"
         if own.evaluate.max_rows:
             keys["evaluate.max_rows"] = str(max(own.evaluate.max_rows, MIN_ROWS))
-        if own.codec.kind == "identity" and is_time_free(own):  # they change no value, but need a slower engine
+        is_plain = (own.strategy.kind, own.codec.kind) == ("all_reduce", "identity")
+        if is_plain and is_time_free(own):  # they change no value, but need a slower engine
             keys |= {f"strategy.{key}": "null" for key in ("bucket_size", "chunk") if own.strategy.parameters.get(key)}
         return merged(super().setting(trial, length, is_probe=is_probe), keys)
 
@@ -111,7 +112,8 @@ class Lengths:
             high -= 1
         below, above = reached(high - 1), reached(high)
         share = (above - merit) / (above - below) if below < merit < above else 0.0
-        if merit == above and reached(high + 1) <= above:  # such as an accuracy of 1
+        is_at_limit = merit == above and reached(high + 1) <= above  # such as an accuracy of 1
+        if is_at_limit or above == -math.inf:
             return None
         return length / self._steps(high) * math.pow(2, share)
 

@@ -79,6 +79,7 @@ def test_there_is_no_band_if_the_baseline_has_stopped_learning(searched):
 @pytest.mark.parametrize(("length", "warmup"), [(1, 0), (100, 10), (3000, 300)])
 def test_each_length_has_a_whole_schedule(length, warmup, tiny):
     tiny["optimizer"]["schedule"] = {"kind": "cosine", "total_steps": 200, "warmup_steps": 20}
+    tiny["strategy"] = {"kind": "sparse_loco"}  # its `chunk` is not that of a ring, which long runs leave out
     setting = Lengths(trials_of(tiny), {}).at(length).setting(Trial(Arm(Variant("own"), 0.1), 0), length)
     schedule = scenario.read(tiny, as_assignments(setting)).optimizer.document()["schedule"]
     assert (schedule["total_steps"], schedule["warmup_steps"]) == (length, warmup)
