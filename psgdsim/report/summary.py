@@ -29,6 +29,7 @@ def summary_rows(summary: Mapping[str, Any], folder: object) -> dict[str, str]:
         "time": _seconds(summary.get("time_s")),
         "wall time": _seconds(summary.get("wall_s")),
         "steps": summary.get("steps"),
+        "per step": _step(summary),
         "models": _models(summary.get("num_models")),
         "ended by": summary.get("ended_by"),
         "resumed": "; ".join(map(_resumed, summary.get("resumed", ()))) or None,
@@ -50,6 +51,13 @@ def summary_rows(summary: Mapping[str, Any], folder: object) -> dict[str, str]:
         "folder": folder,
     }
     return {name: str(value) for name, value in rows.items() if value is not None}
+
+
+def _step(summary: Mapping[str, Any]) -> str | None:
+    if "step_s" not in summary:
+        return None
+    basis = "in a long run" if summary["step_basis"] == "steady" else "on average"
+    return f"{_seconds(summary['step_s'])} {basis}; utilisation {number_text(100 * summary['utilisation'])} %"
 
 
 def _nbytes(nbytes: int | None) -> str | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import re
 from collections.abc import Iterator, Mapping
@@ -33,6 +32,7 @@ from psgdsim.base.units import Duration, Size, Throughput
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import Level
 from psgdsim.data.synthetic import NUM_IDS
+from psgdsim.models.base import Facts
 from psgdsim.models.sized import Dtype, Layers, Parameters
 from psgdsim.scenario.checks import broken_rules, misfits
 from psgdsim.scenario.declarations import declarations_of, declared, key
@@ -312,13 +312,18 @@ def _with_defaults_of_model(data: Any) -> Any:
     """Complete the raw data of a scenario whose model brings its own optimizer, or has no values."""
     if not isinstance(data, Mapping) or data.keys() >= {"data", "optimizer"}:
         return data
-    with contextlib.suppress(ValueError, PsgdsimError):  # the model's own field reports it
-        facts = read_spec(FAMILIES["models"], data.get("model")).build().facts
-        if not facts.has_values:
-            return {"data": _enough_samples(data), "optimizer": USUAL_OPTIMIZER, **data}
-        if facts.of_optimizer is not None:
-            return {"optimizer": DEFAULT_OPTIMIZER, **data}
-    return data
+    facts = _facts_of(data.get("model"))
+    if not facts.has_values:
+        return {"data": _enough_samples(data), "optimizer": USUAL_OPTIMIZER, **data}
+    return data if facts.of_optimizer is None else {"optimizer": DEFAULT_OPTIMIZER, **data}
+
+
+def _facts_of(model: Any) -> Facts:
+    try:
+        facts: Facts = read_spec(FAMILIES["models"], model).build().facts
+    except (ValueError, PsgdsimError):  # the model's own field reports it, and no other key should be blamed
+        return Facts(has_values=not (isinstance(model, Mapping) and model.get("kind") == "sized"))
+    return facts
 
 
 class Scenario(Section):

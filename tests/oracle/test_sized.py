@@ -151,6 +151,9 @@ def test_flops_need_one_speed(given: dict[str, Any], message: str) -> None:
 def test_it_needs_no_data_and_no_optimizer_for_any_batch() -> None:
     short = {key: value for key, value in SCENARIO.items() if key not in ("data", "optimizer")}
     assert read(short) == read(SCENARIO)
+    with pytest.raises(ScenarioError, match=r"model\.layers") as caught:
+        read(short, ["model.layers=0"])
+    assert "required" not in str(caught.value)
     assert build(read(short | {"batch_size": 10_000})).task.global_rows == 160_000
 
 
@@ -168,7 +171,7 @@ def test_experts_compute_with_their_active_parameters_and_send_all(tmp_path: Pat
 
 @pytest.mark.parametrize("sharing", [1, 3])
 def test_sites_have_a_link_to_each_other_or_one_for_all(sharing: int, tmp_path: Path) -> None:
-    links = {"bandwidth": "1 Gbit/s", "latency": "20 ms", "local_bandwidth": None, "local_latency": "0 s"}
+    links = {"bandwidth": "1 Gbit/s", "latency": "20 ms"}
     topology = {"kind": "wan", "sites": 4, "hosts_per_site": 1, "per_site": sharing > 1, **links}
     changes = {"world_size": 4, "topology": topology, "strategy": {"kind": "all_reduce", "algorithm": "direct"}}
     summary = psgdsim.run(SCENARIO | changes, out=tmp_path / "run").summary

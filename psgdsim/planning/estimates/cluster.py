@@ -101,6 +101,8 @@ class Cluster:
     def title(self) -> str:
         """Say what it is in a few words."""
         gpus = f"{self.gpus:,} {self.device}"
+        if self.per_machine < min(PER_MACHINE, self.gpus):
+            gpus += f", {self.per_machine} per machine"
         return gpus if self.sites == 1 else f"{self.sites} sites of {gpus}"
 
     def assumptions(self) -> dict[str, str]:
@@ -115,17 +117,28 @@ class Cluster:
     def _of_sites(self) -> str:
         if self.sites == 1:
             return ""
-        link = f"{BANDWIDTH.format(self.site_bandwidth)} in each direction"
-        return f"Each site has one link of {link}, and is {TIME.format(self.site_latency)} from the others, one way. "
+        link = f"{BANDWIDTH.format(self.site_bandwidth)} in each direction ({option('bandwidth')})"
+        distance = f"{TIME.format(self.site_latency)} from the others, one way ({option('latency')})"
+        return f"Each site has one link of {link}, and is {distance}. "
+
+    @property
+    def _machine_key(self) -> str:
+        return "bandwidth" if self.sites == 1 else "local_bandwidth"
 
     def _of_machines(self) -> str:
-        key = "bandwidth" if self.sites == 1 else "local_bandwidth"
-        line = f"Each machine has {self._reached}, with {TIME.format(self.machine_latency)} one way ({option(key)})."
-        if self.machine_bandwidth <= REACHED:
-            return line
+        latency = TIME.format(self.machine_latency)
+        return f"Each machine has {self._reached} ({option(self._machine_key)}), with {latency} one way."
+
+    def warning(self) -> str | None:
+        """Say so if the machines' links count for less than was stated."""
+        if self.machine_bandwidth <= REACHED or self.sites * self.gpus == self.per_machine:
+            return None
         stated = BANDWIDTH.format(self.machine_bandwidth)
-        advice = setting_advice(f"topology.{key}", stated.replace(" ", ""))
-        return f"{line} Measured jobs got no more from faster links; if yours reach {stated}, give {advice}."
+        advice = setting_advice(f"topology.{self._machine_key}", stated.replace(" ", ""))
+        return (
+            f"Note: each machine's {stated} count as {self._reached} here. Of two measured clusters with such links, "
+            f"one got no more. If your collectives reach the whole rate, give {advice}."
+        )
 
     def _of_tcp(self) -> str:
         if self.tcp is not None:

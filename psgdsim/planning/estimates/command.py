@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -19,7 +20,7 @@ from psgdsim.planning.estimates.bandwidth import slowest_links
 from psgdsim.planning.estimates.calibration import calibrated
 from psgdsim.planning.estimates.cluster import ClusterOptions, read_cluster
 from psgdsim.planning.estimates.job import Job, WorkOptions, is_scenario, job_of_options, job_of_scenario
-from psgdsim.planning.estimates.methods import OWN, Method, Shortlist, chosen, compute_seconds
+from psgdsim.planning.estimates.methods import OWN, Method, Shortlist, changed, chosen, compute_seconds, slug_of
 from psgdsim.planning.estimates.models import subject_of
 from psgdsim.planning.estimates.result import Estimate
 from psgdsim.planning.estimates.rows import Row, fits, row_of, with_break_even
@@ -90,7 +91,8 @@ def estimate(
         steps: measured steps of this job on other numbers of GPUs, as in `fit_steps`, to calibrate it.
         measured_with: the method of those steps; by default the scenario's, or DDP, or FSDP if DDP does not fit.
         over: bandwidths for `Estimate.plot`, such as `"1 Gbit/s..1 Tbit/s"`, or another key's values, as in `plan`.
-        overrides: changes to the scenario of all rows, as in `run`. A strategy or a codec adds a row.
+        overrides: changes to the scenario of all rows, as in `run`. Those of the strategy or the codec add a changed
+            row for each of `methods`, or else one of plain `all_reduce`.
         out: the folder for the scenarios; by default `runs/NAME-estimate`.
         quiet: as in `run`.
         progress: as in `sweep`.
@@ -107,23 +109,38 @@ def estimate(
     machines = ClusterOptions(sites, gpus, gpus_per_machine, device, bandwidth, latency, local_bandwidth, tcp)
     work = WorkOptions(context, batch_size, global_batch_size, accumulation, mfu)
     length = read_tokens(tokens)
+    names = [methods] if isinstance(methods, str) else list(methods)
+    of_job, of_methods = _divided(assignments_of(overrides), names)
     if measured_with is not None and steps is None:
         raise refused("measured_with", f"expected {option('steps')} beside it")
     with console(quiet=quiet, announce=announce, progress=progress), rare_collections(0):
-        job = _job(model, machines, work, assignments_of(overrides))
+        job = _job(model, machines, work, of_job)
         if steps is not None:
             job = _calibrated(job, steps, measured_with, island, period)
         experiment = _plain(job)
         _check(job, experiment, length)
         axis = _axis(job, experiment, over)
         shortlist = Shortlist(job, experiment, island, period)
-        rows, left_out = _rows(job, _wanted(shortlist, methods), length, axis, out)
+        rows, left_out = _rows(job, _wanted(job, shortlist, names, of_methods), length, axis, out)
     folder = rows[0].scenario.parent
     if axis.key:
         figure.save(job.title, rows, axis, folder)
     said = [*notes.omissions(left_out), *notes.notes(job, experiment, rows, axis)]
-    assumed = {**job.assumptions, **notes.of_work(job, experiment), **shortlist.assumptions()}
+    assumed = {
+        **job.assumptions,
+        **notes.of_work(job, experiment),
+        **shortlist.assumptions([row.method for row in rows]),
+    }
+    if of_methods:
+        assumed["changed"] = "; ".join(of_methods)
     return Estimate(job.title, rows, said, assumed, folder, axis)
+
+
+def _divided(overrides: Sequence[str], names: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the overrides of the job, and those that change the named methods instead of its own."""
+    are_usual = bool(names) and slug_of(OWN) not in map(slug_of, map(str, names))
+    of_methods = [each for each in overrides if are_usual and re.match(r"\s*(strategy|codec)\b", each)]
+    return [each for each in overrides if each not in of_methods], of_methods
 
 
 def _job(model: Source | float, machines: ClusterOptions, work: WorkOptions, overrides: Sequence[str]) -> Job:
@@ -175,10 +192,11 @@ def _axis(job: Job, experiment: Experiment, over: Over | None) -> Axis:
     return axis
 
 
-def _wanted(shortlist: Shortlist, names: str | Sequence[str]) -> list[Method]:
+def _wanted(job: Job, shortlist: Shortlist, names: Sequence[str], overrides: Sequence[str]) -> list[Method]:
     methods = shortlist.methods()
-    wanted = [chosen(methods, name, "methods") for name in ([names] if isinstance(names, str) else names)]
-    return [method for method in methods if method in wanted] or methods
+    named = [chosen(methods, name, "methods") for name in names]
+    wanted = [method for method in methods if method in named] or methods
+    return wanted + [changed(method, job, overrides) for method in wanted if overrides and not method.unfit]
 
 
 def _rows(

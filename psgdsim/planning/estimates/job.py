@@ -31,6 +31,9 @@ CONTEXT: Final = 4096
 MICRO_BATCH: Final = 16_384
 """The tokens that a GPU computes at once, by default."""
 
+MAX_ACCUMULATION: Final = 256
+"""A batch that needs more micro-batches was probably given in tokens, and would take hours to simulate."""
+
 _KEPT: Final = (TIME_KEYS - {"changes"}) | {
     *("name", "seed", "world_size", "model", "batch_size", "global_batch_size", "optimizer", "strategy", "codec"),
     *("plugins", "execution"),
@@ -84,7 +87,7 @@ def is_scenario(model: object) -> bool:
 def job_of_options(subject: Subject, cluster: Cluster, work: WorkOptions, overrides: Sequence[str]) -> Job:
     """Return the job of a model on a cluster."""
     keys = {"name": subject.name, "model": subject.keys, **_work(subject, cluster, work), **cluster.keys()}
-    found, written = _read(keys | {"max_steps": 1}, overrides)
+    found, written = as_written(keys | {"max_steps": 1}, overrides)
     if found.model.build().has_values:
         raise refused("overrides", f"expected the model 'sized'; got {found.model.kind!r}, which needs a scenario")
     changed = [key for key in written if written[key] != keys.get(key)]
@@ -108,6 +111,11 @@ def _work(subject: Subject, cluster: Cluster, given: WorkOptions) -> dict[str, A
     at_once = max(1, MICRO_BATCH // context)
     batch, rows = _batch(given, cluster.sites * cluster.gpus, at_once)
     accumulation = read_whole("accumulation", given.accumulation, math.ceil(rows / at_once))
+    if given.accumulation is None and accumulation > MAX_ACCUMULATION:
+        [(key, size)] = batch.items()
+        raise refused(
+            key, f"expected sequences, not tokens; got {size:,}. If it is meant, give {option('accumulation')}"
+        )
     if accumulation > rows:
         raise refused("accumulation", f"expected at most the sequences per GPU and step, {rows}; got {accumulation}")
     compute: dict[str, Any] = {"kind": "flops", "device": cluster.device, "context": context}
@@ -133,7 +141,7 @@ def _batch(given: WorkOptions, gpus: int, default: int) -> tuple[dict[str, int],
 
 def job_of_scenario(source: Source, overrides: Sequence[str]) -> Job:
     """Return the job of a scenario; a model with values is replaced by its shapes."""
-    found, written = _read(source, overrides)
+    found, written = as_written(source, overrides)
     refuse_script(found)
     experiment = build(found, time.perf_counter)
     keys = {key: value for key, value in written.items() if key in _KEPT and value is not None}
@@ -175,7 +183,8 @@ def long_latency(found: Scenario) -> float | None:
     return latency if 2 * latency >= NEAR else None
 
 
-def _read(source: Source, overrides: Sequence[str]) -> tuple[Scenario, dict[str, Any]]:
+def as_written(source: Source, overrides: Sequence[str]) -> tuple[Scenario, dict[str, Any]]:
+    """Return a scenario, and its keys without defaults."""
     # Any override makes the text that of the data, whose paths no longer depend on the file's folder.
     found, text = scenario.read_as_written(source, [*overrides, "sweep=null"])
     return found, {key: value for key, value in parse(text, "<scenario>").data.items() if key != "sweep"}

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import shown
 from psgdsim.base.units import SIZE
 from psgdsim.core.backward import FORWARD_SHARE
 from psgdsim.planning.estimates.arguments import option, read_whole, refused
-from psgdsim.planning.estimates.job import Job, long_latency
+from psgdsim.planning.estimates.job import Job, as_written, long_latency
 from psgdsim.planning.libraries import longest_delay
 from psgdsim.scenario.experiment import Experiment
 
@@ -43,14 +43,12 @@ class Method(NamedTuple):
     """A strategy with its codec.
 
     Attributes:
-        copies: the float32 copies of the model in the state of the strategy and the codec.
         unfit: why it makes no sense for the job, if so.
     """
 
     name: str
     strategy: Mapping[str, Any]
     codec: Mapping[str, Any] | None = None
-    copies: int = 0
     unfit: str | None = None
 
     @property
@@ -62,9 +60,15 @@ class Method(NamedTuple):
         """Return its scenario. Unless the job has a type, shards have FSDP's mixed precision."""
         model = dict(job.keys["model"])
         model.setdefault("dtype", "bfloat16" if self.strategy.get("shard") else "float32")
-        name = f"{job.keys['name'][:60]}-{self.slug}"
+        name = f"{job.keys['name'][:52]}-{self.slug}"
         keys = {**job.keys, "name": name, "model": model, "strategy": dict(self.strategy), "codec": self.codec}
         return {key: value for key, value in keys.items() if value not in (None, {})}
+
+
+def changed(method: Method, job: Job, overrides: Sequence[str]) -> Method:
+    """Return a method with the user's changes to its strategy and its codec."""
+    _, keys = as_written(method.keys(job), overrides)
+    return method._replace(name=f"{method.name}, changed", strategy=keys["strategy"], codec=keys.get("codec"))
 
 
 def slug_of(name: str) -> str:
@@ -100,7 +104,9 @@ class Shortlist:
     def methods(self) -> list[Method]:
         """Return all methods, in the order of the table."""
         methods = [*self._whole(), *self._sharded(), *self._local()]
-        accumulation = self._experiment.task.accumulation
+        if self._workers == 1:
+            methods[1:] = [each._replace(unfit="one GPU sends nothing") for each in methods[1:]]
+        accumulation = self._job.accumulation
         if accumulation > 1:
             methods = [each._replace(strategy={**each.strategy, "accumulation": accumulation}) for each in methods]
         if self._job.has_own_method:
@@ -115,7 +121,7 @@ class Shortlist:
         unfit = "the model already has 16 bits" if has_16_bits else None
         yield Method("DDP, 16 bits", in_buckets, {"kind": "cast", "dtype": "bfloat16"}, unfit=unfit)
         codec = {"kind": "error_feedback", "codec": {"kind": "power_sgd", "rank": RANK}}
-        yield Method("PowerSGD", at_once, codec, copies=1)
+        yield Method("PowerSGD", at_once, codec)
 
     def _sharded(self) -> Iterator[Method]:
         yield Method("FSDP", self._all_reduce(shard={"stage": 3}, **_NCCL))
@@ -123,7 +129,7 @@ class Shortlist:
         yield Method("HSDP", hybrid, unfit=self._without_islands)
         codec = {"kind": "block_quantize", "bits": 8, "block_size": 256}
         yield Method(
-            "HSDP, 8 bits", hybrid | {"algorithm": hybrid.get("algorithm", "direct")}, codec, 0, self._without_islands
+            "HSDP, 8 bits", hybrid | {"algorithm": hybrid.get("algorithm", "direct")}, codec, self._without_islands
         )
 
     def _local(self) -> Iterator[Method]:
@@ -139,7 +145,7 @@ class Shortlist:
             "SparseLoCo": {"kind": "sparse_loco", "period": self._sparse_period, "shard": rounds["shard"]},
         }
         for name, strategy in strategies.items():
-            yield Method(name, strategy, copies=2, unfit=self._without_islands)
+            yield Method(name, strategy, unfit=self._without_islands)
 
     def _all_reduce(self, **keys: Any) -> dict[str, Any]:
         own = self._job.keys["strategy"]
@@ -182,14 +188,18 @@ class Shortlist:
         num = max(1.0, math.sqrt((1 - FORWARD_SHARE) * compute_seconds(self._experiment) / ring))
         return max(BUCKET, float(f"{self._experiment.memory.gradients / num:.2g}"))
 
-    def assumptions(self) -> dict[str, str]:
-        """Return the settings in words."""
+    def assumptions(self, names: Collection[str]) -> dict[str, str]:
+        """Return the settings in words, as far as they concern the methods with these names."""
+        users = {"DDP": [*self._whole()], "shards": [*self._sharded(), *self._local()], "rounds": [*self._local()]}
+        return {key: text for key, text in self._settings().items() if any(each.name in names for each in users[key])}
+
+    def _settings(self) -> dict[str, str]:
         dtype = self._job.keys["model"].get("dtype")
         how = "within each site first" if "algorithm" in self._sum(1) else "in a ring"
         return {
             "DDP": f"Sums {dtype or 'float32'} {how}, in buckets of {self._bucket}. PowerSGD has rank {RANK}, and "
             "one bucket.",
-            "shards": f"All other methods send {dtype or 'bfloat16'}, unless they compress it. FSDP divides the model "
+            "shards": f"Sharded methods send {dtype or 'bfloat16'}, unless they compress it. FSDP divides the model "
             f"among all GPUs, and the rest within islands of {self._island:,} ({option('island')}). Between islands, "
             "sums use rings; 8 bits and SparseLoCo go all-to-all, which suffers less from latency.",
             "rounds": f"DiLoCo has {self._period} local steps, and SparseLoCo {self._sparse_period} "

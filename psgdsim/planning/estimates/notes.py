@@ -26,6 +26,8 @@ ERROR: Final = (
 
 def notes(job: Job, experiment: Experiment, rows: Sequence[Row], axis: Axis) -> Iterator[str]:
     """Yield the paragraphs below the table."""
+    if job.cluster and "fit" not in job.assumptions and (warning := job.cluster.warning()):
+        yield warning
     yield f"This predicts no loss: methods that send less may need more steps. {_of_break_even(rows)}".strip()
     yield f"Utilisation is the share of a step spent computing. {_of_bandwidth(experiment, rows)}".strip()
     if "fit" not in job.assumptions:

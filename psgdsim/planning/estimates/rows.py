@@ -19,6 +19,9 @@ from psgdsim.sim.step_time import SteadyStep, StepTimer
 
 DAY: Final = 86_400
 
+COPIES: Final = {"diloco": 2, "streaming_diloco": 2, "sparse_loco": 2, "error_feedback": 1}
+"""The float32 copies of the model in the state of a strategy or a codec."""
+
 
 @dataclass(frozen=True)
 class Row:
@@ -81,7 +84,7 @@ def row_of(job: Job, method: Method, file: Path, tokens: int | None, axis: Axis)
     runs = _Runs(method.keys(job))
     step = runs.step()
     speed = None if job.tokens is None else job.tokens / step.seconds
-    memory = _memory(runs.experiment, method)
+    memory = _memory(runs.experiment)
     need = runs.need(step.utilisation)
     return Row(
         method=method.name,
@@ -99,11 +102,12 @@ def row_of(job: Job, method: Method, file: Path, tokens: int | None, axis: Axis)
     )
 
 
-def _memory(experiment: Experiment, method: Method) -> int:
+def _memory(experiment: Experiment) -> int:
+    copies = sum(COPIES.get(part.kind, 0) for part in (experiment.scenario.strategy, experiment.scenario.codec))
     shard = experiment.strategy.models.shard
     group = 1 if shard is None else shard.group_size(experiment.world_size)
     trained = sum(int(leaf.size) for leaf in jax.tree.leaves(experiment.task.backward.shapes))
-    return experiment.memory.total + 4 * method.copies * trained // group
+    return experiment.memory.total + 4 * copies * trained // group
 
 
 def fits(experiment: Experiment, nbytes: int) -> bool | None:

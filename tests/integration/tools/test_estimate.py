@@ -106,7 +106,7 @@ def test_a_fast_link_counts_as_measured_jobs_used_it() -> None:
     shape = {"model.layers": 28, "model.width": 3072}
     found = psgdsim.estimate(3_573_547_008, overrides=shape, **job)
     assert found[0].tokens_per_second / 128 == pytest.approx(10_116, rel=0.1)  # The Ultra-Scale Playbook
-    assert 'overrides="topology.bandwidth=3.2Tbit/s"' in found.assumptions["topology"]
+    assert 'overrides="topology.bandwidth=3.2Tbit/s"' in found.notes[0]
     whole = psgdsim.estimate(3_573_547_008, overrides=shape | {"topology.bandwidth": "3.2Tbit/s"}, **job)
     assert whole[0].utilisation > 0.99
 
@@ -152,6 +152,19 @@ def test_the_sites_of_a_scenario_become_islands_and_its_faults_are_named() -> No
     assert found.assumptions["ignored"].startswith("faults")
 
 
+def test_a_codec_changes_the_named_method() -> None:
+    changes = FEW_LAYERS | {"codec": {"kind": "block_quantize", "bits": 8}}
+    plain, changed = psgdsim.estimate("1B", methods="DiLoCo", **SITES | {"overrides": changes})
+    assert (changed.method, changed.memory) == ("DiLoCo, changed", plain.memory)
+    assert 1 / changed.utilisation - 1 == pytest.approx((1 / plain.utilisation - 1) / 2, rel=0.1)
+
+
+def test_titles_that_look_like_a_comment_are_not_read_as_seconds() -> None:
+    Path("raw.csv").write_text("# GPUs,Throughput (T/s)\n8,38000\n16,77000\n")
+    with pytest.raises(PsgdsimError, match="a comment names a throughput"):
+        psgdsim.estimate("1B", steps="raw.csv")
+
+
 def test_an_edited_scenario_is_never_replaced() -> None:
     job = {"methods": "DDP", "overrides": FEW_LAYERS}
     first = psgdsim.estimate("1B", **job)
@@ -190,6 +203,7 @@ def test_the_command_prints_only_rows_as_json() -> None:
         ("1B", {"bandwidth": 10}, "bandwidth: expected a bandwidth with its unit"),
         ("1B", {"sites": 0}, "sites: expected a whole number of at least 1; got 0"),
         ("1B", {"gpus_per_machine": 3}, "gpus_per_machine: expected a divisor"),
+        ("1B", {"global_batch_size": 2**22}, "global_batch_size: expected sequences, not tokens"),
         ("1B", {"island": 3}, "island: expected a divisor"),
         ("1B", {"mfu": 45}, "mfu: expected a fraction"),
         ("1B", {"tokens": "many"}, "tokens: expected a number such as 300B"),

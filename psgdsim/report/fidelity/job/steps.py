@@ -49,6 +49,9 @@ def _rate(text: str) -> float:
 
 _WORKERS: Final = Column("workers", _workers, ("world size", "num workers", "gpus", "num gpus", "n gpus", "devices"))
 _TIME: Final = Column("step_s", _seconds, ("step", "step time", "seconds", "seconds per step"), unit="s")
+_HEADER: Final = re.compile(r"(^|[\r\n])[^#\r\n]*[A-Za-z]{2}")
+_RATE_IN_COMMENT: Final = re.compile(r"#[ a-z]*[,;\t][^\d\r\n]*(throughput|/ ?s(ec)?\b|\b[tw]ps\b)", re.IGNORECASE)
+"""Titles such as `# GPUs,Throughput`, whose first cell makes them a comment."""
 
 
 def read_steps(steps: Steps, given: Scenario) -> tuple[Rows, list[str]]:
@@ -82,8 +85,9 @@ def _of_table(path: str | os.PathLike[str]) -> tuple[Throughput | None, list[tup
     for each in THROUGHPUTS:
         if titles := each.titles_in(text):
             forms[each.name] = (_WORKERS, Column(each.name, _rate, titles))
-    if len(forms) > 1 and not re.search(r"(^|[\r\n])[^#\r\n]*[A-Za-z]{2}", text):
-        raise ValueError(f"{path}: expected a header without #, because a comment names {[*forms][-1]}")
+    if (len(forms) > 1 or _RATE_IN_COMMENT.search(text)) and not _HEADER.search(text):
+        name = [*forms][-1] if len(forms) > 1 else "a throughput; write gpus,tokens_per_s or gpus,samples_per_s"
+        raise ValueError(f"{path}: expected a header without #, because a comment names {name}")
     try:
         name, _, rows = parse_one_of(text, forms, MAX_ROWS, str(path))
     except ValueError as error:
