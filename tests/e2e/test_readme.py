@@ -103,7 +103,7 @@ def perform(block: Block, place: Path, bin_folder: Path) -> None:
 
 def assert_runs_completed(place: Path) -> None:
     """Find no run that failed or left nothing: what a shell starts in the background fails silently."""
-    folders = list(place.glob("runs/*/"))
+    folders = [each for each in place.glob("runs/*/") if "-estimate" not in each.name]  # those have only scenarios
     while folders:
         folder = folders.pop()
         if (folder / "sweep.csv").exists():  # its baseline is a sweep, too

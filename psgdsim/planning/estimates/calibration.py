@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -20,14 +21,15 @@ def calibrated(job: Job, method: Method, steps: Steps) -> Job:
     """Return the job with fitted settings. Steps within one site say nothing of the links between sites."""
     keys = _as_by_default(method).keys(job)
     cluster = job.cluster
-    rows, _ = read_steps(steps, scenario.read(keys))
+    times, converted = read_steps(steps, scenario.read(keys))
+    rows = {workers: statistics.median(each) for workers, each in times.items()}
     if cluster is not None and cluster.sites > 1 and max(rows) <= cluster.gpus:
         site = {key: cluster.one_site().keys()[key] for key in ("topology", "network")}
-        fit = fit_steps(keys | site, steps)
+        fit = fit_steps(keys | site, rows)
         fitted = _in_each_site(job, fit.settings)
         remark = " All rows are within one site, so the links between sites are as stated."
     else:
-        fit = fit_steps(keys, steps)
+        fit = fit_steps(keys, rows)
         fitted = dict(fit.settings)
         remark = ""
     stated: dict[str, str] = {
@@ -35,7 +37,9 @@ def calibrated(job: Job, method: Method, steps: Steps) -> Job:
     }
     if "strategy" in fitted:
         fitted["strategy"] = {**job.keys["strategy"], "round_time": fitted["strategy"]["round_time"]}
-    stated["fit"] = _described(fit, method) + remark
+    if any(len(each) > 1 for each in times.values()):
+        remark += " Rows with equal workers count by their median."
+    stated["fit"] = " ".join([*converted, _described(fit, method) + remark])
     return replace(job, keys={**job.keys, **fitted}, assumptions={**job.assumptions, **stated})
 
 
