@@ -32,17 +32,18 @@ TEN_TIMES_SLOWER = [
     "compute.time=200 ms",
 ]
 TOP_K = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.05}}
+RING = {"algorithm": "ring"}  # or the plan would win by choosing an algorithm, which the sweep does not vary
 VARIANTS = {
-    "top-k": {"codec": TOP_K},
-    "local SGD 4": {"strategy": {"kind": "local_sgd", "period": 4}},
-    "local SGD 16": {"strategy": {"kind": "local_sgd", "period": 16}},
-    "DiLoCo 4": {"strategy": {"kind": "diloco", "period": 4}},
-    "DiLoCo 16": {"strategy": {"kind": "diloco", "period": 16}},
+    "top-k": {"strategy.algorithm": "broadcast", "codec": TOP_K},
+    "local SGD 4": {"strategy": {"kind": "local_sgd", "period": 4, **RING}},
+    "local SGD 16": {"strategy": {"kind": "local_sgd", "period": 16, **RING}},
+    "DiLoCo 4": {"strategy": {"kind": "diloco", "period": 4, **RING}},
+    "DiLoCo 16": {"strategy": {"kind": "diloco", "period": 16, **RING}},
 }
 COMMON = {
     "world_size": 4,
     "batch_size": 16,
-    "strategy": {"kind": "all_reduce"},
+    "strategy": {"kind": "all_reduce", **RING},
     "topology": {"kind": "star", "bandwidth": "10 Mbit/s", "latency": "1 ms"},
     "compute": {"kind": "constant", "time": "20 ms"},
     "max_steps": 160,

@@ -23,6 +23,7 @@ HEADROOM: Final = 2
 """The plot ends at this multiple of the highest point in colour."""
 
 _ROUND_TIMES = (1e-3, 1e-2, 0.1, 1, 10, 30, 120, 600, 1800, 7200, 36000, 172800, 864000, 8640000)
+_FINER_TIMES = (2e-3, 5e-3, 0.02, 0.05, 0.2, 0.5, 2, 5, 60, 300, 3600, 18000, 86400)
 _MISSED: dict[str, Any] = {"marker": r"$\uparrow$", "markersize": 9, "linestyle": "", "markeredgewidth": 0.6}
 _BAND: dict[str, Any] = {"linewidth": 7, "alpha": 0.3}
 _LEADING: dict[str, Any] = {"linewidth": 2.2, "linestyle": "-", "markersize": 6, "zorder": 3}
@@ -98,7 +99,8 @@ def _mark_crossovers(axes: Axes, plan: Standings) -> None:
         low, high = numbers[index - 1 : index + 1]
         label = "crossover too close to call" if index == min(unsure) else None
         axes.axvspan(low, high, facecolor="#F0E442", edgecolor="white", linewidth=2, alpha=0.2, zorder=0, label=label)
-        axes.annotate("?", (math.sqrt(low * high), 1), xytext=(0, -6), ha="center", **_AT_TOP)
+        guess = plan.axis.text(number) if (number := plan.crossover(index)) else ""
+        axes.annotate(f"{guess}?", (math.sqrt(low * high), 1), xytext=(0, -6), ha="center", **_AT_TOP)
 
 
 def _is_close(plan: Standings, method: str, index: int) -> bool:
@@ -148,7 +150,8 @@ def _label_values(axes: Axes, plan: Standings) -> None:
     text = time_text if plan.objective == "time" else bytes_text
     low, high = axes.get_ylim()
     axes.minorticks_off()
-    ticks = [each for each in _ROUND_TIMES if low <= each <= high] if plan.objective == "time" else []
+    times = sorted(_ROUND_TIMES + _FINER_TIMES) if high < 1000 * low else _ROUND_TIMES
+    ticks = [each for each in times if low <= each <= high] if plan.objective == "time" else []
     if len(ticks) < 3:
         digits = (1, 2, 3, 5) if high < 60 * low else (1, 3) if high < 1e4 * low else (1,)
         ticks = [m * 10.0**e for e in range(-6, 16) for m in digits if low <= m * 10.0**e <= high]

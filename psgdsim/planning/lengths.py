@@ -7,7 +7,7 @@ that enclose a method's result, its steps are interpolated on a logarithmic scal
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from psgdsim.planning.methods import merged, neighbour
@@ -80,10 +80,11 @@ class Lengths:
         trials.probe({trial: length for trial in every if trial not in trials.progress})
         return max(every, key=lambda trial: trials[trial].merit)
 
-    def with_best_rate(self, trial: Trial, length: int, directions: Sequence[int] = (-1, 1)) -> Trial:
+    def with_best_rate(self, trial: Trial, length: int) -> Trial:
         """Return a trial with the learning rate that suits a length."""
         if length > max(MAX_TUNED, self._short.steps):
             return trial
+        directions = [-1, 1]
         for _ in range(MAX_MOVES):
             beside = {trial._replace(arm=trial.arm._replace(rate=neighbour(trial.arm.rate, d))): d for d in directions}
             trial = self.best([trial, *beside], length)
@@ -125,6 +126,5 @@ class Lengths:
         doublings = max(doublings, 0)
         if (baseline, doublings) not in self._baselines:
             start = baseline._replace(arm=self._baseline(baseline, doublings - 1)) if doublings else baseline
-            directions = (-1,) if doublings else (-1, 1)  # a longer run has no use for a higher rate
-            self._baselines[baseline, doublings] = self.with_best_rate(start, self._steps(doublings), directions).arm
+            self._baselines[baseline, doublings] = self.with_best_rate(start, self._steps(doublings)).arm
         return self._baselines[baseline, doublings]

@@ -73,7 +73,7 @@ def test_the_winner_takes_the_time_that_the_plan_says_and_the_plan_resumes(timed
 
 
 @pytest.mark.real
-def test_the_baseline_fits_two_sites(tiny, tmp_path, monkeypatch):
+def test_a_plan_fits_its_baseline_to_two_sites(tiny, tmp_path, monkeypatch):
     monkeypatch.setattr("psgdsim.planning.figure.save", lambda *_: None)
     far = {"bottleneck_bandwidth": "10 Gbit/s", "bottleneck_latency": "40 ms"}
     settings = tiny | PROBLEM | {"world_size": 4, "max_steps": 4, "sweep": {"settings": [{"name": "all-reduce"}]}}

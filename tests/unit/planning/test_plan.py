@@ -475,5 +475,5 @@ def test_the_plot_greys_the_losers_and_shades_a_close_crossover(second, is_close
     rest = {"c": (5,), "all-reduce": (9,)}
     axes = plan_of({"a": (1,), "b": (3,)} | rest, {"b": (1,), "a": (second,)} | rest).plot()
     assert [line.get_label() for line in axes.lines if line.get_color() == "0.72"] == ["c"]
-    assert [text.get_text() for text in axes.texts] == ["?" if is_close else "2.5 Mbit/s"]
+    assert [text.get_text() for text in axes.texts] == ["9.2 Mbit/s?" if is_close else "2.5 Mbit/s"]
     assert len(axes.patches) == is_close
