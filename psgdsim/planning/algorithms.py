@@ -25,6 +25,7 @@ MAX_PEERS: Final = 256
 
 _GROUPED: Final = ("hierarchical", "leaders")
 _ALL_TO_ALL: Final = ("broadcast", "direct")
+_FOR_POWERS_OF_TWO: Final = ("recursive_doubling", "halving_doubling")
 _OF_ONE_ALGORITHM: Final = ("group_size", "segments", "chunk", "channels")
 
 
@@ -80,6 +81,8 @@ def _options(own: Scenario) -> Iterator[tuple[str, Setting]]:
             keys = {"strategy.algorithm": name, "strategy.group_size": str(size)}
             yield f"{name} in groups of {size}", cleared | keys
     skipped = {"auto", *_GROUPED, *(_ALL_TO_ALL if own.world_size > MAX_PEERS else ())}
+    if own.faults and own.strategy.parameters.get("on_peer_loss") == "drop":  # they slow down once a worker is lost
+        skipped.update(_FOR_POWERS_OF_TWO)
     for name in sorted(get_args(Algorithm), key="broadcast".__eq__):
         if name not in skipped:
             yield name, cleared | {"strategy.algorithm": name}

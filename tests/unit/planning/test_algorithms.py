@@ -9,7 +9,7 @@ import pytest
 from psgdsim import scenario
 from psgdsim.core.metrics.base import Criterion
 from psgdsim.planning.algorithms import choose_exchanges
-from psgdsim.planning.axis import read_axis
+from psgdsim.planning.axis import Axis, read_axis
 from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.sites import sites_of
@@ -69,3 +69,12 @@ def test_each_value_gets_its_fastest_algorithm(tiny):
 def test_an_algorithm_stays_if_it_is_written_or_another_would_change_the_method(keys, codec, name, tiny):
     found = exchanges_of(tiny | {"strategy": {"kind": "all_reduce", **keys}, "codec": {"kind": codec}})
     assert [(each.name, each.setting) for each in found] == [(name, {})] * 2
+
+
+def test_no_algorithm_for_powers_of_two_is_chosen_if_workers_may_be_dropped(tiny):
+    tiny |= {"world_size": 4, "topology": STAR | {"bandwidth": "1 kbit/s"}}  # fewer messages have fewer headers
+    tiny |= {"model": {"kind": "quadratic", "dim": 8}, "data": {"kind": "none"}, "batch_size": 1}
+    tiny["strategy"] = {"kind": "all_reduce", "on_peer_loss": "drop"}
+    for faults in ([], [{"kind": "crash", "rank": 1, "at": "1 s"}]):
+        trials = Trials(tiny | {"faults": faults}, {}, Axis(), Runs(Path(), list), Criterion("test_loss", "min"), 10)
+        assert choose_exchanges(trials, Variant("own"))[0].name.endswith("doubling") == (not faults)
