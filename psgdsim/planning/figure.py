@@ -79,10 +79,10 @@ def draw(plan: Standings, ax: Axes | None) -> Axes:
 
 def _limit_height(axes: Axes, plan: Standings, leading: Sequence[str]) -> None:
     """Cut off methods that are far behind the baseline, which would squeeze the winners together."""
-    costs = [[plan.mean(method, i) for method in points] for i, points in enumerate(plan.points) if points]
+    costs = [plan.cost(plan.point(method, i), i) for i in range(len(plan.points)) for method in plan.methods(i)]
     top = max((plan.mean(each, i) for each in leading for i in range(len(plan.points))), default=math.inf)
-    if costs and max(map(max, costs)) > HEADROOM * top:
-        axes.set_ylim(min(map(min, costs)) / 1.4, HEADROOM * top)
+    if costs and max(costs) > HEADROOM * top:
+        axes.set_ylim(min(costs) / 1.4, HEADROOM * top)
 
 
 def _mark_crossovers(axes: Axes, plan: Standings) -> None:

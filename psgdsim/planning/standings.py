@@ -177,7 +177,9 @@ class Standings:
 
     def _is_close(self, winner: str, method: str, index: int) -> bool:
         ratio = self.mean(method, index) / self.mean(winner, index)
-        if not TIE < ratio <= CLOSE or any(self.points[index][each].band for each in (winner, method)):
+        if any(self.points[index][each].band for each in (winner, method)):  # its second length has a single seed
+            return ratio <= CLOSE
+        if not TIE < ratio <= CLOSE:
             return ratio <= TIE
         first, second = (self.points[index][each].of(self.objective) for each in (winner, method))
         first, second = first[: len(second)], second[: len(first)]  # the seeds that both have
