@@ -22,6 +22,8 @@ LISTING: Final = "answer.json"
 STAGE_KEYS: Final = ("max_steps", "checkpoint")
 """The keys in which the stages of one candidate differ."""
 
+BY_BANDS: Final = "the order is the plan's, which may follow from longer runs than those whose times are shown"
+
 
 class Listing(NamedTuple):
     """The question of a plan that has ended, and its answer.
@@ -45,6 +47,10 @@ class Listing(NamedTuple):
     def varied(self) -> str | None:
         """The key that the plan is made over, if its runs have several values of it."""
         return self.over if len({each.get(self.over) for each in self.runs.values()}) > 1 else None
+
+    def place(self, run: Path) -> int:
+        """Return the position of one of its runs; at each value, those of better methods come first."""
+        return list(self.runs).index(run.name)
 
     def write(self, folder: Path) -> None:
         """Write it to the plan's folder."""

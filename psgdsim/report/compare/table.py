@@ -15,6 +15,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Folder, Group, Reading, Run, Source, folders_in, read
+from psgdsim.report.compare.plans import BY_BANDS
 from psgdsim.report.compare.privacy import epsilon_of, is_trade_off
 from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
 from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
@@ -224,16 +225,27 @@ def compare_runs(
     ranking, measures, name = _measures(reading, target, target_loss, metric)
     measures |= _scaling(runs)
     parts = list(split(ranking.best_of(tuned), within).values())
+    answered = plan if plan and (metric, target, by or "") == (plan.metric, plan.target, plan.over) else None
+    is_by_bands = answered is not None and any(run.result.summary.get("timed_as") for run in runs)
+    if answered and is_by_bands:
+        parts = [sorted(part, key=lambda group: answered.place(group.runs[0].folder)) for part in parts]
     pairs = [(group, part[0]) for part in parts for group in part]
     chosen = [group for group, best in pairs if tuned or group is best]
     edges = [line for key in tuned or {RATE} - {*within} for line in ranking.edge_warnings(chosen, key)]
     behind = list(itertools.starmap(ranking.is_behind, pairs))
-    if plan and (metric, target, by or "") == (plan.metric, plan.target, plan.over):  # it gave poor ones a single seed
-        behind = [group is not best and group.runs[0].folder.name not in plan.best for group, best in pairs]
+    if answered:  # it gave poor ones a single seed
+        behind = [group is not best and group.runs[0].folder.name not in answered.best for group, best in pairs]
     return Comparison(
         tuple(_row(group, measures, ranking.chance(group, best)) for group, best in pairs),
         name,
-        (*reading.warnings, *_warnings(runs, ranking), *edges, *rarity_warnings(ranking, pairs), *_trade_offs(parts)),
+        (
+            *reading.warnings,
+            *[BY_BANDS] * is_by_bands,
+            *_warnings(runs, ranking),
+            *edges,
+            *rarity_warnings(ranking, pairs),
+            *_trade_offs(parts),
+        ),
         tuple(ranking.num_unfinished(group) for group, _ in pairs),
         within,
         tuple(behind),

@@ -47,9 +47,9 @@ def test_the_winner_takes_the_time_that_the_plan_says_and_the_plan_resumes(timed
     compared = psgdsim.compare(found.folder)
     for part, points in zip(compared.parts, found.points, strict=True):
         times = {compared.rows[i].settings["method"]: compared.rows[i].measures[compared.by].mean for i in part}
-        assert timed_as or [*times] == [*points]
+        assert [*times] == [*points]
         assert times == pytest.approx({name: sum(each.times) / len(each.times) for name, each in points.items()})
-    for index, part in enumerate(() if timed_as else compared.parts):
+    for index, part in enumerate(compared.parts):
         assert [compared.rows[i].settings["method"] for i in part[1:] if not compared.behind[i]] == [
             method for method in found.methods(index) if method in (*found.rivals(index), *found.undecided(index))
         ]
