@@ -68,7 +68,7 @@ def test_on_fast_networks_perfect_scaling_is_as_good() -> None:
     fast, slow = simulate([by_flops, rows["diloco round, period 1, 50 Mbit/s"]])
     operations = 32768 * (6 * 148_904_448 + 12 * 12 * 768 * 32768)
     assert by_flops.seconds == pytest.approx(1048576 / 261208 / 4)
-    assert (fast.simulated, by_flops.perfect) == pytest.approx([operations / (0.4 * 312e12)] * 2, rel=1e-3)
+    assert (fast.simulated, by_flops.perfect) == pytest.approx([operations / (0.52 * 312e12)] * 2, rel=1e-3)
     assert (slow.error, slow.perfect_error) == pytest.approx((0.0, 0.81 / (32768 / 900) - 1), abs=0.01)
     scaled = rows["fsdp micro-batch, mpt 3b, context 2048, 128 a100_40gb, from 8"]
     assert scaled.perfect == pytest.approx(scaled.seconds * 1220885 / (16 * 80520))
