@@ -11,10 +11,11 @@ from psgdsim.base.lazy import np
 from psgdsim.base.settings import NonNegative
 from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 
-Count = Annotated[int, Field(ge=1, le=10_000_000)]
-CountOrNone = Annotated[int, Field(ge=0, le=10_000_000)]
-
+MAX_SAMPLES = 10_000_000
 NUM_IDS = 100_000
+
+Count = Annotated[int, Field(ge=1, le=MAX_SAMPLES)]
+CountOrNone = Annotated[int, Field(ge=0, le=MAX_SAMPLES)]
 
 MAX_VALUES = 2**28
 """The maximum number of values in one synthetic array: 1 GiB of float32."""

@@ -299,6 +299,17 @@ def test_a_combination_keeps_every_law(combination, tmp_path, monkeypatch, capsy
         assert case.is_excused, case.plain.error
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_an_estimate_has_the_step_of_a_drawn_model_and_network(seed, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    drawn = draw(seed)
+    kept = {key: drawn[key] for key in ("topology", "hosts", "network", "timed_as") if key in drawn}
+    settings = plain_scenario(drawn["world_size"]) | kept | {"compute": {"kind": "constant", "time": "1 s"}}
+    [row] = psgdsim.estimate(settings, methods="your scenario", quiet=True)
+    summary = psgdsim.run(settings, quiet=True).summary
+    assert row.seconds_per_step - 1 == pytest.approx(summary["time_s"] / summary["steps"] - 1, rel=0.05)
+
+
 def test_one_worker_keeps_every_law(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     _check_laws(Case(plain_scenario(1) | {"seed": 0}, tmp_path), monkeypatch, capsys)

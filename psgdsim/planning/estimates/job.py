@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import shown
+from psgdsim.data.synthetic import MAX_SAMPLES
 from psgdsim.planning.estimates.arguments import option, read_whole, refused
 from psgdsim.planning.estimates.cluster import Cluster
 from psgdsim.planning.estimates.models import Subject, like_trained
@@ -36,7 +37,7 @@ MAX_ACCUMULATION: Final = 256
 
 _KEPT: Final = (TIME_KEYS - {"changes"}) | {
     *("name", "seed", "world_size", "model", "batch_size", "global_batch_size", "optimizer", "strategy", "codec"),
-    *("plugins", "execution"),
+    *("data", "plugins", "execution"),
 }
 _DISTURBANCES: Final = ("faults", "changes", "checkpoint")
 _MACHINES: Final = ("hosts", "topology", "network")
@@ -162,9 +163,11 @@ def job_of_scenario(source: Source, overrides: Sequence[str]) -> Job:
 
 def _without_values(experiment: Experiment, keys: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keys that replace a trained model by the arrays that it sends, with the same compute time."""
+    num_samples = max(experiment.task.dataset.epoch_samples, experiment.task.global_rows)  # some steps take them all
     optimizer = keys.get("optimizer") or experiment.scenario.optimizer.document()
     return {
         "model": like_trained(experiment.clock_task),
+        "data": {"kind": "none", "num_samples": min(num_samples, MAX_SAMPLES)},
         "compute": experiment.scenario.compute.document(),
         "optimizer": {key: value for key, value in optimizer.items() if key not in ("groups", "schedule")},
     }

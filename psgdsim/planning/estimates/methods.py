@@ -14,6 +14,9 @@ from psgdsim.planning.estimates.arguments import option, read_whole, refused
 from psgdsim.planning.estimates.job import Job, as_written, long_latency
 from psgdsim.planning.libraries import longest_delay
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.spec import read_spec
+from psgdsim.strategies.base import Strategy
 
 OWN: Final = "your scenario"
 EXACT: Final = ("DDP", "FSDP", "HSDP")
@@ -68,7 +71,14 @@ class Method(NamedTuple):
 def changed(method: Method, job: Job, overrides: Sequence[str]) -> Method:
     """Return a method with the user's changes to its strategy and its codec."""
     _, keys = as_written(method.keys(job), overrides)
-    return method._replace(name=f"{method.name}, changed", strategy=keys["strategy"], codec=keys.get("codec"))
+    return _of_user(f"{method.name}, changed", keys)
+
+
+def _of_user(name: str, keys: Mapping[str, Any]) -> Method:
+    strategy: Strategy = read_spec(FAMILIES["strategies"], keys["strategy"]).build()
+    is_comparable = strategy.is_lock_step and not strategy.steps.has_epochs
+    unfit = None if is_comparable else "its step is not one batch of each worker; run it and compare the throughput"
+    return Method(name, keys["strategy"], keys.get("codec"), unfit)
 
 
 def slug_of(name: str) -> str:
@@ -110,7 +120,7 @@ class Shortlist:
         if accumulation > 1:
             methods = [each._replace(strategy={**each.strategy, "accumulation": accumulation}) for each in methods]
         if self._job.has_own_method:
-            methods.append(Method(OWN, self._job.keys["strategy"], self._job.keys.get("codec")))
+            methods.append(_of_user(OWN, self._job.keys))
         return methods
 
     def _whole(self) -> Iterator[Method]:
@@ -158,7 +168,9 @@ class Shortlist:
         """Return the keys of a sum among groups of this size: within the sites first, or else NCCL's ring."""
         if group < self._site < self._workers and self._site % group == 0:
             return {"algorithm": "hierarchical", "group_size": self._site // group}
-        return dict(_NCCL)
+        network = self._experiment.scenario.network
+        needs_messages = network.model == "fifo" or network.message_overhead.cpu
+        return {} if needs_messages else dict(_NCCL)
 
     @property
     def _without_islands(self) -> str | None:

@@ -132,6 +132,14 @@ def test_a_scenario_that_trains_keeps_its_step(more: dict) -> None:
     assert (row.tokens_per_second, row.fits) == (None, None)
 
 
+@pytest.mark.parametrize("strategy", [{"kind": "fedavg"}, {"kind": "parameter_server", "sync": "async"}])
+def test_a_step_of_another_size_is_left_out(strategy: dict) -> None:
+    changes = {"world_size": 2, "strategy": strategy, "network.model": "fifo"}
+    found = psgdsim.estimate("ring_8nodes", overrides=changes, methods=["DDP", "your scenario"])
+    assert [row.method for row in found] == ["DDP"]
+    assert "its step is not one batch of each worker" in found.notes[0]
+
+
 def test_frozen_parameters_take_memory_and_are_not_summed() -> None:
     changes = ["world_size=2", "model.lora={rank: 2, targets: ['*']}", "timed_as={parameters: 100000000}"]
     changes.append("compute={kind: constant, time: 5 ms}")
