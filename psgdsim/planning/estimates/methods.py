@@ -30,8 +30,8 @@ RANK: Final = 4
 
 PERIOD: Final = 100
 FRAGMENTS: Final = 4
-DELAY: Final = 5
-"""The period of Streaming DiLoCo (arXiv 2501.18512), and the longest delay that it recommends."""
+DELAY: Final = 2
+"""The period of Streaming DiLoCo (arXiv 2501.18512), whose delays are 1 to 5 steps."""
 
 SPARSE_PERIOD: Final = 15
 """That of SparseLoCo (arXiv 2508.15706)."""
