@@ -19,7 +19,7 @@ from psgdsim.scenario.experiment import Experiment
 
 ERROR: Final = (
     "Error to expect from data sheets: 8 % in the median on A100 and H100 clusters, from 39 % too fast to 77 % too "
-    "slow. On ordinary cloud networks, real steps took 2 to 5 times as long."
+    "slow. On ordinary cloud networks, real steps took twice as long in the median, and up to 5 times."
 )
 """From `benchmarks/estimates.py`."""
 
