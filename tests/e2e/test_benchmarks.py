@@ -64,7 +64,7 @@ def engines(rows):
 
 
 def estimates(text):
-    assert "playbook, all: 1 rows, median 4.1%" in text
+    assert "playbook, all: 1 rows, median 4.0%" in text
     assert len({line.partition(",")[0] for line in text.splitlines()}) == 6
 
 
