@@ -7,10 +7,11 @@ from typing import Annotated
 
 from pydantic import Field
 
+from psgdsim.base.errors import shown
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.cables import Row
-from psgdsim.topologies.graph import Cable, Graph
+from psgdsim.topologies.graph import Cable, Graph, hint
 from psgdsim.topologies.names import Name
 from psgdsim.topologies.network_file import Network, read_network
 from psgdsim.topologies.wiring import capacity
@@ -49,13 +50,13 @@ def custom(
       Any other column is an error, except for notes. Hosts are ordered by their first occurrence.
 
     Args:
-        hosts: names of the hosts.
+        hosts: names of the hosts. With a file: those that get the first ranks, in this order.
         links: a list of `{src, dst, bandwidth, latency, duplex}`; `duplex` is `full` (default) or `shared`.
         switches: names of the switches. With a file: names or patterns, such as `leaf*`, of the nodes that are
             switches.
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
-        file: a GraphML file or an edge list, instead of hosts and links; relative to the working directory.
+        file: a GraphML file or an edge list, instead of links; relative to the working directory.
         bandwidth: default for links without a bandwidth; null for no limit.
         latency: default for links without a latency.
     """
@@ -70,14 +71,23 @@ def _network(
     hosts: tuple[str, ...], links: tuple[Cable, ...], switches: tuple[str, ...], file: str | None, defaults: Defaults
 ) -> Network:
     if file is not None:
-        if hosts or links:
-            raise ValueError(
-                f"file: expected either a file or hosts and links; got a file and {'hosts' if hosts else 'links'}"
-            )
-        return read_network(file, switches, defaults)
+        if links:
+            raise ValueError("file: expected either a file or hosts and links; got a file and links")
+        return _with_first(read_network(file, switches, defaults), hosts)
     if not hosts:
         raise ValueError("expected hosts and links, or a file (GraphML or an edge list); got neither")
     return Network(hosts, switches, tuple(_row(f"links: number {i}", cable, defaults) for i, cable in enumerate(links)))
+
+
+def _with_first(network: Network, hosts: tuple[str, ...]) -> Network:
+    """Return a file's network with some of its hosts before the others."""
+    others = {*network.hosts}
+    for name in hosts:
+        if name not in others:
+            why = "it is listed twice" if name in network.hosts else hint(name, network.hosts)
+            raise ValueError(f"hosts: expected different hosts of the file; got {shown(name)}; {why}")
+        others.remove(name)
+    return network._replace(hosts=(*hosts, *(name for name in network.hosts if name in others)))
 
 
 def _row(place: str, cable: Cable, defaults: Defaults) -> Row:

@@ -69,7 +69,9 @@ class Hosts(Section):
         need = f"{needed} hosts ({num_ranks - num_servers} ranks, {self.ranks_per_host} per host{servers})"
         room = part.limit if part.max_hosts is None else part.max_hosts
         if room is not None and needed > room:
-            raise ValueError(f"topology: expected room for {need}; there is room for {room}")
+            has_room_for_workers = self._num_worker_hosts(num_ranks - num_servers) <= room
+            advice = "; hosts.servers: beside puts servers on the workers' hosts" if has_room_for_workers else ""
+            raise ValueError(f"topology: expected room for {need}; there is room for {room}{advice}")
         if self.loopback.per_rank and self.loopback.bandwidth is None:
             raise ValueError("hosts.loopback.per_rank: expected a bandwidth beside it, such as 450 GB/s")
         listed = sum(kind.count for kind in self.kinds)
