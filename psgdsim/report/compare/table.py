@@ -100,6 +100,7 @@ class Comparison(Displayed):
         unresolved: for each row, whether evaluations are too rare to rank it against the first one of its ranking.
         sources: the runs and sweeps that were compared.
         options: the `target`, `metric`, `best_of` and `by` that it was asked for; its plot and report keep them.
+        scenarios: for each row, the name of its scenario.
     """
 
     rows: tuple[Row, ...]
@@ -113,6 +114,7 @@ class Comparison(Displayed):
     unresolved: tuple[bool, ...] = ()
     sources: tuple[Folder, ...] = field(default=(), compare=False)
     options: Options = field(default=(None, None, None, None), compare=False)
+    scenarios: tuple[str, ...] = field(default=(), compare=False)
 
     def __fspath__(self) -> str:
         if len(self.sources) != 1:
@@ -252,6 +254,7 @@ def compare_runs(
         ranking.metric,
         whose(run.result.summary for run in runs).removeprefix(" of "),
         tuple(is_unresolved(ranking, group, best) for group, best in pairs),
+        scenarios=tuple(str(group.runs[0].summary["scenario"]) for group, _ in pairs),
     )
 
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import psgdsim
+from psgdsim.report.html import report
 from psgdsim.report.html.answers import of_settings
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.sweeps.table import Record, row_of
@@ -49,6 +50,20 @@ def test_one_period_ranks_streaming_first_although_it_ends_later(runs: list[RunR
 def test_steps_of_different_sizes_are_ranked_by_their_throughput(runs: list[RunResult], tmp_path: Path) -> None:
     found = psgdsim.compare(runs, psgdsim.run(JOB, overrides=["batch_size=2"], out=tmp_path / "run"))
     assert [row.measures[found.by].mean for row in found.rows] == pytest.approx([4 / 0.3, 2 / 0.25, 2 / 0.3], rel=1e-3)
+
+
+def test_unlike_scenarios_are_listed_by_name(runs: list[RunResult], tmp_path: Path) -> None:
+    far = {"name": "far", "max_steps": 12, "network": {"tcp": {"window": "3 MiB"}}}
+    far["topology"] = {"kind": "wan", "sites": 2, "hosts_per_site": 1, "bandwidth": "1 Gbit/s", "latency": "20 ms"}
+    other = psgdsim.run(JOB | far, out=tmp_path / "far")
+    found = psgdsim.compare(runs[0], other)
+    head, first, second, note = str(found).splitlines()[:4]
+    assert head.startswith("scenario  runs  time per step  utilisation")
+    assert (first[:3], second[:3]) == ("job", "far")
+    assert note == "the rows also differ in topology, network, max_steps; to_pandas() shows how"
+    assert [*found.rows[0].settings] == ["topology", "network.tcp", "max_steps"]
+    assert str(psgdsim.compare(runs, other)).split()[:3] == ["scenario", "strategy", "runs"]
+    assert "Over the number of steps" not in report(runs[0], other, out=tmp_path / "report.html").read_text()
 
 
 def test_an_older_folder_has_the_mean_of_its_steps_and_a_note(runs: list[RunResult], tmp_path: Path) -> None:
