@@ -107,6 +107,7 @@ def fitting(place: Executor, objects: Objects, scenarios: Sequence[Scenario], mo
     if need := next((name for name, is_needed in needs.items() if is_needed), None):
         require_importable(objects, scenarios, need)
     elif problem := why_not_importable(objects, scenarios):
-        logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
+        if jobs is None:
+            logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
         return Executor(1, lambda _: InlineWorker(), is_here=True)
     return place
