@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, get_args
 
-from psgdsim import scenario
-from psgdsim.base.errors import Interrupted, PsgdsimError
-from psgdsim.planning.methods import Variant, merged
+from psgdsim.planning.libraries import library_algorithm
+from psgdsim.planning.methods import Variant
 from psgdsim.planning.sites import groupings
 from psgdsim.planning.trials import Exchange, Trials
-from psgdsim.runs.sweeps.plan import as_assignments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.spec import specs_in
 from psgdsim.scenario.sweep import Setting
@@ -29,17 +27,33 @@ _FOR_POWERS_OF_TWO: Final = ("recursive_doubling", "halving_doubling")
 _OF_ONE_ALGORITHM: Final = ("group_size", "segments", "chunk", "channels")
 
 
-def choose_exchanges(trials: Trials, variant: Variant) -> list[Exchange]:
-    """Return a variant's exchange at each value of the axis."""
-    scenarios = [trials.scenario(variant, index) for index in range(len(trials.axis.values))]
+def choose_exchanges(trials: Trials, variant: Variant, among: Collection[str] = ()) -> list[Exchange]:
+    """Return a variant's exchange at each value of the axis.
+
+    If `among` names algorithms, only these are timed besides its own and its library's.
+    """
+    indices = range(len(trials.axis.values))
+    scenarios = [trials.scenario(variant, index) for index in indices]
     first = scenarios[0]
+    shipped = library_algorithm(first)
     options: dict[str, Setting] = {algorithm_of(first): {}}
     if is_open(variant, first) and not needs_broadcast(first):
-        options |= {name: keys for each in scenarios for name, keys in _options(each) if name not in options}
+        others = {name: keys for each in scenarios for name, keys in _options(each) if name not in options}
+        options |= {name: keys for name, keys in others.items() if not among or name in (*among, shipped)}
     elif first.timed_as is None or trials.period(variant) == 1:  # nothing reads the time of its step
         return [Exchange(algorithm_of(each)) for each in scenarios]
-    seconds = {name: list(_step_times(trials, variant, setting)) for name, setting in options.items()}
-    return [Exchange(name, options[name], seconds[name][i]) for i, name in enumerate(fewest_good(seconds))]
+    seconds = {name: trials.step_times(variant, ((i, keys) for i in indices)) for name, keys in options.items()}
+    chosen = [Exchange(name, options[name], seconds[name][i]) for i, name in enumerate(fewest_good(seconds))]
+    if shipped not in seconds:
+        return chosen
+    return [_with_library(each, shipped, seconds[shipped][i]) for i, each in enumerate(chosen)]
+
+
+def _with_library(chosen: Exchange, name: str, seconds: float) -> Exchange:
+    """Return an exchange with the library's algorithm, whose step takes `seconds`, unless that is as good."""
+    if not AS_GOOD * chosen.seconds < seconds < math.inf:
+        return chosen
+    return chosen._replace(library_algorithm=name, library_delay=seconds - chosen.seconds)
 
 
 def algorithm_of(own: Scenario) -> str:
@@ -83,6 +97,8 @@ def _options(own: Scenario) -> Iterator[tuple[str, Setting]]:
     skipped = {"auto", *_GROUPED, *(_ALL_TO_ALL if own.world_size > MAX_PEERS else ())}
     if own.faults and own.strategy.parameters.get("on_peer_loss") == "drop":  # they slow down once a worker is lost
         skipped.update(_FOR_POWERS_OF_TWO)
+    if own.codec.build().reduction is not None:  # PowerSGD of each gradient is another method than that of their sum
+        skipped.add("broadcast")
     for name in sorted(get_args(Algorithm), key="broadcast".__eq__):
         if name not in skipped:
             yield name, cleared | {"strategy.algorithm": name}
@@ -94,20 +110,3 @@ def _group_sizes(own: Scenario) -> list[int]:
     unit = 1 if shard is None else shard.group_size(own.world_size)
     sizes = {size // unit for level in groupings(own) for size in (math.gcd(*level), level[0])}
     return sorted(sizes - {0, 1}, reverse=True)
-
-
-def _step_times(trials: Trials, variant: Variant, setting: Setting) -> Iterator[float]:
-    """Yield the time of a step at each value of the axis [s]; infinite where the scenario refuses the setting."""
-    from psgdsim.sim.step_time import StepTimer
-
-    timer = StepTimer()
-    for index in range(len(trials.axis.values)):
-        changes = merged(trials.changes(variant, index), setting)
-        if trials.scenario(variant, index).compute.kind == "measured":  # its noise must not choose the algorithm
-            changes = merged(changes, {"compute": "{kind: constant, time: 1 ms}"})
-        try:
-            yield timer(scenario.read(trials.source, as_assignments(changes))).seconds
-        except Interrupted:
-            raise
-        except PsgdsimError:
-            yield math.inf

@@ -88,6 +88,7 @@ def _point(search: Search, arm: Arm, index: int) -> Point:
     runs = [(*each.cost, each.steps, each.run.folder) for each in seeds if each.run]
     times, nbytes, steps, folders = zip(*runs, strict=True)
     setting = search.trials.setting(Trial(arm, index), seeds[0].length)
+    exchange = search.trials.exchange(arm.variant, index)
     return Point(
         arm.name,
         setting,
@@ -100,7 +101,9 @@ def _point(search: Search, arm: Arm, index: int) -> Point:
         band=search.band(arm, index),
         steady_seconds=search.steady_seconds(arm, index),
         library=library_of(search.trials.scenario(arm.variant, index)),
-        algorithm=search.trials.exchange(arm.variant, index).name,
+        algorithm=exchange.name,
+        library_algorithm=exchange.library_algorithm,
+        library_factor=search.library_factor(arm, index),
     )
 
 

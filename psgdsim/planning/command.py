@@ -28,11 +28,9 @@ from psgdsim.planning.search import MAX_LEADERS, Objective, Search
 from psgdsim.planning.trials import Runs, Trial, Trials
 from psgdsim.planning.widths import read_wider
 from psgdsim.report.compare.plans import ANSWER, LISTING, Listing, PlanRuns, is_plan
-from psgdsim.report.units import time_text
 from psgdsim.runs.console import console
 from psgdsim.runs.results import write_text
 from psgdsim.runs.sweeps.executors import fitting, use_executor
-from psgdsim.runs.sweeps.outdated import outdated_runs, reuse_warning
 from psgdsim.runs.sweeps.plan import Source, as_assignments
 from psgdsim.runs.sweeps.run import session
 from psgdsim.scenario import Scenario
@@ -130,7 +128,7 @@ def plan(
     arguments.check_axis(source, merged(common, candidates.variants[0].setting), axis)
     second = read_wider(source, base, common, wider)
     folder = Path("runs") / f"{base.name}-plan" if out is None else Path(out)
-    meter = Meter()
+    meter = Meter(deadline=started + limit)
     with (
         console(quiet=quiet, announce=announce, progress=progress) as shown,
         use_executor(executor) as place,
@@ -155,20 +153,8 @@ def plan(
         trials.aim(_default_target(search, baseline, notes) if target is None else target)
         _explore(search, candidates, seeds)
         found = _answer(search, base, folder)
-    notes[:0] = [
-        *remarks.own_method(found, search, candidates.own),
-        *remarks.doubts(found, search),
-        *remarks.cautions(found, base, steps, second),
-        *remarks.missing_bands(found, search),
-        *about_network(search, found.own),
-        *candidates.notes,
-        *remarks.omissions(found, search, candidates),
-    ]
-    if old := outdated_runs(trials.runs.folders.values()):
-        notes.append(reuse_warning(old))
-    notes.append(f"effort: {len(trials.runs.folders)} runs in {time_text(time.monotonic() - started)}")
-    if search.was_late:
-        notes[-1] += "; the budget cut the search short: repeat the command to continue it"
+        notes[:0] = _notes(found, search, candidates, base, second)
+    notes += remarks.effort(search, time.monotonic() - started)
     found = replace(found, notes=tuple(notes), samples=trials.runs.samples)
     listing = _listing(found, trials)
     _write(found, source, listing)
@@ -250,6 +236,18 @@ def _answer(search: Search, base: Scenario, folder: Path) -> Plan:
         is_timed=base.timed_as is not None,
         own=axis.nearest(value_at(base.model_dump(mode="json"), axis.key)),
     )
+
+
+def _notes(found: Plan, search: Search, candidates: Candidates, base: Scenario, wider: Mapping[str, str]) -> list[str]:
+    return [
+        *remarks.own_method(found, search, candidates.own),
+        *remarks.doubts(found, search),
+        *remarks.cautions(found, base, search.trials.steps, wider),
+        *remarks.missing_bands(found, search),
+        *about_network(search, found.own),
+        *candidates.notes,
+        *remarks.omissions(found, search, candidates),
+    ]
 
 
 def _listing(found: Plan, trials: Trials) -> Listing:

@@ -73,9 +73,7 @@ class LongSearch(Search):
 
     def _cost_at(self, arm: Arm, index: int, ratio: float) -> float:
         """Return an arm's cost if it needs `ratio` times the baseline's steps."""
-        seeds = self.measured(arm, index)
-        per_step = self.steady_seconds(arm, index) or sum(map(self.cost, seeds)) / sum(each.steps for each in seeds)
-        return ratio * self._unit(index) * per_step
+        return ratio * self._unit(index) * self.per_step(arm, index)
 
     # --- the contenders -----------------------------------------------------------------------------------------
 
@@ -125,11 +123,16 @@ class LongSearch(Search):
                 continue
             arms = self._contenders(index)
             shipped = [arm for arm in arms if library_of(self.trials.scenario(arm.variant, index))]
-            for group in (arms, shipped):
-                best = min((self.score(arm, index) for arm in group if not self._is_open(arm, index)), default=math.inf)
-                for arm in group:
-                    if self._is_open(arm, index) and (least := self._least_cost(arm, index)) < best:
-                        yield least / best, Trial(arm, index)
+            yield from self._hopes_among(dict.fromkeys(arms, 1.0), index)
+            yield from self._hopes_among({arm: self.library_factor(arm, index) for arm in shipped}, index)
+
+    def _hopes_among(self, factors: Mapping[Arm, float], index: int) -> Iterator[tuple[float, Trial]]:
+        """Yield the hopes of some arms to be the best of them, if each one's cost is multiplied by a factor."""
+        settled = [factor * self.score(arm, index) for arm, factor in factors.items() if not self._is_open(arm, index)]
+        best = min(settled, default=math.inf)
+        for arm, factor in factors.items():
+            if self._is_open(arm, index) and (least := factor * self._least_cost(arm, index)) < best:
+                yield least / best, Trial(arm, index)
 
     def _is_open(self, arm: Arm, index: int) -> bool:
         variant = arm.variant

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from typing import Final
@@ -21,9 +22,14 @@ class Meter:
 
     A search decides on its runs as it goes. So the time left is that of the work that it expects, at the pace so far.
     Once the runs in the queue exceed that, their time is a lower bound.
+
+    Args:
+        clock: returns the time [s].
+        deadline: the time on that clock at which the budget ends; no work is expected after it.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, clock: Callable[[], float] = time.monotonic, deadline: float = math.inf) -> None:
+        self._deadline = deadline
         self._clock = clock
         self._started = self._shown = clock()
         self._stage = ""
@@ -70,9 +76,12 @@ class Meter:
         log_progress(f"runs: {self._num_runs}{self._left()}; {self._stage}")
 
     def _left(self) -> str:
-        queued = sum(self._queued.values())
-        work = max(queued, self._expected)
-        if self._num_computed < MIN_RUNS or work <= 0:
+        if self._num_computed < MIN_RUNS:
             return ""
-        seconds = work * (self._clock() - self._started) / self._computed
-        return f", {'about' if work > queued else 'at least'} {duration(seconds)} left"
+        now = self._clock()
+        pace = (now - self._started) / self._computed
+        queued = pace * sum(self._queued.values())
+        expected = min(pace * self._expected, self._deadline - now)
+        if expected > queued:
+            return f", about {duration(expected)} left"
+        return f", at least {duration(queued)} left" if queued else ""

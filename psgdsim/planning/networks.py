@@ -2,46 +2,48 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 
 from psgdsim.planning.algorithms import is_open, needs_broadcast
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.search import Search
-from psgdsim.planning.sites import island_size, sites_of
+from psgdsim.planning.sites import clusters, sites_of
+from psgdsim.planning.tcp import about_tcp
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.warnings.long_links import WITHOUT_TCP, longest_route
+from psgdsim.scenario.experiment import network
+from psgdsim.scenario.yaml.writer import write_flow
 
 
 def about_network(search: Search, own: int) -> Iterator[str]:
     """Yield the notes on the network; `own` is the index of the value that is closest to the scenario's."""
-    yield from _tcp(search)
-    scenario = search.trials.scenario(search.variants[0], own)
-    if sizes := sites_of(scenario):
-        each = sizes[:1] if len({*sizes}) == 1 else sizes
-        yield f"the network has {len(sizes)} sites of {', '.join(map(str, each))} workers{_islands(scenario, sizes)}"
+    yield from about_tcp(search)
+    yield from about_sites(search.trials.scenario(search.variants[0], own))
     yield from _algorithms(search)
 
 
-def _islands(scenario: Scenario, sizes: Sequence[int]) -> str:
-    size = island_size(scenario)
-    return "" if size == max(sizes) else f"; islands must be equal, so they would have {size}"
+def about_sites(scenario: Scenario) -> Iterator[str]:
+    """Yield the sites of a network, or why the plan cannot use them."""
+    sites = clusters(scenario)
+    order = [rank for site in sites for rank in site]
+    if order != sorted(order):
+        problem = f"the network has {len(sites)} sites, but no groups or islands fit them"
+        yield f"warning: {problem}, because a site's ranks are not neighbours; {_reordering(scenario, order)}"
+    elif sizes := sites_of(scenario) or tuple(map(len, sites)):
+        each = sizes[:1] if len({*sizes}) == 1 else sizes
+        islands = "" if len(each) == 1 else f"; islands must be equal, so they would have {math.gcd(*sizes)}"
+        yield f"the network has {len(sizes)} sites of {', '.join(map(str, each))} workers{islands}"
 
 
-def _tcp(search: Search) -> Iterator[str]:
-    """Yield the choice about TCP if a route is long; it is a warning if the baseline sends enough for it to matter."""
-    trials, baseline = search.trials, search.variants[0]
-    scenarios = [trials.scenario(baseline, index) for index in search.indices]
-    routes = {index: route for index, each in enumerate(scenarios) if (route := longest_route(each))}
-    if not routes:
-        if all(each.network.tcp_model is not None for each in scenarios):
-            yield "all times include the scenario's network.tcp"
-        return
-    runs = [each.run for trial, each in trials.progress.items() if each.length and each.run and trial.place in routes]
-    matters = any(line.startswith(WITHOUT_TCP) for run in runs for line in run.summary.get("remarks", ()))
-    choice = f"the plan keeps the scenario's network, which has no TCP window on its long links{trials.axis.at(routes)}"
-    worst = max(routes.values(), key=lambda route: route.bandwidth * route.round_trip)
-    yield f"warning: {choice}. {worst.warning}" if matters else f"{choice}; see network.tcp"
+def _reordering(scenario: Scenario, order: Sequence[int]) -> str:
+    """Return the advice that puts the hosts of some ranks into this order."""
+    topology = network(scenario).build(scenario.num_ranks)
+    names = dict.fromkeys(topology.hosts[topology.host_of(rank)] for rank in order)
+    if scenario.topology.kind != "custom":
+        return f"arrange the topology so that its hosts are in this order: {', '.join(names)}"
+    listed = dict.fromkeys([*names, *scenario.topology.parameters["hosts"]])
+    return f"write topology.hosts: {write_flow([*listed])}"
 
 
 def _algorithms(search: Search) -> Iterator[str]:

@@ -13,6 +13,8 @@ from psgdsim.planning.large_models import MAX_PERIOD, MIN_ROUNDS
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.search import Search
 from psgdsim.planning.trials import Trial, Trials
+from psgdsim.report.units import time_text
+from psgdsim.runs.sweeps.outdated import outdated_runs, reuse_warning
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.warnings.rules import UNUSED
 
@@ -143,3 +145,12 @@ def _failures(plan: Plan, search: Search, methods: set[str]) -> Iterator[str]:
         errors = {each.arm.variant.method: why for each, why in search.trials.errors.items() if each.place == index}
         if failed := [method for method in errors if method in methods - {*plan.methods(index)}]:
             yield f"failed{plan.axis.at([index])}: {', '.join(failed)}: {errors[failed[0]]}"
+
+
+def effort(search: Search, seconds: float) -> Iterator[str]:
+    """Yield the runs that a plan has needed in this time, and whether some are outdated or still missing."""
+    folders = search.trials.runs.folders
+    if old := outdated_runs(folders.values()):
+        yield reuse_warning(old)
+    cut_short = "; the budget cut the search short: repeat the command to continue it" if search.was_late else ""
+    yield f"effort: {len(folders)} runs in {time_text(seconds)}{cut_short}"

@@ -117,6 +117,16 @@ class Search:
         """Return the time of a step, if another one counts than that of the arm's runs [s]."""
         return None
 
+    def per_step(self, arm: Arm, index: int) -> float:
+        """Return the time or the bytes of an arm's step."""
+        seeds = self.measured(arm, index)
+        return self.steady_seconds(arm, index) or sum(map(self.cost, seeds)) / sum(each.steps for each in seeds)
+
+    def library_factor(self, arm: Arm, index: int) -> float:
+        """Return how many times as long an arm takes with the algorithm of its library."""
+        delay = self.trials.exchange(arm.variant, index).library_delay
+        return 1 + delay / max(self.per_step(arm, index), 1e-300) if delay else 1.0
+
     def arms(self, index: int) -> list[Arm]:
         """Return the arms that have been measured at one value of the axis."""
         return [each.arm for each, known in self.trials.progress.items() if each[1:] == (index, 0) and known.length]
@@ -161,7 +171,8 @@ class Search:
         new = [each for each in dict.fromkeys(variants) if each not in self.trials.exchanges]
         for num, variant in enumerate(new if self.objective == "time" else (), start=1):
             self.meter.enter(f"timing the algorithms of {variant.name} ({num} of {len(new)})")
-            self.trials.exchanges[variant] = choose_exchanges(self.trials, variant)
+            proven = {each.name for exchanges in self.trials.exchanges.values() for each in exchanges}
+            self.trials.exchanges[variant] = choose_exchanges(self.trials, variant, proven if self.is_late() else ())
 
     def tune(self, variants: Sequence[Variant], first_steps: int) -> None:
         """Find each variant's best settings, and measure them at all values of the axis."""

@@ -1,9 +1,13 @@
-"""Find the sites of a network: runs of neighbouring ranks that are much closer to each other than to the rest."""
+"""Find the sites of a network: workers that are much closer to each other than to the rest.
+
+Groups and islands consist of neighbouring ranks, so a plan can use only the sites that do, too.
+"""
 
 from __future__ import annotations
 
 import itertools
 import math
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from psgdsim.scenario import Scenario
@@ -19,14 +23,15 @@ MESSAGE: Final = 8e6
 SHORTEST: Final = 1e-4
 """Added to each length, or the ranks of one host would be infinitely closer than the hosts of one site [s]."""
 
+MAX_HOSTS: Final = 256
+"""With more hosts, the routes between all pairs would take too long to find."""
+
 
 def groupings(scenario: Scenario) -> list[tuple[int, ...]]:
     """Return the workers per group at each level of the network, such as hosts and sites; the clearest level first."""
     topology = network(scenario).build(scenario.num_ranks)
     lengths = [_length(topology, rank, rank + 1) for rank in range(scenario.world_size - 1)]
-    gaps = sorted(((far / near, far) for near, far in itertools.pairwise(sorted({*lengths}))), reverse=True)
-    found = (_sizes(lengths, far) for gap, far in gaps if gap >= GAP)
-    return [sizes for sizes in found if min(sizes) > 1]
+    return [sizes for sizes in _levels(lengths) if min(sizes) > 1]
 
 
 def sites_of(scenario: Scenario) -> tuple[int, ...]:
@@ -37,6 +42,38 @@ def sites_of(scenario: Scenario) -> tuple[int, ...]:
 def island_size(scenario: Scenario) -> int:
     """Return the size of the largest equal groups of which none spans two sites; 1 without sites."""
     return math.gcd(*sites_of(scenario)) or 1
+
+
+def clusters(scenario: Scenario) -> list[list[int]]:
+    """Return the ranks of each site, whatever their order; empty unless two sites have several hosts."""
+    workers = range(scenario.world_size)
+    per_host = scenario.hosts.ranks_per_host
+    firsts = workers[::per_host]
+    if len(firsts) > MAX_HOSTS:
+        return []
+    order, lengths = _nearest_first(network(scenario).build(scenario.num_ranks), firsts)
+    sizes = next((level for level in _levels(lengths) if sum(size > 1 for size in level) > 1), ())
+    bounds = itertools.pairwise(itertools.accumulate(sizes, initial=0))
+    hosts = [workers[first : first + per_host] for first in order]
+    return sorted(sorted(itertools.chain(*hosts[start:end])) for start, end in bounds)
+
+
+def _nearest_first(topology: Topology, ranks: Sequence[int]) -> tuple[list[int], list[float]]:
+    """Return ranks in the order of Prim's spanning tree, which completes a site before it leaves, and its lengths."""
+    order = [ranks[0]]
+    lengths = []
+    left = dict.fromkeys(ranks[1:], math.inf)
+    while left:
+        left = {rank: min(length, _length(topology, order[-1], rank)) for rank, length in left.items()}
+        order.append(min(left, key=left.__getitem__))
+        lengths.append(left.pop(order[-1]))
+    return order, lengths
+
+
+def _levels(lengths: list[float]) -> Iterator[tuple[int, ...]]:
+    """Yield the sizes of the pieces of a chain that is cut at its long links, for the widest gap in length first."""
+    gaps = sorted(((far / near, far) for near, far in itertools.pairwise(sorted({*lengths}))), reverse=True)
+    return (_sizes(lengths, far) for gap, far in gaps if gap >= GAP)
 
 
 def _length(topology: Topology, src: int, dst: int) -> float:

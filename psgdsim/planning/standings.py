@@ -31,6 +31,8 @@ class Point(NamedTuple):
         steady_seconds: with `timed_as` and a period, the time of a step in a long run [s].
         library: the library that ships it; None for research code.
         algorithm: the algorithm of its sums, in words; empty if it has none, or if bytes count.
+        library_algorithm: the algorithm that its library has instead, if that is slower.
+        library_factor: about how many times as long it takes with that.
     """
 
     name: str
@@ -45,6 +47,8 @@ class Point(NamedTuple):
     steady_seconds: float | None = None
     library: str | None = None
     algorithm: str = ""
+    library_algorithm: str = ""
+    library_factor: float = 1.0
 
     def of(self, objective: Objective) -> tuple[float, ...]:
         """Return the times or the bytes."""
@@ -126,8 +130,12 @@ class Standings:
 
     def shipped(self, index: int) -> Point | None:
         """Return the best candidate that a library ships at one value of the setting, if any reaches the target."""
-        ranked = (self.candidates or self.points)[index].values()
-        return next((point for point in ranked if point.library), None)
+        points = [point for point in (self.candidates or self.points)[index].values() if point.library]
+        return min(points, key=lambda point: self.library_cost(point, index), default=None)
+
+    def library_cost(self, point: Point, index: int) -> float:
+        """Return a candidate's time or bytes to the target with the algorithm of its library."""
+        return self.cost(point, index) * point.library_factor
 
     def steps(self, method: str, index: int) -> tuple[float, float]:
         """Return the fewest and the most steps that the small models needed, as multiples of the baseline's.

@@ -113,11 +113,14 @@ def _libraries(plan: Standings) -> Iterator[str]:
 
 
 def _behind(plan: Standings, indices: list[int]) -> str:
-    ratios = [plan.cost(plan.shipped(i), i) / plan.mean(next(iter(plan.points[i])), i) for i in indices]
-    if max(ratios) in (1, math.inf):
+    points = {i: point for i in indices if (point := plan.shipped(i))}
+    ratios = [plan.library_cost(point, i) / plan.mean(next(iter(plan.points[i])), i) for i, point in points.items()]
+    if max(ratios, default=1) == 1:
         return ""
     span = " to ".join(dict.fromkeys(f"{each:.3g}" for each in (min(ratios), max(ratios))))
-    return f", with {span} times the best {plan.objective}"
+    algorithm = max(point.library_algorithm for point in points.values())
+    how = f" using the library's {algorithm} algorithm" if algorithm else ""
+    return f", with {span} times the best {plan.objective}{how}"
 
 
 def _close_calls(plan: Standings) -> Iterator[str]:
@@ -134,7 +137,8 @@ def rows(plan: Standings) -> Iterator[dict[str, Any]]:
     for index, points in enumerate(plan.points):
         for place, (method, point) in enumerate(points.items(), start=1):
             known = {**plan.axis.setting(index), "place": place, "method": method, "candidate": point.name}
-            how = {"algorithm": point.algorithm, "library": point.library}
+            factor = point.library_factor if point.library else None
+            how = {"algorithm": point.algorithm, "library": point.library, "library_factor": factor}
             runs = zip(point.times, point.nbytes, point.steps, point.folders, strict=True)
             for seed, (time, nbytes, steps, folder) in enumerate(runs, start=1):
                 own = {"run": seed, "time_s": time, "nbytes": round(nbytes), "steps": steps, "folder": folder.name}

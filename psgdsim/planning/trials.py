@@ -7,7 +7,7 @@ is that of a *measurement*, a plain run of exactly the listed scenario, which th
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -18,6 +18,7 @@ from psgdsim.core.metrics.base import Criterion
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.meter import Meter
 from psgdsim.planning.methods import Knob, Variant, merged
+from psgdsim.planning.step_times import StepTimes
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.report.metrics import metric_over
 from psgdsim.runs.head_start import HeadStart
@@ -32,7 +33,8 @@ from psgdsim.scenario.yaml.writer import as_yaml
 LONG_WORK: Final = 0.4
 """A step of a long probe takes about this share of the time that a short run, with its start, needs per step."""
 
-_UNTIMED: Final = {"timed_as": "null", "compute": "{kind: constant, time: 1 ms}"}
+_CONSTANT: Final = {"compute": "{kind: constant, time: 1 ms}"}
+_UNTIMED: Final = {"timed_as": "null", **_CONSTANT}
 _SAVED: Final = {"every": f"{10**9} steps", "keep": 1}
 
 
@@ -50,11 +52,15 @@ class Exchange(NamedTuple):
         name: in words; empty if its strategy has none.
         setting: the changes to the variant that select it.
         seconds: the time of a step in a long, undisturbed run; infinite if that is unknown [s].
+        library_algorithm: the algorithm of the library that ships the variant, if that is another and slower.
+        library_delay: the time that it adds to a step [s].
     """
 
     name: str = ""
     setting: Mapping[str, str] = {}
     seconds: float = math.inf
+    library_algorithm: str = ""
+    library_delay: float = 0.0
 
 
 class Arm(NamedTuple):
@@ -110,6 +116,7 @@ class Runs:
 
     Attributes:
         meter: shows the progress.
+        step_times: times steps without a run.
         folders: those of all runs so far, by their jobs' keys.
         samples: the number of samples that gradients were computed on.
     """
@@ -118,6 +125,7 @@ class Runs:
         self, folder: Path, run_jobs: Callable[[Sequence[Job]], Sequence[Job]], meter: Meter | None = None
     ) -> None:
         self.meter = meter or Meter()
+        self.step_times = StepTimes(folder)
         self._folder, self._run_jobs = folder, run_jobs
         self._jobs: dict[str, Job] = {}
         self.folders: dict[str, Path] = {}
@@ -183,6 +191,13 @@ class Trials:
     def exchange(self, variant: Variant, index: int) -> Exchange:
         """Return a variant's algorithm at one value of the axis."""
         return self.exchanges[variant][index] if variant in self.exchanges else Exchange()
+
+    def step_times(self, variant: Variant, settings: Iterable[tuple[int, Mapping[str, str]]]) -> list[float]:
+        """Return the time of a variant's step for each index of the axis with further changes, without values [s]."""
+        is_noisy = self.scenario(variant, 0).compute.kind == "measured"  # noise must not choose an algorithm
+        fixed = {"target": "null", **(_CONSTANT if is_noisy else {})}
+        changes = (merged(self.changes(variant, index), setting, fixed) for index, setting in settings)
+        return self.runs.step_times.of(self.source, changes)
 
     def period(self, variant: Variant) -> int:
         """Return the steps of one of a variant's rounds."""

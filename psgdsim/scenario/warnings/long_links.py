@@ -14,8 +14,7 @@ from psgdsim.scenario.experiment import Experiment, network
 from psgdsim.scenario.schema import Scenario
 from psgdsim.topologies.base import TopologyPart
 
-WITHOUT_TCP: Final = "network.tcp: times may be far too short"
-"""The start of the warning, by which tools find it among a run's remarks."""
+REMEDY: Final = "write network: {tcp: linux} (or nccl, or gloo), or {tcp: unlimited} for RDMA or tuned windows"
 
 NEAR: Final = 1e-3
 """A shorter round trip is within a data centre, where links that outrun a window use RDMA [s]."""
@@ -31,7 +30,7 @@ MOST_RANKS: Final = 16
 
 
 class LongRoute(NamedTuple):
-    """A route whose bandwidth [bit/s] times its round trip [s] exceeds Linux's window; `src` is the sending rank."""
+    """A route that leaves a data centre, with its bandwidth [bit/s] and round trip [s]; `src` is the sending rank."""
 
     src: int
     links: tuple[int, ...]
@@ -48,15 +47,19 @@ class LongRoute(NamedTuple):
         """What is left out, and the line to write."""
         rate, bandwidth = (BANDWIDTH.format(_rounded(each)) for each in (self.tcp_rate, self.bandwidth))
         return (
-            f"{WITHOUT_TCP}: at a round trip of {TIME.format(_rounded(self.round_trip))}, one TCP connection carries "
-            f"{rate}, not the route's {bandwidth}; write network: {{tcp: linux}} (or nccl, or gloo), or "
-            "{tcp: unlimited} for RDMA or tuned windows"
+            f"network.tcp: times may be far too short: at a round trip of {TIME.format(_rounded(self.round_trip))}, "
+            f"one TCP connection carries {rate}, not the route's {bandwidth}; {REMEDY}"
         )
+
+
+def lacks_tcp(scenario: Scenario) -> bool:
+    """Whether a route leaves a data centre, and the scenario has made no choice about TCP."""
+    return any(_long_routes(scenario, network(scenario)))
 
 
 def longest_route(scenario: Scenario) -> LongRoute | None:
     """Return the route that a window would slow down most, whatever is sent; None if none, or if `tcp` is chosen."""
-    routes = _long_routes(scenario, network(scenario))
+    routes = _beyond_window(scenario, network(scenario))
     return max(routes, key=lambda route: route.bandwidth * route.round_trip, default=None)
 
 
@@ -70,10 +73,14 @@ def long_links(experiment: Experiment, outcome: Outcome) -> str | None:
         nbytes = min(sent.get(route.src, 0), *(outcome.links[link].nbytes for link in route.links))
         return 8 * nbytes * (1 / route.tcp_rate - 1 / route.bandwidth)
 
-    worst = max(_long_routes(experiment.scenario, experiment.topology), key=added_seconds, default=None)
+    worst = max(_beyond_window(experiment.scenario, experiment.topology), key=added_seconds, default=None)
     if worst is None or added_seconds(worst) <= SHARE * outcome.time:
         return None
     return worst.warning
+
+
+def _beyond_window(scenario: Scenario, part: TopologyPart) -> Iterator[LongRoute]:
+    return (route for route in _long_routes(scenario, part) if route.tcp_rate < route.bandwidth < math.inf)
 
 
 def _long_routes(scenario: Scenario, part: TopologyPart) -> Iterator[LongRoute]:
@@ -85,7 +92,7 @@ def _long_routes(scenario: Scenario, part: TopologyPart) -> Iterator[LongRoute]:
     for src, dst in _pairs(scenario.num_ranks):
         links = topology.route(topology.host_of(src), topology.host_of(dst))
         route = LongRoute(src, links, topology.bandwidth(links), 2 * topology.latency(links))
-        if route.round_trip >= NEAR and route.tcp_rate < route.bandwidth < math.inf:
+        if route.round_trip >= NEAR:
             yield route
 
 

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+import re
 
+import networkx as nx
 import pytest
 
 from psgdsim import scenario
+from psgdsim.base.errors import ScenarioError
 from psgdsim.core.metrics.base import Criterion
-from psgdsim.planning.algorithms import choose_exchanges
+from psgdsim.planning.algorithms import algorithm_of, choose_exchanges
 from psgdsim.planning.axis import Axis, read_axis
 from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.methods import Variant
+from psgdsim.planning.networks import about_sites
+from psgdsim.planning.search import Search
 from psgdsim.planning.sites import sites_of
+from psgdsim.planning.tcp import about_tcp
 from psgdsim.planning.trials import Runs, Trials
 from psgdsim.scenario.experiment import build
+from psgdsim.sim.step_time import SteadyStep, StepTimer
 
 NEAR = {"bandwidth": "10 Gbit/s", "latency": "10 us"}
 FAR = {"bandwidth": "100 Mbit/s", "latency": "20 ms"}
@@ -40,6 +46,27 @@ LINE = [{"src": a, "dst": b, **(FAR if a == "c" else NEAR)} for a, b in zip("abc
 def test_the_sites_of_a_network(topology, per_host, sizes, tiny):
     settings = tiny | {"world_size": 8, "topology": topology, "hosts": {"ranks_per_host": per_host}}
     assert sites_of(scenario.read(settings)) == sizes
+    assert "warning" not in "".join(about_sites(scenario.read(settings)))
+
+
+@pytest.mark.parametrize("per_host", [1, 2])
+def test_scattered_sites_get_the_line_that_orders_their_hosts(per_host, tiny, tmp_path):
+    graph = nx.connected_caveman_graph(3, 4)
+    nx.set_edge_attributes(graph, {(a, b): NEAR if a // 4 == b // 4 else FAR for a, b in graph.edges})
+    nx.write_edgelist(graph, file := tmp_path / "caves.edges")
+    tiny |= {"world_size": 12 * per_host, "batch_size": 1, "hosts": {"ranks_per_host": per_host}}
+    tiny["topology"] = {"kind": "custom", "file": str(file)}
+    [warning] = about_sites(scenario.read(tiny))
+    ordered = scenario.read(tiny, [warning.partition("; write ")[2].replace(": ", "=")])
+    assert [*about_sites(ordered)] == [f"the network has 3 sites of {4 * per_host} workers"]
+    for hosts, why in (("['3', '3']", "got '3'; it is listed twice"), ("[x]", "got 'x'")):
+        with pytest.raises(ScenarioError, match=f"hosts: expected different hosts of the file; {why}"):
+            scenario.read(tiny, [f"topology.hosts={hosts}"])
+
+
+def test_a_site_of_one_worker_is_named(tiny):
+    [line] = about_sites(scenario.read(tiny | {"world_size": 7, "topology": WAN | {"hosts_per_site": [3, 3, 1]}}))
+    assert line.startswith("the network has 3 sites of 3, 3, 1 workers; islands must be equal")
 
 
 def test_an_island_grows_with_its_site(tiny):
@@ -48,33 +75,89 @@ def test_an_island_grows_with_its_site(tiny):
     assert {(each.method, each.replicas) for each in found.variants if each.replicas} == {("DiLoCo per site", (2, 3))}
 
 
-def exchanges_of(settings):
+def trials_of(settings, axis, folder):
+    return Trials(settings, {}, axis, Runs(folder, list), Criterion("test_loss", "min"), 10)
+
+
+def on_two_sites(settings, folder):
     settings |= {"world_size": 6, "topology": DUMBBELL, "timed_as": {"parameters": 10**6, "dtype": "float32"}}
     settings |= {"compute": {"kind": "constant", "time": "1 ms"}}
-    axis = read_axis("topology.bottleneck_latency", "1 us,10 s")
-    trials = Trials(settings, {}, axis, Runs(Path(), list), Criterion("test_loss", "min"), 10)
-    return choose_exchanges(trials, Variant("own"))
+    return trials_of(settings, read_axis("topology.bottleneck_latency", "1 us,10 s"), folder)
 
 
-def test_each_value_gets_its_fastest_algorithm(tiny):
+@pytest.fixture
+def exchanges_of(tmp_path):
+    return lambda settings: choose_exchanges(on_two_sites(settings, tmp_path), Variant("own"))
+
+
+def test_each_value_gets_its_fastest_algorithm_and_is_timed_once(tiny, exchanges_of, tmp_path, monkeypatch):
     narrow, long = exchanges_of(tiny | {"strategy": {"kind": "all_reduce"}})
     # At best, 32 Mbit cross the bottleneck once in each direction; or all wait for it only once.
     assert (narrow.name, narrow.seconds) == ("hierarchical in groups of 3", pytest.approx(0.32, rel=0.03))
     assert 10 < long.seconds < 13
+    # A ring of six sends 10/6 of the model over each link.
+    assert (narrow.library_algorithm, narrow.library_delay) == ("ring", pytest.approx(0.32 * 4 / 6, rel=0.05))
+    monkeypatch.setattr(StepTimer, "__call__", lambda *_: SteadyStep(1.0, 1.0))
+    assert exchanges_of(tiny | {"strategy": {"kind": "all_reduce"}}) == [narrow, long]
+    (tmp_path / "step_times.json").write_text('{"0.1')
+    assert exchanges_of(tiny | {"strategy": {"kind": "all_reduce"}})[0].seconds == 1
+
+
+def test_after_the_budget_only_algorithms_that_have_won_are_timed(tiny, tmp_path, monkeypatch):
+    timed = set()
+
+    def timer(_, own):
+        timed.add((own.strategy.kind, algorithm_of(own)))
+        return SteadyStep(1.0 if algorithm_of(own) == "tree" else 2.0, 1.0)
+
+    monkeypatch.setattr(StepTimer, "__call__", timer)
+    variants = [Variant(kind, setting={"strategy": f"{{kind: {kind}}}"}) for kind in ("all_reduce", "diloco")]
+    Search(trials_of(tiny, Axis(), tmp_path), 10, "time", lambda: True).choose_algorithms(variants)
+    assert {algorithm for kind, algorithm in timed if kind == "diloco"} == {"ring", "tree"}
+
+
+def test_power_sgd_keeps_its_two_sums(tiny, tmp_path):
+    tiny |= {"world_size": 2, "topology": STAR | {"latency": "1 s"}}
+    tiny |= {"strategy": {"kind": "all_reduce"}, "codec": {"kind": "power_sgd"}}
+    [found] = choose_exchanges(trials_of(tiny, Axis(), tmp_path), Variant("own"), ["broadcast", "recursive_doubling"])
+    assert (found.name, found.seconds) == ("recursive_doubling", pytest.approx(2, rel=0.05))
+
+
+# 800 kB need five more round trips from a window of 14 kB, which are added to a step of 1.16 s.
+@pytest.mark.parametrize(
+    ("changes", "factor"),
+    [
+        ({}, 2.16 / 1.16),
+        ({"model": {"kind": "sized", "parameters": 100}}, 1),
+        ({"network": {"tcp": "unlimited"}}, None),
+    ],
+)
+def test_a_plan_warns_of_slow_start_on_a_link_that_no_window_limits(changes, factor, tmp_path):
+    job = {"name": "far", "world_size": 2, "batch_size": 1, "max_steps": 1}
+    job["model"] = {"kind": "sized", "parameters": 200_000}
+    job["strategy"] = {"kind": "all_reduce", "algorithm": "broadcast"}
+    job["topology"] = {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "100 ms"}
+    job["compute"] = {"kind": "constant", "time": "1 s"}
+    search = Search(trials_of(job | changes, Axis(), tmp_path), 1, "time", bool)
+    search.admit([Variant("all-reduce")])
+    said = "".join(about_tcp(search))
+    assert ("no TCP on its long links" in said) == (factor is not None)
+    found = [float(each) for each in re.findall(r"^warning: .* takes (\S+) times as long", said)]
+    assert found == pytest.approx([factor] if (factor or 1) > 1 else [], rel=0.05)
 
 
 @pytest.mark.parametrize(
     ("keys", "codec", "name"), [({"algorithm": "ring"}, "identity", "ring"), ({}, "top_k", "broadcast")]
 )
-def test_an_algorithm_stays_if_it_is_written_or_another_would_change_the_method(keys, codec, name, tiny):
+def test_an_algorithm_stays_if_it_is_written_or_another_would_change_the_method(keys, codec, name, tiny, exchanges_of):
     found = exchanges_of(tiny | {"strategy": {"kind": "all_reduce", **keys}, "codec": {"kind": codec}})
     assert [(each.name, each.setting) for each in found] == [(name, {})] * 2
 
 
-def test_no_algorithm_for_powers_of_two_is_chosen_if_workers_may_be_dropped(tiny):
+def test_no_algorithm_for_powers_of_two_is_chosen_if_workers_may_be_dropped(tiny, tmp_path):
     tiny |= {"world_size": 4, "topology": STAR | {"bandwidth": "1 kbit/s"}}  # fewer messages have fewer headers
     tiny |= {"model": {"kind": "quadratic", "dim": 8}, "data": {"kind": "none"}, "batch_size": 1}
     tiny["strategy"] = {"kind": "all_reduce", "on_peer_loss": "drop"}
     for faults in ([], [{"kind": "crash", "rank": 1, "at": "1 s"}]):
-        trials = Trials(tiny | {"faults": faults}, {}, Axis(), Runs(Path(), list), Criterion("test_loss", "min"), 10)
+        trials = trials_of(tiny | {"faults": faults}, Axis(), tmp_path)
         assert choose_exchanges(trials, Variant("own"))[0].name.endswith("doubling") == (not faults)

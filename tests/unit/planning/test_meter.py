@@ -26,3 +26,15 @@ def test_the_time_left_follows_the_pace_of_the_computed_runs():
         "runs: 10, about 40 s left; two",
         "runs: 10, at least 90 s left; three",
     ]
+
+
+def test_no_work_is_expected_after_the_budget():
+    now, lines = [0.0], []
+    meter = Meter(lambda: now[0], deadline=25)
+    meter.expect(1000)
+    meter.queue(dict.fromkeys("abcdefg", 1))
+    with messages_to(lines.append):
+        for key, time in zip("abcdef", (2, 4, 6, 8, 10, 30), strict=True):
+            now[0] = time
+            meter.finish(key)
+    assert lines == ["runs: 5, about 15 s left; ", "runs: 6, at least 5 s left; "]

@@ -470,6 +470,14 @@ def test_the_best_method_in_a_library_is_named_beside_the_winner():
     ]
 
 
+def test_methods_in_libraries_are_ranked_with_their_own_algorithms():
+    plan = plan_of(*[{"local SGD": (1,), "all-reduce": (2,)}] * 3)
+    points = plan.points[0]
+    points["local SGD"] = points["local SGD"]._replace(library="torchft", library_algorithm="ring", library_factor=8)
+    points["all-reduce"] = points["all-reduce"]._replace(library="DDP", library_algorithm="ring", library_factor=3)
+    assert "all-reduce (DDP), with 6 times the best time using the library's ring algorithm" in str(plan)
+
+
 @pytest.mark.parametrize(("second", "is_close"), [(1.02, True), (2, False)])
 def test_the_plot_greys_the_losers_and_shades_a_close_crossover(second, is_close):
     rest = {"c": (5,), "all-reduce": (9,)}
