@@ -90,7 +90,7 @@ class StepTimer:
         experiment, built = self._build(scenario)
         # A user's strategy may wrap one with turns, and have no key for its period.
         turns = experiment.strategy.steps.turns if scenario.strategy.part.is_built_in else None
-        if turns is not None and _is_regular(experiment) and not _has_slow_start(experiment):
+        if turns is not None and _is_regular(experiment) and not opening_rounds(experiment):
             return self._of_turns(experiment, built, turns)
         window = _window(experiment)
         outcome = self._run(experiment, built, window)
@@ -153,19 +153,19 @@ def _window(experiment: Experiment, rounds: int = 1) -> _Window:
     strategy = experiment.strategy
     period = strategy.steps.period
     length = rounds * period if _is_regular(experiment) else period * math.ceil(RANDOM_STEPS / period)
+    opening = opening_rounds(experiment)
     if strategy.steps.repeats_from is None:
         # The first round fills the pipeline, and the last step waits for all that is in flight.
-        first = period * math.ceil(rounds / 2)
+        first = period * max(opening, math.ceil(rounds / 2))
         return _Window(first, first + length, first + length + 1)
-    first = strategy.steps.repeats_from - 1
-    if _has_slow_start(experiment):  # the first round opens the windows
-        first += period
+    first = strategy.steps.repeats_from - 1 + opening * period
     return _Window(first, first + length, first + length)
 
 
-def _has_slow_start(experiment: Experiment) -> bool:
+def opening_rounds(experiment: Experiment) -> int:
+    """Return the rounds of TCP's slow start: a message opens the window to half its size, and the next one fully."""
     tcp = experiment.scenario.network.tcp_model
-    return tcp is not None and tcp.slow_start
+    return 2 if tcp is not None and tcp.slow_start else 0
 
 
 def _has_settled(experiment: Experiment, outcome: Outcome) -> bool:

@@ -161,8 +161,6 @@ def over_settings(ranking: Ranking, tuned: Sequence[str], label: str, among: Seq
     """Yield the measure that ranks the settings over each swept number, the other tuned keys at their best."""
     runs = ranking.reading.runs
     keys = [key for key in swept_keys(runs) if all(math.isfinite(magnitude(run.settings.get(key, ""))) for run in runs)]
-    if "max_steps" in keys and all(run.result.summary.get("step_basis") == "steady" for run in runs):
-        keys.remove("max_steps")  # a steady step does not depend on it
 
     def measure(found: Sequence[RunResult]) -> Reach:
         values = list(map(ranking.measure, found))

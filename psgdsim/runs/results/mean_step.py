@@ -35,16 +35,21 @@ def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str,
 
 
 def _steady_seconds(experiment: Experiment, outcome: Outcome, steps: int) -> float | None:
-    """Return the mean step of the run's whole rounds, after the one that fills a pipeline [s]."""
+    """Return the mean step of the run's whole rounds, after those that fill a pipeline or TCP's window [s]."""
+    from psgdsim.sim.step_time import opening_rounds
+
     strategy = experiment.strategy
     period = strategy.steps.period
     has_rounds = period > 1 or experiment.scenario.strategy.parameters.get("double_buffer")
-    if not (strategy.is_lock_step and has_rounds):
-        return outcome.time / steps
     repeats_from = strategy.steps.repeats_from
     first, usable = (period, steps - 1) if repeats_from is None else (repeats_from - 1, steps)
-    last = usable - (usable - first) % period
     ends = {row["step"]: row["time"] for row in outcome.reports[experiment.counting_ranks[0]].rows}
+    opened = first + opening_rounds(experiment) * period
+    has_opened = first < opened <= usable - period and opened in ends
+    if not (strategy.is_lock_step and (has_rounds or has_opened)):
+        return outcome.time / steps
+    first = opened if has_opened else first
+    last = usable - (usable - first) % period
     if first == 0:
         ends |= {0: 0.0, steps: outcome.time}
     if first < last and first in ends and last in ends:
