@@ -220,8 +220,9 @@ def _recover_sooner(setup: _Setup) -> Iterator[Remedy]:
 
 
 def _hierarchy(setup: _Setup) -> Iterator[Remedy]:
-    size = setup.site_size
-    if size is not None and setup.parameters.get("group_size") != size:
+    shard = setup.strategy.models.shard  # an algorithm's members are whole groups of shards
+    size = (setup.site_size or 0) // (1 if shard is None else shard.group_size(setup.scenario.world_size))
+    if size > 1 and setup.parameters.get("group_size") != size:
         yield from _variant(
             setup, "sums within each site first", "all_reduce", algorithm="hierarchical", group_size=size
         )

@@ -98,6 +98,15 @@ def test_two_sites_are_told_to_sum_within_each_and_that_helps(tiny, tmp_path, tr
     assert "hierarchical" not in changed.explanation.limit.advice
 
 
+@pytest.mark.parametrize(("group", "size"), [(4, None), (2, 2)])
+def test_groups_of_shards_count_as_sums_within_a_site(tiny, tmp_path, group, size):
+    tiny |= {"world_size": 8, "topology": TWO_SITES, "max_steps": 1}
+    tiny |= {"model": {"kind": "sized", "parameters": 100_000}, "data": {"kind": "none"}}
+    tiny["strategy"] = {"kind": "all_reduce", "shard": {"stage": 3, "group": group}}
+    advice = limit_of(psgdsim.run(tiny, out=tmp_path / "run")).advice
+    assert f"strategy.group_size={size}" in advice if size else "hierarchical" not in advice
+
+
 def test_advice_needs_no_plugin(tiny):
     data = scenario.read(tiny).model_dump(mode="json") | {"plugins": ["no_such_module"]}
 
